@@ -109,7 +109,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Reads the last good copy or, if there is none, the bootstrap file. Blocks on the disk; asks no server.
+    /// Creates a client, and the handle from which its values are read. The first values come from the cache on disk
+    /// or, without one, from the bootstrap file. This blocks on the disk, and asks no server.
     ///
     /// # Errors
     /// There is no cached copy, and the bootstrap file is invalid. An unusable cache directory is only a warning:

@@ -46,8 +46,8 @@ pub struct KeyChange {
 pub(crate) struct OutOfDate;
 
 impl Document {
-    /// Applies an update and returns the change. Another log, or one that has lost its tail, sends a full snapshot,
-    /// which replaces all values.
+    /// Applies an update from a server, and returns what it has changed. A `whole` update replaces all values; a server
+    /// sends one if it has another log than this document, or if its log has lost events.
     ///
     /// # Errors
     /// The update is older than the document, or continues from an unknown state; nothing was applied.
@@ -55,8 +55,11 @@ impl Document {
         let is_other_log = !news.log.is_empty() && *news.log != *self.log;
         let is_older = !is_other_log && (news.epoch, news.event) < (self.epoch, self.event);
         if is_older {
-            // An older partial update was applied already, when another server sent it.
-            return if news.whole { Err(OutOfDate) } else { Ok(self.change(Vec::new())) };
+            if news.whole {
+                return Err(OutOfDate);
+            }
+            // This partial update was applied already, when another server sent it.
+            return Ok(self.change(Vec::new()));
         }
         // A partial update from another log cannot continue the values of this one.
         if is_other_log && !news.whole && self.event > EventId::ZERO {

@@ -18,6 +18,7 @@ const PROCESSES_MAX: usize = 256;
 /// Translates the `Dockerfile` and the `Procfile` of the folder. The process `web` gets a route.
 pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     let mut translator = Translator::new(input);
+    // There are no Compose files, so this only reads `.env`.
     translator.load();
     let app = translator.app(None);
 
@@ -35,15 +36,21 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
     let port = exposed.unwrap_or(PORT);
 
-    let script = if generated.is_some() { with_exec } else { str::to_owned };
+    // In a generated image, each command replaces its shell, so that signals reach the app.
+    let to_script = if generated.is_some() { with_exec } else { str::to_owned };
     let mut services = match &procfile {
-        Some(text) => translator.procfile(text, script),
+        Some(text) => translator.procfile(text, to_script),
         None => Vec::new(),
     };
+
+    // The image's own command runs as `web`, unless the Procfile says what runs.
     let has_only_tasks = services.iter().all(|service| service.is_task);
     if procfile.is_none() || (generated.is_some() && has_only_tasks) {
         services.insert(0, Service::new(name_of("web"), &at));
     }
+
+    // Only a user's own Dockerfile that exposes a port, and runs its own command, does not need to be told the port.
+    let knows_its_port = exposed.is_some() && procfile.is_none() && generated.is_none();
 
     let mut tables = Vec::new();
     for service in &mut services {
@@ -51,15 +58,16 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
         if generated.is_none() {
             service.set("image.build", Toml::text("."), &at);
         } else if is_web {
-            // The image's own command is made from this line of the Procfile.
+            // The generated Dockerfile already has the Procfile's command for `web`.
             service.keys.retain(|key| key.name != "command");
         }
-        let memory = Key::new("default_memory", Toml::text("512Mi"), &at).with("`memory` sets a fixed cap");
+        let memory =
+            Key::new("default_memory", Toml::text("512Mi"), &at).with_comment("`memory` sets a fixed cap");
         service.keys.push(memory);
 
         if is_web {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
-            if exposed.is_none() || procfile.is_some() || generated.is_some() {
+            if !knows_its_port {
                 service.env.push(Key::new("PORT", Toml::text(port), &at));
             }
             if exposed.is_none() {
@@ -70,7 +78,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
         }
     }
 
-    if !translator.variables.of_files.is_empty() {
+    if !translator.variables.from_files.is_empty() {
         translator.note(
             &At::new(".env", ""),
             "not used without a Compose file; put variables into `env` of a manifest",
@@ -143,7 +151,8 @@ impl Translator<'_> {
     }
 }
 
-/// The first TCP port that the last stage exposes, itself or through a well-known web server.
+/// Finds the first TCP port that the last stage of a Dockerfile exposes. A stage without `EXPOSE` inherits the port of
+/// the stage that it is based on, or port 80 from a well-known web server.
 fn exposed_port(text: &str) -> Option<u16> {
     let instructions = read_dockerfile(text);
     let mut ports_of_stages = BTreeMap::new();
@@ -158,13 +167,17 @@ fn exposed_port(text: &str) -> Option<u16> {
         let words: Vec<&str> = instruction.arguments.iter().map(String::as_str).collect();
         match (instruction.keyword.as_str(), words.as_slice()) {
             ("FROM", [image] | [image, _, _]) => {
-                ports_of_stages.insert(stage, own_port.take().or(inherited_port));
+                let finished_port = own_port.or(inherited_port);
+                ports_of_stages.insert(stage, finished_port);
+
+                // The third word is the name in `FROM image AS name`.
+                stage = words.get(2).unwrap_or(&"");
+                own_port = None;
                 inherited_port = match ports_of_stages.get(image) {
                     Some(port) => *port,
                     None if is_web_server(image) => Some(80),
                     None => None,
                 };
-                stage = words.get(2).unwrap_or(&"");
             }
             ("ENV", [name, value]) if !name.contains('=') => {
                 variables.insert(*name, resolve(value, &variables));
@@ -174,17 +187,20 @@ fn exposed_port(text: &str) -> Option<u16> {
                     variables.insert(name, resolve(value, &variables));
                 }
             }
-            ("EXPOSE", _) => {
-                let mut ports = words
-                    .iter()
-                    .filter_map(|word| resolve(word.trim_end_matches("/tcp"), &variables).parse().ok());
-                own_port = own_port.or(ports.find(|port| ![0, 22, 443].contains(port)));
+            ("EXPOSE", _) if own_port.is_none() => {
+                own_port = words.iter().find_map(|word| web_port(word, &variables));
             }
             _ => {}
         }
     }
 
     own_port.or(inherited_port)
+}
+
+/// The number in a word of `EXPOSE`, unless plain HTTP cannot be expected there.
+fn web_port(word: &str, variables: &BTreeMap<&str, &str>) -> Option<u16> {
+    let port = resolve(word.trim_end_matches("/tcp"), variables).parse().ok()?;
+    if [0, 22, 443].contains(&port) { None } else { Some(port) }
 }
 
 fn is_web_server(image: &str) -> bool {

@@ -96,19 +96,19 @@ impl Translator<'_> {
         let mut own = self.mapping(node, EXTENSION);
         own.take("routes");
         let table = if service.is_task { "tasks" } else { "processes" };
-        let keys = self.passed_keys(&own, &[table, "*"], "env like image");
+        let keys = self.manifest_keys(&own, &[table, "*"], "env like image");
         replace(&mut service.keys, keys);
     }
 
     /// Reads the routes to a service: its own, and those at the top that name it. Its ports must be known.
-    pub(crate) fn declared_routes(&mut self, project: &Project, node: &Node, service: &mut Service) {
+    pub(crate) fn add_declared_routes(&mut self, project: &Project, node: &Node, service: &mut Service) {
         let own_routes =
             node.get(EXTENSION).map(|extension| extension.items_of("routes")).unwrap_or_default();
         let name = service.name.clone();
         let routes_at_top = top_routes(project).iter().filter(|route| leads_to(route, &name));
 
         for route in own_routes.iter().chain(routes_at_top) {
-            let mut table = self.passed_route(route);
+            let mut table = self.manifest_route(route);
             let mut port = self.route_port(route, service);
             if route.get("redirect_to").is_some() {
                 port = None;
@@ -128,14 +128,14 @@ impl Translator<'_> {
     /// The port that a route names, else the service's first HTTP port, else its first one.
     fn route_port(&mut self, route: &Node, service: &Service) -> Option<u16> {
         if let Some(port) = route.get("port") {
-            return self.plain(port)?.parse().ok();
+            return self.plain_text(port)?.parse().ok();
         }
         let ports = if route.text_of("mode") == Some("udp") { &service.udp_ports } else { &service.ports };
         ports.iter().find(|port| port.is_http).or(ports.first())?.target
     }
 
-    fn passed_route(&mut self, route: &Node) -> Table {
-        let keys = self.passed_keys(route, &["routes", "*"], "");
+    fn manifest_route(&mut self, route: &Node) -> Table {
+        let keys = self.manifest_keys(route, &["routes", "*"], "");
         Table { keys, ..Table::new("[[routes]]", Vec::new(), &route.at) }
     }
 
@@ -150,7 +150,7 @@ impl Translator<'_> {
         let mut keys = Vec::new();
         for extension in [in_declaration, top_volume(project, name)] {
             let Some(extension) = extension else { continue };
-            let new_keys = self.passed_keys(extension, &["volumes", "*"], "name process path mounts");
+            let new_keys = self.manifest_keys(extension, &["volumes", "*"], "name process path mounts");
             replace(&mut keys, new_keys);
         }
 
@@ -163,17 +163,17 @@ impl Translator<'_> {
         keys
     }
 
-    /// Adds the tables of `x-holdfast` at the top to those of the translation.
+    /// Merges the top-level `x-holdfast` of a project into the `tables` of its manifest.
     pub(crate) fn extend_project(
         &mut self,
         project: &Project,
         services: &[Service],
         tables: &mut Vec<Table>,
     ) {
-        // A route that leads to a service is in `tables` already.
+        // Routes to a service were added with that service, so only the others are left.
         for route in top_routes(project) {
             if !services.iter().any(|service| leads_to(route, &service.name)) {
-                tables.push(self.passed_route(route));
+                tables.push(self.manifest_route(route));
             }
         }
 
@@ -192,7 +192,7 @@ impl Translator<'_> {
                 "routes" | "volumes" => {}
                 "sleep_after" => {
                     let mut table = Table::new(TOP, Vec::new(), &node.at);
-                    if let Some(value) = self.passed(node, &[]) {
+                    if let Some(value) = self.manifest_value(node, &[]) {
                         table.keys.push(Key::new(name, value, &node.at));
                     }
                     tables.push(table);
@@ -215,7 +215,7 @@ impl Translator<'_> {
             return;
         };
 
-        let keys = self.passed_keys(node, &[name], "");
+        let keys = self.manifest_keys(node, &[name], "");
         match tables.iter().position(|table| table.heading == heading) {
             Some(index) => replace(&mut tables[index].keys, keys),
             None => tables.push(Table { keys, ..Table::new(heading, Vec::new(), &node.at) }),
@@ -223,7 +223,7 @@ impl Translator<'_> {
     }
 
     /// The keys of a mapping at `path` of the manifest. Those in the list `taken` come from Compose's own keys.
-    fn passed_keys(&mut self, node: &Node, path: &[&str], taken: &str) -> Vec<Key> {
+    fn manifest_keys(&mut self, node: &Node, path: &[&str], taken: &str) -> Vec<Key> {
         if !matches!(node.value, Value::Map(_) | Value::Null) {
             self.refuse(&node.at, "expected a mapping with keys of the manifest");
         }
@@ -241,7 +241,7 @@ impl Translator<'_> {
                     &value.at,
                     format!("x-holdfast cannot set `{name}`; use the keys of Compose for it"),
                 );
-            } else if let Some(passed) = self.passed(value, &[path, &[name.as_str()]].concat()) {
+            } else if let Some(passed) = self.manifest_value(value, &[path, &[name.as_str()]].concat()) {
                 keys.push(Key::new(name, passed, &value.at));
             }
         }
@@ -249,10 +249,10 @@ impl Translator<'_> {
     }
 
     /// The value at `path` of the manifest; none if it is empty or refused.
-    fn passed(&mut self, node: &Node, path: &[&str]) -> Option<Toml> {
+    fn manifest_value(&mut self, node: &Node, path: &[&str]) -> Option<Toml> {
         match &node.value {
             Value::Null => None,
-            Value::Invalid(_) => self.plain(node).map(Toml::Text),
+            Value::Invalid(_) => self.plain_text(node).map(Toml::Text),
             Value::Text(text) if text.contains(MARK) => {
                 if path.ends_with(&["basic_auth", "secret"])
                     && let Some(secret) = sole_secret(text)
@@ -265,13 +265,13 @@ impl Translator<'_> {
             Value::Text(text) => Some(Toml::text(text)),
             Value::List(items) => {
                 let path = [path, &["*"]].concat();
-                Some(Toml::List(items.iter().filter_map(|item| self.passed(item, &path)).collect()))
+                Some(Toml::List(items.iter().filter_map(|item| self.manifest_value(item, &path)).collect()))
             }
             Value::Map(entries) => {
                 let mut table = Vec::new();
                 for (name, value) in entries {
                     let inner_path = [path, &[name.as_str()]].concat();
-                    if let Some(passed) = self.passed(value, &inner_path) {
+                    if let Some(passed) = self.manifest_value(value, &inner_path) {
                         table.push((name.clone(), passed));
                     }
                 }

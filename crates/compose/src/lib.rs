@@ -133,7 +133,7 @@ pub struct Message {
     pub lines: Vec<usize>,
     /// The column in the first of them, counted from 1.
     pub column: usize,
-    /// What is the case, and the way on.
+    /// What is the case, and what the user can do.
     pub text: String,
     pub topic: Topic,
 }
@@ -196,7 +196,7 @@ fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Me
     let mut deploy = toml_tree::Table::new("[deploy]", Vec::new(), &project.at);
     deploy.keys = vec![
         Key::new("deadline", Toml::text("20m"), &project.at)
-            .with("for all pulls and first starts, one after the other"),
+            .with_comment("for all pulls and first starts, one after the other"),
     ];
 
     let mut tables = [volumes, routes, vec![deploy]].concat();
@@ -254,7 +254,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    fn spend(&mut self, bytes: usize) -> Result<(), String> {
+    fn charge_bytes(&mut self, bytes: usize) -> Result<(), String> {
         self.spent_bytes += bytes;
         if self.is_pasted && self.spent_bytes > pasted::EXPANDED_BYTES_MAX {
             Err(format!("too large once its aliases and variables are expanded; {}", pasted::USE_APPLY))
@@ -265,32 +265,32 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Spends the bytes of a copy, or else refuses it.
-    fn afford(&mut self, at: &At, bytes: usize) -> Option<()> {
-        let spent = self.spend(bytes);
-        self.accept(at, spent)
+    /// Counts bytes against the limit of the whole translation. Beyond that limit, records an error and returns `None`.
+    fn charge_or_refuse(&mut self, at: &At, bytes: usize) -> Option<()> {
+        let spent = self.charge_bytes(bytes);
+        self.ok_or_refuse(at, spent)
     }
 
     fn note(&mut self, at: &At, text: impl AsRef<str>) {
-        add(&mut self.notes, at.message(text.as_ref()));
+        add_message(&mut self.notes, at.message(text.as_ref()));
     }
 
     fn refuse(&mut self, at: &At, text: impl AsRef<str>) {
-        add(&mut self.errors, at.message(text.as_ref()));
+        add_message(&mut self.errors, at.message(text.as_ref()));
     }
 
     fn refuse_value(&mut self, at: &At, problem: &ValueProblem) {
-        add(&mut self.errors, Message { topic: problem.topic.clone(), ..at.message(&problem.text) });
+        add_message(&mut self.errors, Message { topic: problem.topic.clone(), ..at.message(&problem.text) });
     }
 
-    /// The value, or else its problem is refused.
-    fn accept<T>(&mut self, at: &At, result: Result<T, String>) -> Option<T> {
+    /// Returns the value of a result. An error is recorded at `at` instead.
+    fn ok_or_refuse<T>(&mut self, at: &At, result: Result<T, String>) -> Option<T> {
         result.map_err(|problem| self.refuse(at, problem)).ok()
     }
 }
 
 /// Equal texts about one file are one message.
-fn add(messages: &mut Vec<Message>, new: Message) {
+fn add_message(messages: &mut Vec<Message>, new: Message) {
     if let Some(earlier) =
         messages.iter_mut().find(|message| message.text == new.text && message.file == new.file)
     {

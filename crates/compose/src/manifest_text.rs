@@ -120,7 +120,8 @@ fn has_key(keys: &[KeyText], name: &str) -> bool {
 }
 
 impl Translator<'_> {
-    /// Ends a translation. `tables` follow the processes and tasks.
+    /// Writes the text of the manifest, or returns the errors that were collected so far. `tables` are all tables other
+    /// than those of processes and tasks, and `at` is the position for messages about the whole project.
     pub(crate) fn write(
         mut self,
         app: &Name,
@@ -133,18 +134,19 @@ impl Translator<'_> {
         }
         self.name_secrets(services);
 
+        // Each piece of the text is kept with the position in the Compose file that it comes from.
         let mut out = vec![(format!("app = \"{app}\""), at.clone())];
         for key in tables.iter().filter(|table| table.heading == TOP).flat_map(|table| &table.keys) {
-            out.extend(self.key("", &key.name, key).pieces);
+            out.extend(self.render_key("", &key.name, key).pieces);
         }
         self.write_workloads(services, &mut out);
 
-        // A table may name a secret too, as the password of a route. So the tables are made before `[secrets]`, although
-        // they follow it in the text.
+        // The other tables are rendered before `[secrets]`, although they follow it in the text. A route's password may
+        // name a secret, and `[secrets]` lists only the secrets that are used.
         let mut later_tables = Vec::new();
         for table in tables {
             if table.heading != SECRETS && table.heading != TOP {
-                self.table(table, &mut later_tables);
+                self.render_table(table, &mut later_tables);
             }
         }
         let referenced: BTreeSet<SecretKey> =
@@ -153,18 +155,18 @@ impl Translator<'_> {
 
         let declared = tables.iter().find(|table| table.heading == SECRETS);
         if let Some(generated) = self.secrets_table(at) {
-            self.table(&with_declared_keys(generated, declared), &mut out);
+            self.render_table(&with_declared_keys(generated, declared), &mut out);
         } else if let Some(declared) = declared {
-            self.table(declared, &mut out);
+            self.render_table(declared, &mut out);
         }
         out.extend(later_tables);
 
-        if !self.variables.of_shell.is_empty() && !self.input.folder.is_commit() {
-            let names = Vec::from_iter(self.variables.of_shell.iter().map(String::as_str)).join(", ");
+        if !self.variables.names_from_shell.is_empty() && !self.input.folder.is_commit() {
+            let names = Vec::from_iter(self.variables.names_from_shell.iter().map(String::as_str)).join(", ");
             self.note(at, format!("taken from the variables of your shell: {names}"));
         }
 
-        let text: String = out.iter().flat_map(|(text, _)| [text, "\n"]).collect();
+        let text: String = out.iter().flat_map(|(piece, _)| [piece, "\n"]).collect();
         if text.len() > limits::MANIFEST_BYTES {
             let problem =
                 format!("too large as a manifest: {} bytes (maximum {})", text.len(), limits::MANIFEST_BYTES);
@@ -172,9 +174,9 @@ impl Translator<'_> {
         }
 
         let mut origins = Vec::new();
-        for (piece, at) in &out {
+        for (piece, origin) in &out {
             let line_count = piece.split('\n').count();
-            origins.extend(std::iter::repeat_n(at.clone(), line_count));
+            origins.extend(std::iter::repeat_n(origin.clone(), line_count));
         }
         self.notes.sort_by(|left, right| (&left.file, &left.lines).cmp(&(&right.file, &right.lines)));
         Ok(Translation {
@@ -195,8 +197,8 @@ impl Translator<'_> {
                 .sort_by_key(|key| ORDER.split(' ').position(|name| name == key.name).unwrap_or(usize::MAX));
 
             let owner = service.name.as_str();
-            let keys = ordered_keys.into_iter().map(|key| self.key(owner, &key.name, key)).collect();
-            let env = service.env.iter().map(|key| self.key(owner, &bare(&key.name), key)).collect();
+            let keys = ordered_keys.into_iter().map(|key| self.render_key(owner, &key.name, key)).collect();
+            let env = service.env.iter().map(|key| self.render_key(owner, &bare(&key.name), key)).collect();
             let workload = Workload { service, keys, env };
 
             let like = workloads.iter().find(|other| workload.resembles(other));
@@ -221,12 +223,12 @@ impl Translator<'_> {
         self.secrets.settle_names(&usages, &self.input.deployed.secrets);
     }
 
-    fn table(&mut self, table: &Table, out: &mut Vec<(String, At)>) {
+    fn render_table(&mut self, table: &Table, out: &mut Vec<(String, At)>) {
         let mark = if table.is_comment { "# " } else { "" };
         out.push((format!("\n{mark}{}", table.heading), table.at.clone()));
 
         for key in &table.keys {
-            for (text, at) in self.key("", &key.name, key).pieces {
+            for (text, at) in self.render_key("", &key.name, key).pieces {
                 let marked = text.replace('\n', &format!("\n{mark}"));
                 out.push((format!("{mark}{marked}"), at));
             }
@@ -254,24 +256,24 @@ impl Translator<'_> {
     }
 
     /// `owner` names the passwords that are found in it.
-    fn key(&mut self, owner: &str, name: &str, key: &Key) -> KeyText {
+    fn render_key(&mut self, owner: &str, name: &str, key: &Key) -> KeyText {
         let mut pieces = Vec::new();
         if let Toml::Lines(lines) = &key.value {
             pieces.push((format!("{name} = ["), key.at.clone()));
             for line in lines {
-                let value = self.value(owner, &line.value);
+                let value = self.render_value(owner, &line.value);
                 pieces.push((format!("    {value},"), line.at.clone()));
             }
             pieces.push(("]".to_owned(), key.at.clone()));
             return KeyText { name: key.name.clone(), pieces };
         }
 
-        let line = format!("{name} = {}", self.value(owner, &key.value));
+        let line = format!("{name} = {}", self.render_value(owner, &key.value));
         if let Toml::Table(entries) = &key.value
             && line.len() > LINE_CHARS
         {
             for (entry_name, value) in entries {
-                let entry = self.entry(owner, entry_name, value);
+                let entry = self.render_entry(owner, entry_name, value);
                 pieces.push((format!("{name}.{entry}"), key.at.clone()));
             }
         } else if key.comment.is_empty() {
@@ -282,11 +284,11 @@ impl Translator<'_> {
         KeyText { name: key.name.clone(), pieces }
     }
 
-    fn entry(&mut self, owner: &str, name: &str, value: &Toml) -> String {
-        format!("{} = {}", bare(name), self.value(owner, value))
+    fn render_entry(&mut self, owner: &str, name: &str, value: &Toml) -> String {
+        format!("{} = {}", bare(name), self.render_value(owner, value))
     }
 
-    fn value(&mut self, owner: &str, value: &Toml) -> String {
+    fn render_value(&mut self, owner: &str, value: &Toml) -> String {
         match value {
             Toml::Raw(text) => text.clone(),
             Toml::Text(text) => quoted(text),
@@ -300,11 +302,11 @@ impl Translator<'_> {
                 let hidden = self.secrets.hide_in_words(owner, words);
                 inline_list(hidden.iter().map(|word| self.with_references(word)))
             }
-            Toml::List(items) => inline_list(items.iter().map(|item| self.value(owner, item))),
-            Toml::Lines(lines) => inline_list(lines.iter().map(|line| self.value(owner, &line.value))),
+            Toml::List(items) => inline_list(items.iter().map(|item| self.render_value(owner, item))),
+            Toml::Lines(lines) => inline_list(lines.iter().map(|line| self.render_value(owner, &line.value))),
             Toml::Table(entries) => {
                 let texts: Vec<String> =
-                    entries.iter().map(|(name, value)| self.entry(owner, name, value)).collect();
+                    entries.iter().map(|(name, value)| self.render_entry(owner, name, value)).collect();
                 format!("{{ {} }}", texts.join(", "))
             }
         }

@@ -83,7 +83,7 @@ impl Extras {
 }
 
 /// The rest of a path that is this directory or below it.
-pub(crate) fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
+pub(crate) fn path_below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     let is_outside = path == ".." || path.starts_with("../");
     if directory == "." && path != "." && !is_outside {
         return Some(path);
@@ -113,8 +113,9 @@ fn is_executable(node: &Node) -> bool {
 }
 
 impl Translator<'_> {
-    /// `context` is that of the service's build.
-    pub(crate) fn mounts(
+    /// Translates `volumes`, `volumes_from`, `tmpfs`, `configs` and `secrets` of a service. `context` is the directory
+    /// that its image is built from, if it is built.
+    pub(crate) fn translate_mounts(
         &mut self,
         project: &Project,
         node: &Node,
@@ -129,7 +130,7 @@ impl Translator<'_> {
             }
         }
 
-        // As in Compose, a mount inside a folder replaces what the folder has there.
+        // Outer targets come first, so that a mount inside a folder replaces what the folder has there, as in Compose.
         items.sort_by_key(|item| item.target.matches('/').count());
         for item in items {
             if !item.is_read_only {
@@ -141,16 +142,16 @@ impl Translator<'_> {
         }
 
         for item in node.items_of("tmpfs") {
-            let text = self.plain(item).unwrap_or_default();
+            let text = self.plain_text(item).unwrap_or_default();
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
             let size_option = options.split(',').find_map(|option| option.strip_prefix("size="));
-            let size = size_option.and_then(|size| self.accept(&item.at, value_syntax::size(size)));
-            self.tmpfs(&item.at, &absolute(path), size.map(|size| size.to_string()), &mut extras);
+            let size = size_option.and_then(|size| self.ok_or_refuse(&item.at, value_syntax::size(size)));
+            self.add_tmpfs(&item.at, &absolute(path), size.map(|size| size.to_string()), &mut extras);
         }
 
         for kind in ["configs", "secrets"] {
             for item in node.items_of(kind) {
-                self.config(project, kind, item, &mut extras);
+                self.mount_config(project, kind, item, &mut extras);
             }
         }
         self.refuse_files_in_volumes(&extras);
@@ -167,7 +168,8 @@ impl Translator<'_> {
         }
     }
 
-    /// The items of `volumes` of the services in `volumes_from`, and then the service's own. The last one for a target wins.
+    /// The items of `volumes` of the services in `volumes_from`, and then the service's own. The last one for a target
+    /// wins.
     fn volume_items(&mut self, project: &Project, node: &Node, name: &Name) -> Vec<Item> {
         let mut owners = Vec::new();
         for entry in node.items_of("volumes_from") {
@@ -178,12 +180,12 @@ impl Translator<'_> {
         let mut items = Vec::<Item>::new();
         for owner in owners {
             let bytes = owner.node.get("volumes").map_or(0, |volumes| volumes.weight().bytes);
-            if self.afford(&node.at, bytes).is_none() {
+            if self.charge_or_refuse(&node.at, bytes).is_none() {
                 break;
             }
 
             for entry in owner.node.items_of("volumes") {
-                let Some(mut item) = self.item(&owner.name, entry) else { continue };
+                let Some(mut item) = self.parse_item(&owner.name, entry) else { continue };
                 item.is_read_only |= owner.is_read_only;
                 items.retain(|earlier| earlier.target != item.target);
                 items.push(item);
@@ -194,7 +196,7 @@ impl Translator<'_> {
 
     /// The service that an entry of `volumes_from` names.
     fn lender<'p>(&mut self, project: &'p Project, entry: &Node) -> Option<MountOwner<'p>> {
-        let text = self.plain(entry)?;
+        let text = self.plain_text(entry)?;
         let (name, mode) = text.split_once(':').unwrap_or((&text, ""));
 
         for (service_name, node) in &project.services {
@@ -219,56 +221,59 @@ impl Translator<'_> {
     ) -> Option<Mount> {
         let source = if item.node.text_of("type") == Some("tmpfs") {
             let size_node = item.node.get("tmpfs").and_then(|options| options.get("size"));
-            let size = self.parsed(size_node, value_syntax::size).map(|size| size.to_string());
-            self.tmpfs(&item.node.at, &item.target, size, extras);
+            let size = self.parse_or_refuse(size_node, value_syntax::size).map(|size| size.to_string());
+            self.add_tmpfs(&item.node.at, &item.target, size, extras);
             None
         } else {
-            self.source(project, &item, context, extras)
+            self.volume_source(project, &item, context, extras)
         };
 
-        let options = self.section(&item.node, "volumes.volume", "subpath");
-        let subdir = self.plain_of(&options, "subpath");
+        let options = self.checked_mapping(&item.node, "volumes.volume", "subpath");
+        let subdir = self.plain_text_of(&options, "subpath");
 
         let source = source?;
         Some(Mount { at: item.node.at, source, subdir, target: item.target, is_read_only: item.is_read_only })
     }
 
-    fn item(&mut self, owner: &Name, node: &Node) -> Option<Item> {
+    /// Parses an entry of `volumes`, which is a mapping with a `target` or a text such as `SOURCE:TARGET:ro`.
+    fn parse_item(&mut self, owner: &Name, node: &Node) -> Option<Item> {
         let keys = "type source target read_only volume tmpfs content mode is_directory isDirectory";
-        self.known_keys(node, "volumes", keys);
+        self.check_keys(node, "volumes", keys);
 
-        let (source, target, is_read_only) = if let Some(target) = node.get("target") {
-            let source = match node.get("source") {
-                Some(source) => self.plain(source)?,
-                None => String::new(),
-            };
-            let target = self.plain(target)?;
-            (source, target, node.get("read_only").is_some_and(Node::is_true))
-        } else {
-            let text = self.plain(node)?;
-            match text.split(':').collect::<Vec<_>>()[..] {
-                [target] => (String::new(), target.to_owned(), false),
-                [source, target] => (source.to_owned(), target.to_owned(), false),
-                [source, target, options] => {
-                    (source.to_owned(), target.to_owned(), options.split(',').any(|option| option == "ro"))
-                }
-                _ => {
-                    self.refuse(&node.at, "expected SOURCE:TARGET or SOURCE:TARGET:ro");
-                    return None;
-                }
-            }
-        };
-
-        Some(Item {
+        let mut item = Item {
             node: node.clone(),
             owner: owner.clone(),
-            source,
-            target: absolute(&target),
-            is_read_only,
-        })
+            source: String::new(),
+            target: String::new(),
+            is_read_only: false,
+        };
+        if let Some(target) = node.get("target") {
+            if let Some(source) = node.get("source") {
+                item.source = self.plain_text(source)?;
+            }
+            item.target = absolute(&self.plain_text(target)?);
+            item.is_read_only = node.get("read_only").is_some_and(Node::is_true);
+            return Some(item);
+        }
+
+        let text = self.plain_text(node)?;
+        let parts: Vec<&str> = text.split(':').collect();
+        let (source, target, options) = match parts[..] {
+            [target] => ("", target, ""),
+            [source, target] => (source, target, ""),
+            [source, target, options] => (source, target, options),
+            _ => {
+                self.refuse(&node.at, "expected SOURCE:TARGET or SOURCE:TARGET:ro");
+                return None;
+            }
+        };
+        item.source = source.to_owned();
+        item.target = absolute(target);
+        item.is_read_only = options.split(',').any(|option| option == "ro");
+        Some(item)
     }
 
-    fn tmpfs(&mut self, at: &At, path: &str, size: Option<String>, extras: &mut Extras) {
+    fn add_tmpfs(&mut self, at: &At, path: &str, size: Option<String>, extras: &mut Extras) {
         if path == "/dev/shm" {
             return self.note(at, "/dev/shm is in memory already; `shm_size` sets its size");
         }
@@ -282,8 +287,9 @@ impl Translator<'_> {
         extras.tmpfs.push((path.to_owned(), Toml::text(size.as_deref().unwrap_or("256Mi"))));
     }
 
-    /// The volume of a mount; none if it became files, is needless or is refused.
-    fn source(
+    /// Decides what an item mounts, and returns the source if that is a volume. Files and folders are added to
+    /// `extras`, and for anything else the user gets a note or an error.
+    fn volume_source(
         &mut self,
         project: &Project,
         item: &Item,
@@ -322,7 +328,7 @@ impl Translator<'_> {
             return Some(Source::Named(source.clone()));
         }
         if let Some(path) = inside(&at.directory, source) {
-            return self.bind(project, item, path, context, extras);
+            return self.mount_path(project, item, path, context, extras);
         }
 
         // What is left is a path outside the project's folder.
@@ -332,12 +338,12 @@ impl Translator<'_> {
             self.note(at, format!("{source} is needless: instances have their own"));
         } else if source.ends_with("docker.sock") || source.ends_with("podman.sock") {
             self.refuse(at, format!("Docker's socket {POWER}"));
-        } else if source == "/" || SYSTEM_PATHS.iter().any(|path| below(source, path).is_some()) {
+        } else if source == "/" || SYSTEM_PATHS.iter().any(|path| path_below(source, path).is_some()) {
             self.refuse(at, format!("{source} {POWER}"));
         } else if self.is_pasted {
             self.refuse(at, pasted::no_mount(source));
         } else if !source.starts_with(['/', '~']) {
-            return self.bind(project, item, resolve(&at.directory, source), context, extras);
+            return self.mount_path(project, item, resolve(&at.directory, source), context, extras);
         } else {
             let advice = "use a named volume for data, or copy files into the project's folder";
             self.refuse(
@@ -348,8 +354,9 @@ impl Translator<'_> {
         None
     }
 
-    /// A path in the folder becomes files or a volume.
-    fn bind(
+    /// Translates a mount of `path` in the project's folder. A file is added to `extras`. The source of a volume is
+    /// returned if the path is a directory that becomes one.
+    fn mount_path(
         &mut self,
         project: &Project,
         item: &Item,
@@ -360,39 +367,42 @@ impl Translator<'_> {
         let at = &item.node.at;
         let target = &item.target;
 
-        // In Coolify, another service may have the content.
+        // In a template of Coolify, a mount of another service may give this path its content.
         if let Some(text) = inline_content(project, &item.source) {
-            self.afford(at, text.len())?;
+            self.charge_or_refuse(at, text.len())?;
             extras.file(at, target, ("content", Toml::Content(text.to_owned())), text.starts_with("#!"));
             return None;
         }
         if self.is_pasted {
-            return self.pasted_directory(project, item, path, extras);
+            return self.mount_pasted_directory(project, item, path, extras);
         }
 
         let entry = self.read(&path);
-        match self.accept(at, entry)? {
+        match self.ok_or_refuse(at, entry)? {
+            // A missing path counts as an empty directory, unless its name looks like that of a file.
             Entry::Missing if !is_directory(&item.node) && has_ending(FILE_ENDINGS, &path) => {
                 self.refuse(at, format!("there is no file {path}; create it, or remove this line"));
                 None
             }
-            Entry::Directory(_) | Entry::Missing => self.directory(project, item, path, context, extras),
+            Entry::Directory(_) | Entry::Missing => {
+                self.mount_directory(project, item, path, context, extras)
+            }
             Entry::File { bytes, is_executable } => {
-                let text = self.accept(at, text_of(&path, bytes))?;
+                let text = self.ok_or_refuse(at, text_of(&path, bytes))?;
                 if !item.is_read_only {
                     self.note(
                         at,
                         "a mounted file is read-only; if the app writes to it, mount its directory",
                     );
                 }
-                self.send(at, target, ProjectFile { path, text, is_executable }, extras);
+                self.add_project_file(at, target, ProjectFile { path, text, is_executable }, extras);
                 None
             }
         }
     }
 
     /// A file of the folder is part of the release, unless it holds passwords.
-    fn send(&mut self, at: &At, target: &str, file: ProjectFile, extras: &mut Extras) {
+    fn add_project_file(&mut self, at: &At, target: &str, file: ProjectFile, extras: &mut Extras) {
         let ProjectFile { path, text, is_executable } = file;
         let name = last_part(&path);
         let stem = name.split('.').next().unwrap_or(name);
@@ -410,29 +420,37 @@ impl Translator<'_> {
     }
 
     /// The name that an item of `configs` or `secrets` refers to, and its declaration.
-    pub(crate) fn declared<'p>(
+    pub(crate) fn find_declaration<'p>(
         &mut self,
         project: &'p Project,
         kind: &str,
         item: &Node,
     ) -> Option<(String, &'p Node)> {
-        self.known_keys(item, kind, "source target mode uid gid");
-        let name = self.plain(item.get("source").unwrap_or(item))?;
+        self.check_keys(item, kind, "source target mode uid gid");
+        let name = self.plain_text(item.get("source").unwrap_or(item))?;
 
         let Some(declared) = project.root.get(kind).and_then(|declarations| declarations.get(&name)) else {
             self.refuse(&item.at, format!("{name} is not declared; add it to `{kind}` at the top"));
             return None;
         };
-        self.known_keys(declared, kind, "file environment content external name");
+        self.check_keys(declared, kind, "file environment content external name");
         Some((name, declared))
     }
 
-    fn config(&mut self, project: &Project, kind: &str, item: &Node, extras: &mut Extras) -> Option<()> {
-        let (name, declared) = self.declared(project, kind, item)?;
+    /// Mounts one entry of a service's `configs` or `secrets` as a file. `kind` is the name of that key. Returns `None`
+    /// after an error, which has been recorded.
+    fn mount_config(
+        &mut self,
+        project: &Project,
+        kind: &str,
+        item: &Node,
+        extras: &mut Extras,
+    ) -> Option<()> {
+        let (name, declared) = self.find_declaration(project, kind, item)?;
         let is_secret = kind == "secrets";
 
         let mut target = match item.get("target") {
-            Some(target) => self.plain(target)?,
+            Some(target) => self.plain_text(target)?,
             None => name.clone(),
         };
         if is_secret && !target.starts_with('/') {
@@ -449,24 +467,30 @@ impl Translator<'_> {
             let text = self.read_text(&file.at, &path)?;
             if !is_secret {
                 let can_run = is_executable(item) || text.starts_with("#!");
-                self.send(&item.at, &target, ProjectFile { path, text, is_executable: can_run }, extras);
+                self.add_project_file(
+                    &item.at,
+                    &target,
+                    ProjectFile { path, text, is_executable: can_run },
+                    extras,
+                );
                 return Some(());
             }
             text
         } else if let Some(variable) = declared.get("environment") {
             self.required_variable(variable)?
         } else if let Some(content) = declared.get("content") {
-            self.template(content)?
+            self.text_with_secrets(content)?
         } else {
-            let name = secret_name(&name);
+            let secret = secret_name(&name);
             self.note(
                 &declared.at,
-                format!("it is external; set its value with: holdfast secrets set {name}"),
+                format!("it is external; set its value with: holdfast secrets set {secret}"),
             );
-            reference(&format!("secrets.{name}"))
+            reference(&format!("secrets.{secret}"))
         };
-        self.afford(&item.at, text.len())?;
+        self.charge_or_refuse(&item.at, text.len())?;
 
+        // A secret's text must not appear in the manifest. A text with a mark is a reference to a secret already.
         let needs_hiding = is_secret && !text.contains(MARK);
         let content = if needs_hiding { self.secrets.hide(&name, text) } else { text };
         extras.file(&item.at, &target, ("content", Toml::Content(content)), is_executable(item));
@@ -475,7 +499,7 @@ impl Translator<'_> {
 
     /// The value of the variable that a node names. A variable that is not set is refused.
     fn required_variable(&mut self, variable: &Node) -> Option<String> {
-        let name = self.plain(variable)?;
+        let name = self.plain_text(variable)?;
         let value = self.value_or_variable(&name, &Node::new(&variable.at, Value::Null));
         if let Some(text) = value.as_ref().and_then(Node::text) {
             return Some(text.to_owned());

@@ -34,7 +34,7 @@ pub(crate) struct Secrets {
     /// Those that the server generates, each with its format.
     pub generated: BTreeMap<SecretKey, Option<&'static str>>,
     /// The secrets that the manifest names without a reference: the passwords of routes.
-    of_routes: BTreeSet<SecretKey>,
+    route_passwords: BTreeSet<SecretKey>,
     /// The name that each value was found under. Its key in `values` has a number if another value had that name first.
     found_as: BTreeMap<SecretKey, SecretKey>,
     /// The name in the manifest of each key of `values`, once [`Self::settle_names`] has chosen it.
@@ -184,8 +184,10 @@ impl Secrets {
         }
     }
 
-    /// Chooses names that do not depend on the order of the file. A variable keeps the secret that it has in `deployed`.
-    /// Otherwise, different values that were found under one name are each named after their service and variable.
+    /// Chooses the name that each secret gets in the manifest, so that reordering the Compose file renames none.
+    ///
+    /// A secret keeps the name that its variable refers to in `deployed`. Otherwise it gets the name that it was found
+    /// under. If several values were found under one name, each is named after its service and its variable.
     pub fn settle_names(
         &mut self,
         usages: &[Usage<'_>],
@@ -212,8 +214,8 @@ impl Secrets {
             }
 
             let base = &self.found_as[key];
-            let is_alone = used.keys().all(|other| other == key || self.found_as[other] != *base);
-            let name = if is_alone && !taken.contains(base) {
+            let is_base_shared = used.keys().any(|other| other != key && self.found_as[other] == *base);
+            let name = if !is_base_shared && !taken.contains(base) {
                 base.clone()
             } else {
                 candidates.free_name(base, &taken).unwrap_or_else(|| key.clone())
@@ -276,13 +278,13 @@ impl Secrets {
     /// The name in the manifest of the secret in a reference, which is the password of a route.
     pub fn route_password(&mut self, reference: &str) -> String {
         let name = self.settled_reference(reference).trim_start_matches("secrets.").to_owned();
-        self.of_routes.extend(name.parse::<SecretKey>().ok());
+        self.route_passwords.extend(name.parse::<SecretKey>().ok());
         name
     }
 
     /// Forgets the secrets that the manifest neither refers to nor has as the password of a route.
     pub fn keep_only(&mut self, referenced: &BTreeSet<SecretKey>) {
-        let named: BTreeSet<SecretKey> = referenced.union(&self.of_routes).cloned().collect();
+        let named: BTreeSet<SecretKey> = referenced.union(&self.route_passwords).cloned().collect();
         self.generated.retain(|name, _| named.contains(name));
         self.values.retain(|key, _| {
             let name = self.settled.get(key).unwrap_or(key);

@@ -1,7 +1,7 @@
 //! Ports, and the routes that the user agreed to.
 
 use crate::{
-    Message, Port, Topic, Translator, add, name_of,
+    Message, Port, Topic, Translator, add_message, name_of,
     passwords::references_in,
     toml_tree::{Key, Table, Toml},
     translated_service::{Service, ServicePort},
@@ -25,7 +25,48 @@ const PORT_BYTES: usize = 256;
 pub(crate) struct Address {
     process: Name,
     port: u16,
-    is_routed: bool,
+    reach: Reach,
+}
+
+/// Whether a port has an HTTP route, or is reached only by other processes.
+#[derive(Clone, Copy)]
+enum Reach {
+    Routed,
+    Private,
+}
+
+impl Reach {
+    const fn routed_if(has_http_route: bool) -> Self {
+        if has_http_route { Self::Routed } else { Self::Private }
+    }
+}
+
+/// A use of one of Coolify's names for a route, as in `${SERVICE_URL_WEB}`.
+struct RouteUsage {
+    id: String,
+    at: At,
+    service_index: usize,
+}
+
+fn route_usages(services: &[Service]) -> Vec<RouteUsage> {
+    let mut usages = Vec::new();
+    for (service_index, service) in services.iter().enumerate() {
+        for key in service.env.iter().chain(&service.keys) {
+            for reference in key.value.templates().into_iter().flat_map(references_in) {
+                if let Some(id) = reference.strip_prefix("URL.").or(reference.strip_prefix("FQDN.")) {
+                    usages.push(RouteUsage { id: id.to_owned(), at: key.at.clone(), service_index });
+                }
+            }
+        }
+    }
+    usages
+}
+
+/// Whether any service asks for a route with this name of Coolify's.
+fn has_coolify_route(services: &[Service], name: &str) -> bool {
+    let mut routes =
+        services.iter().flat_map(|service| &service.ports).filter_map(|port| port.coolify.as_ref());
+    routes.any(|(id, _path)| name_and_port(id).0 == name)
 }
 
 /// `WEB_8000` is the name `WEB` and a port.
@@ -88,36 +129,38 @@ fn declare_ports(service: &mut Service, routed: Vec<u16>) {
 
 impl Translator<'_> {
     /// Reads `ports` and `expose`.
-    pub(crate) fn published(&mut self, node: &Node, service: &mut Service) {
+    pub(crate) fn translate_ports(&mut self, node: &Node, service: &mut Service) {
         for item in node.items_of("ports") {
-            self.port(item, service);
+            self.add_port(item, service);
         }
 
         for item in node.items_of("expose") {
-            let Some(text) = self.plain(item) else { continue };
+            let Some(text) = self.plain_text(item) else { continue };
             if text.ends_with("/udp") {
                 continue;
             }
-            if let Some(ports) = self.accept(&item.at, range(text.trim_end_matches("/tcp"))) {
+            if let Some(ports) = self.ok_or_refuse(&item.at, range(text.trim_end_matches("/tcp"))) {
                 service.ports.push(ServicePort::private(&item.at, *ports.start()));
             }
         }
     }
 
-    fn port(&mut self, item: &Node, service: &mut Service) -> Option<()> {
-        self.known_keys(item, "ports", "target published host_ip protocol app_protocol");
+    /// Adds the ports in one entry of `ports` to the service. Returns `None` after an error, which has been recorded.
+    fn add_port(&mut self, item: &Node, service: &mut Service) -> Option<()> {
+        self.check_keys(item, "ports", "target published host_ip protocol app_protocol");
 
         // The long form is turned into the short one, `ADDRESS:PUBLIC:TARGET/PROTOCOL`.
         let short_form = if item.entries().is_empty() {
-            self.plain(item)?
+            self.plain_text(item)?
         } else {
-            let address = self.plain_of(item, "host_ip").unwrap_or_default();
-            let public = self.plain_of(item, "published").unwrap_or_default();
-            let target = self.plain_of(item, "target").unwrap_or_default();
-            let protocol = self.plain_of(item, "protocol").unwrap_or_default();
+            let address = self.plain_text_of(item, "host_ip").unwrap_or_default();
+            let public = self.plain_text_of(item, "published").unwrap_or_default();
+            let target = self.plain_text_of(item, "target").unwrap_or_default();
+            let protocol = self.plain_text_of(item, "protocol").unwrap_or_default();
             format!("{address}:{public}:{target}/{protocol}")
         };
 
+        // The parts are read from the right, because those on the left are optional.
         let (mapping, protocol) = short_form.split_once('/').unwrap_or((&short_form, ""));
         let mut parts = mapping.rsplitn(3, ':');
         let target = parts.next().unwrap_or_default();
@@ -127,13 +170,14 @@ impl Translator<'_> {
         };
         let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
 
-        let targets = self.accept(&item.at, range(target))?;
-        let publics = self.accept(&item.at, range(public))?;
-        self.afford(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
+        let targets = self.ok_or_refuse(&item.at, range(target))?;
+        let publics = self.ok_or_refuse(&item.at, range(public))?;
+        self.charge_or_refuse(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
 
         let is_local = is_local_address(address);
         let is_udp = protocol.eq_ignore_ascii_case("udp");
-        if !protocol.is_empty() && !protocol.eq_ignore_ascii_case("tcp") && !is_udp {
+        let is_tcp = protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp");
+        if !is_tcp && !is_udp {
             self.note(
                 &item.at,
                 format!(
@@ -151,11 +195,11 @@ impl Translator<'_> {
             }
         } else {
             if is_local {
-                let way =
+                let command =
                     format!("holdfast port-forward {} {}:{}", service.name, publics.start(), targets.start());
                 self.note(
                     &item.at,
-                    format!("port {public} is bound to {address} and stays private; to reach it: {way}"),
+                    format!("port {public} is bound to {address} and stays private; to reach it: {command}"),
                 );
             }
             for (target, public) in targets.zip(publics) {
@@ -171,7 +215,7 @@ impl Translator<'_> {
     }
 
     /// The port of a well-known image, unless the service may choose another.
-    pub(crate) fn known_port(&self, port: Option<u16>, node: &Node, service: &mut Service) {
+    pub(crate) fn add_known_port(&self, port: Option<u16>, node: &Node, service: &mut Service) {
         let words = node.items_of("command").iter().filter_map(Node::text);
         let mut texts = words.chain(service.env.iter().map(|key| key.name.as_str()));
         let may_differ =
@@ -220,36 +264,23 @@ impl Translator<'_> {
         header.find_map(|line| line.strip_prefix("# port:")?.trim().parse().ok())
     }
 
-    /// Gives a route to each of Coolify's names that is used and not declared: at the service of that name, else at the
-    /// first that uses it.
-    fn implied_routes(&self, services: &mut [Service]) {
-        let mut used = Vec::new();
-        for (index, service) in services.iter().enumerate() {
-            for key in service.env.iter().chain(&service.keys) {
-                for reference in key.value.templates().into_iter().flat_map(references_in) {
-                    if let Some(id) = reference.strip_prefix("URL.").or(reference.strip_prefix("FQDN.")) {
-                        used.push((id.to_owned(), key.at.clone(), index));
-                    }
-                }
+    /// Adds the routes that a template of Coolify uses without declaring them, as with `${SERVICE_URL_WEB}`. Such a
+    /// route leads to the service of that name or, if there is none, to the first service that uses it.
+    fn add_implied_routes(&self, services: &mut [Service]) {
+        for usage in route_usages(services) {
+            let (name, _) = name_and_port(&usage.id);
+            if !has_coolify_route(services, name) {
+                let named_service = services.iter().position(|service| service.name == name_of(name));
+                let service = &mut services[named_service.unwrap_or(usage.service_index)];
+                self.ask_for_route(&usage.id, "", &usage.at, service);
             }
         }
 
-        for (id, at, user_index) in used {
-            let (name, _) = name_and_port(&id);
-            let mut declared =
-                services.iter().flat_map(|service| &service.ports).filter_map(|port| port.coolify.as_ref());
-            if !declared.any(|(other_id, _)| name_and_port(other_id).0 == name) {
-                let index =
-                    services.iter().position(|service| service.name == name_of(name)).unwrap_or(user_index);
-                self.ask_for_route(&id, "", &at, &mut services[index]);
-            }
-        }
-
-        // With a single such route, the port from the template's comment is its target.
-        let mut coolify_ports =
-            services.iter_mut().flat_map(|service| &mut service.ports).filter(|port| port.coolify.is_some());
-        if let Some(only) = coolify_ports.next()
-            && coolify_ports.next().is_none()
+        // The comment at the top of a template names the port of its main service. That port is a route's target only
+        // if the template has no other route.
+        let ports = services.iter_mut().flat_map(|service| &mut service.ports);
+        let mut coolify_ports: Vec<_> = ports.filter(|port| port.coolify.is_some()).collect();
+        if let [only] = &mut coolify_ports[..]
             && only.target.is_none()
             && only.public != Some(80)
         {
@@ -259,7 +290,7 @@ impl Translator<'_> {
 
     /// The routes of all services. Those that the user did not agree to are comments.
     pub(crate) fn routes(&mut self, services: &mut [Service]) -> Vec<Table> {
-        self.implied_routes(services);
+        self.add_implied_routes(services);
 
         let mut routes = Vec::new();
         for service in services.iter_mut() {
@@ -271,7 +302,8 @@ impl Translator<'_> {
         routes
     }
 
-    /// Adds the HTTP and TCP routes for the published ports of a service. Returns the targets that have a route.
+    /// Adds a route to `routes` for each published HTTP or TCP port of a service. Returns the service's ports that are
+    /// reachable through a route, including those that `x-holdfast` declares.
     fn add_tcp_routes(&mut self, service: &Service, routes: &mut Vec<Table>) -> Vec<u16> {
         let declared = service.routes.iter().filter(|route| !route.is_udp);
         let mut routed: Vec<u16> = declared.filter_map(|route| route.port).collect();
@@ -280,23 +312,24 @@ impl Translator<'_> {
 
         for port in &service.ports {
             if has_declared_route(service, port) {
-                self.address(port, &service.name, port.is_http);
+                self.record_address(port, &service.name, Reach::routed_if(port.is_http));
                 continue;
             }
             let public = match port.public {
                 Some(public) if !service.is_task => public,
                 _ => {
-                    self.address(port, &service.name, false);
+                    self.record_address(port, &service.name, Reach::Private);
                     continue;
                 }
             };
 
-            // A process has one generated host name. It goes to the first HTTP port, so no answer changes a question.
+            // A process has one generated host name, so only its first HTTP port gets an HTTP route, whether or not the
+            // user agrees to that route. Other ports get TCP routes.
             let is_http = port.is_http && http_port.is_none_or(|first| first.target == port.target);
             let listen = if is_http { None } else { Some(public) };
             let is_agreed =
                 self.input.publish.contains(&public) || self.is_deployed(&service.name, port, listen);
-            self.address(port, &service.name, is_agreed && is_http);
+            self.record_address(port, &service.name, Reach::routed_if(is_agreed && is_http));
 
             if !seen_targets.insert(port.target) {
                 continue;
@@ -318,7 +351,7 @@ impl Translator<'_> {
             if is_agreed && let Some(target) = port.target {
                 routed.push(target);
             }
-            routes.push(self.route(&service.name, port, listen, is_agreed));
+            routes.push(self.route_table(&service.name, port, listen, is_agreed));
         }
         routed
     }
@@ -343,7 +376,7 @@ impl Translator<'_> {
 
             let is_agreed =
                 self.input.publish.contains(&public) || self.is_deployed(&service.name, port, port.public);
-            routes.push(self.route(&service.name, port, port.public, is_agreed));
+            routes.push(self.route_table(&service.name, port, port.public, is_agreed));
         }
         routes
     }
@@ -359,20 +392,24 @@ impl Translator<'_> {
         })
     }
 
-    fn address(&mut self, port: &ServicePort, process: &Name, is_routed: bool) {
+    fn record_address(&mut self, port: &ServicePort, process: &Name, reach: Reach) {
         let Some((id, _)) = &port.coolify else { return };
         for id in [id, name_and_port(id).0] {
-            let address = Address {
-                process: process.clone(),
-                port: port.target.or(port.public).unwrap_or(80),
-                is_routed,
-            };
+            let address =
+                Address { process: process.clone(), port: port.target.or(port.public).unwrap_or(80), reach };
             self.addresses.entry(id.to_owned()).or_insert(address);
         }
     }
 
-    /// An HTTP route or, with `listen`, a TCP or UDP route.
-    fn route(&mut self, process: &Name, port: &ServicePort, listen: Option<u16>, is_agreed: bool) -> Table {
+    /// Makes the table of a route, and tells the user about its port. The route is for HTTP or, with `listen`, for TCP
+    /// or UDP. If the user has not agreed to it, the table is only a comment.
+    fn route_table(
+        &mut self,
+        process: &Name,
+        port: &ServicePort,
+        listen: Option<u16>,
+        is_agreed: bool,
+    ) -> Table {
         let mut keys = vec![("process", Toml::text(process))];
         if let Some(target) = port.target {
             keys.push(("port", Toml::raw(target)));
@@ -401,7 +438,7 @@ impl Translator<'_> {
             None => format!("port {number} (the website of {process}{target})"),
         };
 
-        // Only on the usual ports is HTTP more than a guess.
+        // On an unusual port, it is only a guess that the service speaks HTTP.
         let is_guess =
             listen.is_none() && port.target.is_some_and(|target| ![80, 3000, 8000, 8080].contains(&target));
         let is_deployed = self.is_deployed(process, port, listen);
@@ -415,7 +452,7 @@ impl Translator<'_> {
         } else {
             format!("stays private; to make it public: --publish {number}")
         };
-        add(&mut self.notes, Message { topic, ..port.at.message(&format!("{description} {state}")) });
+        add_message(&mut self.notes, Message { topic, ..port.at.message(&format!("{description} {state}")) });
 
         self.ports.push(Port { number, description, is_public: is_agreed });
         Table { is_comment: !is_agreed, ..Table::new("[[routes]]", keys, &port.at) }
@@ -425,8 +462,10 @@ impl Translator<'_> {
     pub(crate) fn address_text(&self, reference: &str) -> String {
         let (kind, id) = reference.split_once('.').unwrap_or_default();
         match (self.addresses.get(id).or(self.addresses.get(name_and_port(id).0)), kind) {
-            (Some(Address { process, is_routed: true, .. }), "URL") => format!("${{routes.{process}.url}}"),
-            (Some(Address { process, is_routed: true, .. }), _) => format!("${{routes.{process}.host}}"),
+            (Some(Address { process, reach: Reach::Routed, .. }), "URL") => {
+                format!("${{routes.{process}.url}}")
+            }
+            (Some(Address { process, reach: Reach::Routed, .. }), _) => format!("${{routes.{process}.host}}"),
             (Some(Address { process, port, .. }), "URL") => format!("http://{process}:{port}"),
             (Some(Address { process, .. }), _) => process.to_string(),
             (None, _) => name_of(id).to_string(),

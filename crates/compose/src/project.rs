@@ -69,7 +69,7 @@ impl Translator<'_> {
             self.read_dot_env(&input.directory);
         }
         for name in ["COMPOSE_ENV_FILES", "COMPOSE_DISABLE_ENV_FILE"] {
-            if let Some(at) = self.variables.of_files.get(name).map(|node| node.at.clone()) {
+            if let Some(at) = self.variables.from_files.get(name).map(|node| node.at.clone()) {
                 self.note(&at, format!("as in Compose, {name} counts only in the shell; or use --env-file"));
             }
         }
@@ -106,7 +106,7 @@ impl Translator<'_> {
         let at = At::new(&path, directory);
         let entry = self.read(&path);
         // A directory of that name is a virtual environment of Python.
-        if let Some(Entry::File { bytes, .. }) = self.accept(&at, entry) {
+        if let Some(Entry::File { bytes, .. }) = self.ok_or_refuse(&at, entry) {
             self.read_variables(&String::from_utf8_lossy(&bytes), &at, Quoting::Shell);
         }
     }
@@ -117,15 +117,15 @@ impl Translator<'_> {
             return Err(format!("too many files (maximum {READS_MAX})"));
         }
         let entry = self.input.folder.read(path).map_err(|why| format!("{path} cannot be read: {why}"))?;
-        self.spend(if let Entry::File { bytes, .. } = &entry { bytes.len() } else { 0 })?;
+        self.charge_bytes(if let Entry::File { bytes, .. } = &entry { bytes.len() } else { 0 })?;
         Ok(entry)
     }
 
     /// The path that a value names, relative to the folder.
     pub(crate) fn path(&mut self, node: &Node) -> Option<String> {
-        let text = self.plain(node)?;
+        let text = self.plain_text(node)?;
         if self.is_pasted {
-            return self.accept(&node.at, Err(pasted::no_file(&text)));
+            return self.ok_or_refuse(&node.at, Err(pasted::no_file(&text)));
         }
         Some(resolve(&node.at.directory, &text))
     }
@@ -136,11 +136,11 @@ impl Translator<'_> {
             Entry::File { bytes, .. } => text_of(path, bytes),
             _ => Err(format!("there is no file {path}; create it, or remove this line")),
         });
-        self.accept(at, text)
+        self.ok_or_refuse(at, text)
     }
 
     /// A value that holds no secret.
-    pub(crate) fn plain(&mut self, node: &Node) -> Option<String> {
+    pub(crate) fn plain_text(&mut self, node: &Node) -> Option<String> {
         let text = match &node.value {
             Value::Text(text) => match references_in(text).next() {
                 Some(name) => Err(format!(
@@ -154,12 +154,12 @@ impl Translator<'_> {
             }
             _ => Err("expected a single value".to_owned()),
         };
-        self.accept(&node.at, text)
+        self.ok_or_refuse(&node.at, text)
     }
 
-    /// The same for the value of a key; none if the mapping lacks it.
-    pub(crate) fn plain_of(&mut self, mapping: &Node, key: &str) -> Option<String> {
-        self.plain(mapping.get(key)?)
+    /// The value of a key, which must hold no secret; none if the mapping lacks the key.
+    pub(crate) fn plain_text_of(&mut self, mapping: &Node, key: &str) -> Option<String> {
+        self.plain_text(mapping.get(key)?)
     }
 
     /// One file, without what it includes or extends.
@@ -170,7 +170,7 @@ impl Translator<'_> {
             return None;
         }
 
-        self.afford(at, root.weight().bytes)?;
+        self.charge_or_refuse(at, root.weight().bytes)?;
         self.interpolate_file(&mut root, text);
         services_mut(&mut root).for_each(normalize);
         Some(root)
@@ -202,16 +202,16 @@ impl Translator<'_> {
 
         let mut merged = Node::default();
         for include in root.take("include").unwrap_or_default().items() {
-            self.known_keys(include, "include", "path");
+            self.check_keys(include, "include", "path");
             for path in include.get("path").unwrap_or(include).items() {
                 let (text, at) = self.open(path, room)?;
 
                 // The file's own `.env` has defaults for this file only.
-                let outer_variables = self.variables.of_files.clone();
+                let outer_variables = self.variables.from_files.clone();
                 self.read_dot_env(&at.directory);
-                self.variables.of_files.extend(outer_variables.clone());
+                self.variables.from_files.extend(outer_variables.clone());
                 let mut included = self.load_file(&text, &at, room)?;
-                self.variables.of_files = outer_variables;
+                self.variables.from_files = outer_variables;
 
                 included.take("name");
                 merge(&mut merged, included, "");
@@ -231,13 +231,13 @@ impl Translator<'_> {
                 other_file = Some(self.parse(&text, &at)?);
             }
 
-            let name = self.plain(extends.get("service").unwrap_or(&extends))?;
+            let name = self.plain_text(extends.get("service").unwrap_or(&extends))?;
             let base_file = other_file.as_ref().unwrap_or(root);
             let Some(base) = base_file.get("services").and_then(|services| services.get(&name)) else {
                 self.refuse(&extends.at, format!("there is no service {name} to extend"));
                 return None;
             };
-            self.afford(&extends.at, base.weight().bytes)?;
+            self.charge_or_refuse(&extends.at, base.weight().bytes)?;
 
             let mut base = base.clone();
             base.at = service.at.clone();
@@ -255,7 +255,8 @@ impl Translator<'_> {
         self.input.app.clone().unwrap_or_else(|| name_of(named.unwrap_or(&self.input.directory_name)))
     }
 
-    /// Leaves out the services that do not run, and refuses what cannot be interpolated in the rest.
+    /// Makes the project from the merged files. Services whose profile is not active, or that have no replicas, are
+    /// left out. Missing variables are reported only for the services that remain.
     pub(crate) fn select(&mut self, mut root: Node) -> Project {
         let mut profiles = self.input.profiles.clone();
         if profiles.is_empty() {
@@ -266,7 +267,7 @@ impl Translator<'_> {
         let mut services = Vec::new();
         for (name, service) in root.take("services").unwrap_or_default().entries() {
             let own_profiles: Vec<String> =
-                service.items_of("profiles").iter().filter_map(|profile| self.plain(profile)).collect();
+                service.items_of("profiles").iter().filter_map(|profile| self.plain_text(profile)).collect();
             let is_active = own_profiles.is_empty()
                 || profiles.iter().any(|profile| profile == "*" || own_profiles.contains(profile));
             let replicas = service
@@ -294,7 +295,7 @@ impl Translator<'_> {
         if let Some(version) = root.get("version") {
             self.note(&version.at, "`version` is needless, also for Compose");
         }
-        self.known_keys(&root, "", "name version volumes networks secrets configs");
+        self.check_keys(&root, "", "name version volumes networks secrets configs");
         self.refuse_invalid(&root);
         Project { app: self.app(Some(&root)), at: root.at.clone(), services, root }
     }

@@ -1,7 +1,7 @@
 //! A service becomes a process or a task.
 
 use crate::{
-    Entry, Message, Topic, Translator, add,
+    Entry, Message, Topic, Translator, add_message,
     extension::declares_task,
     name_of,
     passwords::{MARK, has_word},
@@ -27,6 +27,8 @@ const HEALTHY: &str = "service_healthy";
 const TASK_RETRIES: i64 = 3;
 /// The most retries that a task of a manifest may have.
 const TASK_RETRIES_MAX: i64 = 9;
+/// The `pids_limit` of a service that asks for no limit, or that runs a large server.
+const PIDS_LIMIT_HIGH: i64 = 4096;
 /// The least time to become ready. Docker never ends a container that is slow to start, as with its first migrations.
 const GRACE_MIN: DurationMs = DurationMs::from_secs(180);
 
@@ -93,12 +95,14 @@ impl Translator<'_> {
 
         let mut translated = Vec::new();
         for ((name, node), service) in project.services.iter().zip(services) {
-            translated.push(self.service(project, name, node, service, &mut names));
+            translated.push(self.translate_service(project, name, node, service, &mut names));
         }
         translated
     }
 
-    fn service(
+    /// Translates the service `name` from its `node`. `service` has only its variables so far. `names` has the host
+    /// names that are taken in the project, and gets the aliases of this service.
+    fn translate_service(
         &mut self,
         project: &Project,
         name: &str,
@@ -106,12 +110,12 @@ impl Translator<'_> {
         mut service: Service,
         names: &mut BTreeSet<String>,
     ) -> Service {
-        self.known_keys(node, "", KEYS);
+        self.check_keys(node, "", KEYS);
         self.check_sandbox(node);
 
-        let context = self.image(project, node, &mut service);
-        self.command(node, &mut service);
-        self.published(node, &mut service);
+        let context = self.translate_image(project, node, &mut service);
+        self.translate_command(node, &mut service);
+        self.translate_ports(node, &mut service);
 
         let is_awaited = is_awaited(project, name, COMPLETED);
         service.is_task = is_awaited || declares_task(node);
@@ -130,36 +134,39 @@ impl Translator<'_> {
             }
             service.ports.clear();
         } else {
-            self.aliases(project, name, node, &mut service, names);
-            self.health(node, &mut service);
+            self.translate_aliases(project, name, node, &mut service, names);
+            self.translate_health(node, &mut service);
         }
 
-        self.dependencies(project, node, &mut service);
-        self.limits(node, &mut service);
-        self.declared_routes(project, node, &mut service);
-        self.restart(node, &mut service);
-        self.surroundings(node, &mut service);
-        self.mounts(project, node, context.as_deref(), &mut service);
+        self.translate_dependencies(project, node, &mut service);
+        self.translate_limits(node, &mut service);
+        self.add_declared_routes(project, node, &mut service);
+        self.translate_restart(node, &mut service);
+        self.translate_runtime_options(node, &mut service);
+        self.translate_mounts(project, node, context.as_deref(), &mut service);
 
         // The keys of `x-holdfast` come last, because they replace the others.
         self.extend_service(node, &mut service);
         service
     }
 
-    /// Returns the context of its build, if it has one.
-    fn image(&mut self, project: &Project, node: &Node, service: &mut Service) -> Option<String> {
+    /// Translates `image` or `build`. Returns the directory that the image is built from, if it is built.
+    fn translate_image(&mut self, project: &Project, node: &Node, service: &mut Service) -> Option<String> {
         let Some(builder) = builder_of(project, node) else {
             let Some(image) = node.get("image") else {
                 self.refuse(&node.at, "expected `image` or `build`");
                 return None;
             };
-            let name = self.plain(image)?;
+            let name = self.plain_text(image)?;
             service.set("image", Toml::Text(name), &image.at);
             return None;
         };
 
-        let build =
-            self.section(builder, "build", "context dockerfile dockerfile_inline target args secrets");
+        let build = self.checked_mapping(
+            builder,
+            "build",
+            "context dockerfile dockerfile_inline target args secrets",
+        );
         let default_context = Node::new(&build.at, Value::Text(".".to_owned()));
         let context_node = build.get("context").unwrap_or(&default_context);
         if context_node.text().is_some_and(|text| text.contains("://") || text.starts_with("git@")) {
@@ -170,12 +177,13 @@ impl Translator<'_> {
         }
         let context = self.build_path(context_node)?;
 
-        // The path of a Dockerfile is relative to the context.
+        // The Dockerfile is looked up only so that the user is asked for consent. Its path is relative to the context.
         if let Some(file) = build.get("dockerfile") {
             let at = At { directory: context.as_str().into(), ..file.at.clone() };
             self.build_path(&Node { at, ..file.clone() });
         }
 
+        // A build that has only a context is written as that path.
         let table = self.build_table(project, &build, &context);
         let value = if table.len() == 1 { Toml::text(&context) } else { Toml::Table(table) };
         service.set("image.build", value, &build.at);
@@ -186,7 +194,7 @@ impl Translator<'_> {
     fn build_table(&mut self, project: &Project, build: &Node, context: &str) -> Vec<(String, Toml)> {
         let mut table = vec![("context".to_owned(), Toml::text(context))];
         for key in ["dockerfile", "dockerfile_inline", "target"] {
-            if let Some(text) = self.plain_of(build, key) {
+            if let Some(text) = self.plain_text_of(build, key) {
                 table.push((key.to_owned(), Toml::Text(text)));
             }
         }
@@ -194,9 +202,9 @@ impl Translator<'_> {
         let mut args = Vec::new();
         for (name, declared) in self.mapping(build, "build.args").entries() {
             let Some(value) = self.value_or_variable(name, declared) else { continue };
-            // A password in the value becomes a reference, which `plain` refuses.
+            // A password in the value becomes a reference, which `plain_text` refuses.
             let hidden = self.secrets.hide_within(name, value.text().unwrap_or_default());
-            if let Some(text) = self.plain(&Node::new(&value.at, Value::Text(hidden))) {
+            if let Some(text) = self.plain_text(&Node::new(&value.at, Value::Text(hidden))) {
                 args.push((name.clone(), Toml::Text(text)));
             }
         }
@@ -216,13 +224,13 @@ impl Translator<'_> {
     fn build_path(&mut self, node: &Node) -> Option<String> {
         let path = self.path(node)?;
         let entry = self.read(&path);
-        self.accept(&node.at, entry).map(|_| path)
+        self.ok_or_refuse(&node.at, entry).map(|_| path)
     }
 
     fn build_secret(&mut self, project: &Project, item: &Node) -> Option<(String, Toml)> {
-        let (name, declared) = self.declared(project, "secrets", item)?;
+        let (name, declared) = self.find_declaration(project, "secrets", item)?;
         let (kind, source) = match declared.get("environment") {
-            Some(variable) => ("env", self.plain(variable)?),
+            Some(variable) => ("env", self.plain_text(variable)?),
             None => ("file", self.build_path(declared.get("file").unwrap_or(declared))?),
         };
         let id = item.text_of("target").map_or(name, str::to_owned);
@@ -230,7 +238,7 @@ impl Translator<'_> {
     }
 
     /// Compose's `entrypoint` is our `command`, and its `command` our `args`.
-    fn command(&mut self, node: &Node, service: &mut Service) {
+    fn translate_command(&mut self, node: &Node, service: &mut Service) {
         let mut key = "args";
         if let Some(entrypoint) = node.get("entrypoint") {
             let words = self.words(entrypoint);
@@ -257,9 +265,9 @@ impl Translator<'_> {
 
     fn words(&mut self, node: &Node) -> Vec<String> {
         let Some(text) = node.text() else {
-            return node.items().iter().filter_map(|item| self.template(item)).collect();
+            return node.items().iter().filter_map(|item| self.text_with_secrets(item)).collect();
         };
-        let (words, end) = self.accept(&node.at, value_syntax::split(text)).unwrap_or_default();
+        let (words, end) = self.ok_or_refuse(&node.at, value_syntax::split(text)).unwrap_or_default();
         if let Some(end) = end {
             self.note(
                 &node.at,
@@ -272,14 +280,14 @@ impl Translator<'_> {
     }
 
     /// A value that may hold secrets.
-    pub(crate) fn template(&mut self, node: &Node) -> Option<String> {
-        node.text().map(str::to_owned).or_else(|| self.plain(node))
+    pub(crate) fn text_with_secrets(&mut self, node: &Node) -> Option<String> {
+        node.text().map(str::to_owned).or_else(|| self.plain_text(node))
     }
 
     /// A name without a value stands for the variable of that name. Passwords are hidden.
     pub(crate) fn value_or_variable(&mut self, name: &str, node: &Node) -> Option<Node> {
-        let value = if node.is_null() { self.variable(name) } else { Ok(self.template(node)) };
-        let Some(value) = self.accept(&node.at, value)? else {
+        let value = if node.is_null() { self.variable(name) } else { Ok(self.text_with_secrets(node)) };
+        let Some(value) = self.ok_or_refuse(&node.at, value)? else {
             self.note(&node.at, format!("{name} is left out: it has no value, and is not in .env"));
             return None;
         };
@@ -306,14 +314,15 @@ impl Translator<'_> {
         service
     }
 
-    /// The variables in the `env_file`s of the service `name`.
+    /// Reads the variables in the `env_file`s of the service `name`. Later files override earlier ones.
     fn env_file_variables(&mut self, name: &str, node: &Node) -> Vec<(String, Node)> {
-        // What these files set must not reach other services, so the project's variables are restored at the end.
-        let project_variables = self.variables.of_files.clone();
+        // Reading a file adds its variables to those of the project. Other services must not see them, so the project's
+        // variables are restored at the end.
+        let project_variables = self.variables.from_files.clone();
 
         let mut variables = Vec::new();
         for item in node.items_of("env_file") {
-            self.known_keys(item, "env_file", "path required format");
+            self.check_keys(item, "env_file", "path required format");
             let Some(path) = self.path(item.get("path").unwrap_or(item)) else { continue };
 
             let is_optional = item.get("required").is_some_and(|required| !required.is_true());
@@ -325,7 +334,10 @@ impl Translator<'_> {
                     "{path} is not in the repository, so {name} gets the values that you have set for it with \
                      `holdfast secrets set --from {path}`; if the app has several images, add --process for each service"
                 );
-                add(&mut self.notes, Message { topic: Topic::MissingEnvFile, ..item.at.message(&text) });
+                add_message(
+                    &mut self.notes,
+                    Message { topic: Topic::MissingEnvFile, ..item.at.message(&text) },
+                );
                 continue;
             }
 
@@ -336,11 +348,11 @@ impl Translator<'_> {
             }
         }
 
-        self.variables.of_files = project_variables;
+        self.variables.from_files = project_variables;
         variables
     }
 
-    fn aliases(
+    fn translate_aliases(
         &mut self,
         project: &Project,
         name: &str,
@@ -349,10 +361,10 @@ impl Translator<'_> {
         taken: &mut BTreeSet<String>,
     ) {
         let mut names = vec![name.to_owned()];
-        names.extend(self.plain_of(node, "container_name"));
+        names.extend(self.plain_text_of(node, "container_name"));
         for (_, network) in self.mapping(node, "networks").entries() {
-            self.known_keys(network, "networks", "aliases");
-            names.extend(network.items_of("aliases").iter().filter_map(|alias| self.plain(alias)));
+            self.check_keys(network, "networks", "aliases");
+            names.extend(network.items_of("aliases").iter().filter_map(|alias| self.plain_text(alias)));
         }
         for link in project.services.iter().flat_map(|(_, other)| other.items_of("links")) {
             if let Some(text) = link.text()
@@ -379,9 +391,11 @@ impl Translator<'_> {
         }
     }
 
-    /// A service waits until the other one is ready or, for a task, has succeeded. It waits for a health check without
-    /// bound only if its condition says so: the other service may need it to become healthy.
-    fn dependencies(&mut self, project: &Project, node: &Node, service: &mut Service) {
+    /// Translates `depends_on` and `links`.
+    ///
+    /// A dependency with a health check is also listed in `needs_only_started`, unless its `condition` asks for health
+    /// or completion. That dependency may need this service before it can become healthy.
+    fn translate_dependencies(&mut self, project: &Project, node: &Node, service: &mut Service) {
         let declared = self.mapping(node, "depends_on");
         let mut dependencies: Vec<(&str, &Node)> =
             declared.entries().iter().map(|(name, options)| (name.as_str(), options)).collect();
@@ -395,7 +409,7 @@ impl Translator<'_> {
         let mut names = BTreeSet::new();
         let mut only_started = BTreeSet::new();
         for (name, options) in dependencies {
-            self.known_keys(options, "depends_on", "condition required restart");
+            self.check_keys(options, "depends_on", "condition required restart");
             if options.get("restart").is_some_and(Node::is_true) {
                 self.note(
                     &options.at,
@@ -427,17 +441,17 @@ impl Translator<'_> {
     }
 
     /// Translates `restart`, or else `deploy.restart_policy`.
-    fn restart(&mut self, node: &Node, service: &mut Service) {
+    fn translate_restart(&mut self, node: &Node, service: &mut Service) {
         let deploy = node.get("deploy").cloned().unwrap_or_default();
-        let policy = self.section(&deploy, "deploy.restart_policy", "condition max_attempts");
+        let policy = self.checked_mapping(&deploy, "deploy.restart_policy", "condition max_attempts");
         let declared = node.get("restart").or(policy.get("condition"));
         let at = &declared.unwrap_or(node).at;
-        let text = declared.and_then(|declared| self.plain(declared)).unwrap_or_default();
+        let text = declared.and_then(|declared| self.plain_text(declared)).unwrap_or_default();
 
         let (condition, count) = text.split_once(':').unwrap_or((&text, ""));
         let attempts = match count {
-            "" => self.parsed(policy.get("max_attempts"), number),
-            count => self.accept(at, number(count)),
+            "" => self.parse_or_refuse(policy.get("max_attempts"), number),
+            count => self.ok_or_refuse(at, number(count)),
         };
         let max = attempts.filter(|attempts| *attempts > 0);
 
@@ -446,10 +460,11 @@ impl Translator<'_> {
             "on-failure" if service.is_task => {
                 service.set("retries", Toml::raw(max.unwrap_or(TASK_RETRIES).min(TASK_RETRIES_MAX)), at);
             }
+            // Any other valid policy means nothing for a task.
             "" | "no" | "false" | "none" | "always" | "unless-stopped" | "any" if service.is_task => {}
             "" if is_worker && policy.is_null() => {
                 let why = "a default: as in Compose, it stays down after an exit with 0";
-                service.keys.push(Key::new("restart", Toml::text("on-failure"), at).with(why));
+                service.keys.push(Key::new("restart", Toml::text("on-failure"), at).with_comment(why));
             }
             "" | "always" | "unless-stopped" | "any" | "on-failure" => {
                 if condition == "on-failure" {
@@ -464,10 +479,12 @@ impl Translator<'_> {
         }
     }
 
-    fn health(&mut self, node: &Node, service: &mut Service) {
-        let check = self.section(node, "healthcheck", "test interval timeout retries start_period disable");
+    /// Translates `healthcheck`.
+    fn translate_health(&mut self, node: &Node, service: &mut Service) {
+        let check =
+            self.checked_mapping(node, "healthcheck", "test interval timeout retries start_period disable");
         let words: Vec<String> =
-            check.items_of("test").iter().filter_map(|word| self.template(word)).collect();
+            check.items_of("test").iter().filter_map(|word| self.text_with_secrets(word)).collect();
 
         if check.get("disable").is_some_and(Node::is_true) {
             return service.set("health", Toml::raw(false), &check.at);
@@ -488,11 +505,12 @@ impl Translator<'_> {
             _ => return self.refuse(&check.at, "expected CMD, CMD-SHELL or NONE first in `test`"),
         };
 
-        // Docker's defaults.
+        // The defaults are Docker's, except that an instance gets at least `GRACE_MIN` to start.
         let interval = self.positive_duration(&check, "interval").unwrap_or(DurationMs::from_secs(30));
         let timeout = self.positive_duration(&check, "timeout").unwrap_or(DurationMs::from_secs(30));
         let grace = self.positive_duration(&check, "start_period").unwrap_or(GRACE_MIN).max(GRACE_MIN);
-        let retries = self.parsed(check.get("retries"), number).filter(|count| *count > 0).unwrap_or(3);
+        let retries =
+            self.parse_or_refuse(check.get("retries"), number).filter(|count| *count > 0).unwrap_or(3);
 
         let table = Toml::table([
             ("type", Toml::text("exec")),
@@ -506,24 +524,26 @@ impl Translator<'_> {
     }
 
     fn positive_duration(&mut self, check: &Node, key: &str) -> Option<DurationMs> {
-        self.parsed(check.get(key), value_syntax::duration).filter(|duration| duration.as_ms() > 0)
+        self.parse_or_refuse(check.get(key), value_syntax::duration).filter(|duration| duration.as_ms() > 0)
     }
 
-    pub(crate) fn parsed<T>(
+    pub(crate) fn parse_or_refuse<T>(
         &mut self,
         node: Option<&Node>,
         parse: fn(&str) -> Result<T, String>,
     ) -> Option<T> {
         let node = node?;
-        let text = self.plain(node).filter(|text| !text.is_empty())?;
-        self.accept(&node.at, parse(&text))
+        let text = self.plain_text(node).filter(|text| !text.is_empty())?;
+        self.ok_or_refuse(&node.at, parse(&text))
     }
 
-    fn limits(&mut self, node: &Node, service: &mut Service) {
-        let deploy = self.section(node, "deploy", "replicas resources restart_policy");
-        let resources = self.section(&deploy, "deploy.resources", "limits reservations");
-        let caps = self.section(&resources, "deploy.resources.limits", "memory pids");
-        let reserved = self.section(&resources, "deploy.resources.reservations", "cpus");
+    /// Translates the limits on memory, replicas, CPU, processes and open files. A well-known image has its own
+    /// defaults.
+    fn translate_limits(&mut self, node: &Node, service: &mut Service) {
+        let deploy = self.checked_mapping(node, "deploy", "replicas resources restart_policy");
+        let resources = self.checked_mapping(&deploy, "deploy.resources", "limits reservations");
+        let caps = self.checked_mapping(&resources, "deploy.resources.limits", "memory pids");
+        let reserved = self.checked_mapping(&resources, "deploy.resources.reservations", "cpus");
 
         let unknown = KnownImage { names: "", port: None, memory: "512Mi", volume_size: service.volume_size };
         let KnownImage { port, memory, volume_size, .. } = known_image(node).unwrap_or(unknown);
@@ -535,10 +555,10 @@ impl Translator<'_> {
             );
         }
         service.volume_size = volume_size;
-        self.known_port(port, node, service);
+        self.add_known_port(port, node, service);
 
         let cap = caps.get("memory").or(node.get("mem_limit"));
-        match self.parsed(cap, value_syntax::size).filter(|size| size.bytes() > 0) {
+        match self.parse_or_refuse(cap, value_syntax::size).filter(|size| size.bytes() > 0) {
             Some(size) => service.set("memory", Toml::text(size), &cap.unwrap_or(node).at),
             None => {
                 self.note(
@@ -548,62 +568,72 @@ impl Translator<'_> {
                     ),
                 );
                 service.keys.push(
-                    Key::new("default_memory", Toml::text(memory), &node.at).with("Compose has no cap"),
+                    Key::new("default_memory", Toml::text(memory), &node.at)
+                        .with_comment("Compose has no cap"),
                 );
             }
         }
 
         let replicas = deploy.get("replicas").or(node.get("scale"));
-        if let Some(count) = self.parsed(replicas, number)
+        if let Some(count) = self.parse_or_refuse(replicas, number)
             && count != 1
         {
             service.set("replicas", Toml::raw(count), &replicas.unwrap_or(node).at);
         }
-        if let Some(cores) = self.parsed(reserved.get("cpus"), decimal) {
+        if let Some(cores) = self.parse_or_refuse(reserved.get("cpus"), decimal) {
             service.set("cpu", Toml::raw(cores), &reserved.at);
         }
 
         let pids = caps.get("pids").or(node.get("pids_limit"));
-        let pids_limit = match self.parsed(pids, number) {
+        let is_large_server = !has_word("512Mi 1Gi", memory);
+        let pids_limit = match self.parse_or_refuse(pids, number) {
             Some(count) if count > 0 => Some(count),
-            Some(_) => Some(4096),
-            // Large servers have a thread for everything.
-            None if !has_word("512Mi 1Gi", memory) => Some(4096),
+            // In Compose, zero or less means no limit.
+            Some(_) => Some(PIDS_LIMIT_HIGH),
+            // Large servers start many threads.
+            None if is_large_server => Some(PIDS_LIMIT_HIGH),
             None => None,
         };
         if let Some(count) = pids_limit {
             service.set("pids_limit", Toml::raw(count), &pids.unwrap_or(node).at);
         }
 
+        self.translate_ulimits(node, service);
+    }
+
+    fn translate_ulimits(&mut self, node: &Node, service: &mut Service) {
         for (name, limit) in self.mapping(node, "ulimits").entries() {
             if name != "nofile" {
                 self.note(&limit.at, format!("the ulimit {name} is not applied"));
-            } else if let Some(count) = self.parsed(limit.get("hard").or(Some(limit)), number) {
-                service.set(
-                    "open_files",
-                    Toml::raw(count.cast_unsigned().min(limits::OPEN_FILES_MAX)),
-                    &limit.at,
-                );
+                continue;
+            }
+
+            // A limit is a number, or a mapping with `soft` and `hard`.
+            let hard_limit = limit.get("hard").unwrap_or(limit);
+            if let Some(count) = self.parse_or_refuse(Some(hard_limit), number) {
+                let open_files = count.cast_unsigned().min(limits::OPEN_FILES_MAX);
+                service.set("open_files", Toml::raw(open_files), &limit.at);
             }
         }
     }
 
-    fn surroundings(&mut self, node: &Node, service: &mut Service) {
+    /// Translates the keys that say how a container is run and stopped, such as `user`, `init` and `extra_hosts`.
+    fn translate_runtime_options(&mut self, node: &Node, service: &mut Service) {
         for key in ["user", "working_dir", "hostname", "stop_signal"] {
             if let Some(value) = node.get(key)
-                && let Some(text) = self.plain(value)
+                && let Some(text) = self.plain_text(value)
                 && !text.is_empty()
             {
                 service.set(key, Toml::Text(text), &value.at);
             }
         }
         if let Some(value) = node.get("stop_grace_period")
-            && let Some(grace) = self.parsed(Some(value), value_syntax::duration)
+            && let Some(grace) = self.parse_or_refuse(Some(value), value_syntax::duration)
         {
             service.set("stop_grace", Toml::text(grace), &value.at);
         }
         if let Some(value) = node.get("shm_size")
-            && let Some(size) = self.parsed(Some(value), value_syntax::size)
+            && let Some(size) = self.parse_or_refuse(Some(value), value_syntax::size)
         {
             service.set("shm", Toml::text(size), &value.at);
         }
@@ -617,7 +647,7 @@ impl Translator<'_> {
         let declared = self.mapping(node, "extra_hosts");
         let mut hosts = Vec::new();
         for (name, value) in declared.entries() {
-            let Some(address) = self.plain(value) else { continue };
+            let Some(address) = self.plain_text(value) else { continue };
             if address == "host-gateway" {
                 self.note(&value.at, format!("{name} is left out: instances cannot reach their host"));
             } else {

@@ -1,4 +1,5 @@
 use super::*;
+use holdfast_dockerfile::GENERATED_HEADER;
 
 /// Files by their paths. One whose name begins with `$` is a variable of the shell.
 struct Files<'a>(&'a [(&'a str, &'a str)]);

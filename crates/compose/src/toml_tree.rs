@@ -64,7 +64,7 @@ impl Key {
         Self { name: name.to_owned(), value, at: at.clone(), comment: "" }
     }
 
-    pub fn with(self, comment: &'static str) -> Self {
+    pub fn with_comment(self, comment: &'static str) -> Self {
         Self { comment, ..self }
     }
 }

@@ -51,7 +51,7 @@ const LEFT_OUT: [(&str, &str); 16] = [
     ),
 ];
 
-/// Keys that are refused, with the way on.
+/// Keys that are refused, each with what the user can do instead.
 const REFUSED: [(&str, &str); 5] = [
     (
         "privileged devices device_cgroup_rules gpus pid ipc uts userns_mode cgroup cgroup_parent use_api_socket \
@@ -70,7 +70,7 @@ const REFUSED: [(&str, &str); 5] = [
     ),
 ];
 
-/// The way on for all that an instance never gets.
+/// The end of the error for anything that an instance never gets.
 pub(crate) const POWER: &str =
     "needs power over the host, which no instance gets; remove it, or run this service outside Holdfast";
 
@@ -86,7 +86,7 @@ fn reason(table: &[(&str, &'static str)], key: &str) -> Option<&'static str> {
 
 impl Translator<'_> {
     /// Names or refuses each key of the mapping at `path` that is not in the list `known`.
-    pub(crate) fn known_keys(&mut self, node: &Node, path: &str, known: &str) {
+    pub(crate) fn check_keys(&mut self, node: &Node, path: &str, known: &str) {
         for (key, value) in node.entries() {
             if has_word(known, key) || key.starts_with("x-") || value.is_null() {
                 continue;
@@ -116,17 +116,18 @@ impl Translator<'_> {
         node
     }
 
-    /// The same, with only these keys.
-    pub(crate) fn section(&mut self, parent: &Node, path: &str, known: &str) -> Node {
+    /// The mapping at a key, or an empty one. Any key of it that is not in the list `known` gets a note or an error.
+    pub(crate) fn checked_mapping(&mut self, parent: &Node, path: &str, known: &str) -> Node {
         let node = self.mapping(parent, path);
-        self.known_keys(&node, path, known);
+        self.check_keys(&node, path, known);
         node
     }
 
-    /// Checks the keys of a service whose values decide whether it can run here.
+    /// Checks `cap_add`, `security_opt`, `sysctls` and `network_mode`. A value that needs power over the host is
+    /// refused, and a harmless one gets a note.
     pub(crate) fn check_sandbox(&mut self, service: &Node) {
         for item in service.items_of("cap_add") {
-            let name = self.plain(item).unwrap_or_default().to_uppercase();
+            let name = self.plain_text(item).unwrap_or_default().to_uppercase();
             match name.trim_start_matches("CAP_") {
                 name if has_word(GRANTED, name) => {
                     self.note(&item.at, "`cap_add` is needless: instances have this capability")
@@ -142,7 +143,7 @@ impl Translator<'_> {
         }
 
         for item in service.items_of("security_opt") {
-            let option = self.plain(item).unwrap_or_default();
+            let option = self.plain_text(item).unwrap_or_default();
             if option.starts_with("no-new-privileges") || option.starts_with("label") {
                 self.note(
                     &item.at,
@@ -162,7 +163,7 @@ impl Translator<'_> {
         }
 
         let Some(node) = service.get("network_mode") else { return };
-        match self.plain(node).unwrap_or_default().as_str() {
+        match self.plain_text(node).unwrap_or_default().as_str() {
             "" | "bridge" | "default" => self.note(&node.at, "`network_mode` is needless: that is the default"),
             "host" => self.refuse(&node.at, format!("`network_mode: host` {POWER}; `ports` makes a port public")),
             mode => self.refuse(

@@ -7,12 +7,13 @@ const UNCLOSED: &str = "a quote or a parenthesis is not closed; write the comman
 const UNITS: [(&str, f64); 7] =
     [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 36e5), ("d", 864e5)];
 
-/// Splits a command without a shell. Like Compose it ends at an unquoted operator, which it returns.
+/// Splits a command into words, as Compose does without a shell. The command ends at the first unquoted operator, such
+/// as `&` or `;`, which is returned with the words.
 pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
     let mut words = Vec::new();
     // An empty pair of quotes makes an empty word, which differs from no word.
     let mut word = None::<String>;
-    // What ends the open quote or substitution.
+    // This is the character that ends the open quote or substitution, if there is one.
     let mut closer = None;
 
     let mut chars = text.chars();
@@ -47,10 +48,10 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
                 continue;
             }
             (';' | '&' | '|' | '<' | '>', None) => {
-                // The number in `2>` is no word.
-                if let Some(word) = word
-                    && (char != '>' || word.parse::<u8>().is_err())
-                {
+                // In `2>`, the number belongs to the operator.
+                let is_descriptor =
+                    char == '>' && word.as_ref().is_some_and(|word| word.parse::<u8>().is_ok());
+                if !is_descriptor && let Some(word) = word {
                     words.push(word);
                 }
                 return Ok((words, Some(char)));

@@ -15,14 +15,14 @@ const NESTING_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Variables {
     /// From `.env` and its like.
-    pub of_files: BTreeMap<String, Node>,
+    pub from_files: BTreeMap<String, Node>,
     /// In Coolify, a value that a template gives a variable in one place counts everywhere.
-    of_template: BTreeMap<String, String>,
+    from_template: BTreeMap<String, String>,
     is_template: bool,
     /// The value of `COMPOSE_PROJECT_NAME` if nothing sets that variable.
     pub project_name: Option<String>,
     /// The names that the shell had a value for.
-    pub of_shell: BTreeSet<String>,
+    pub names_from_shell: BTreeSet<String>,
 }
 
 impl Translator<'_> {
@@ -37,7 +37,7 @@ impl Translator<'_> {
             let lists =
                 copy.entries_of("services").iter().flat_map(|(_, service)| service.items_of("environment"));
             for (name, value) in lists.filter_map(|item| item.text()?.split_once('=')) {
-                self.variables.of_template.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+                self.variables.from_template.entry(name.to_owned()).or_insert_with(|| value.to_owned());
             }
         }
 
@@ -86,7 +86,8 @@ impl Translator<'_> {
         if problems.is_empty() { Ok(done + rest) } else { Err(problems) }
     }
 
-    /// The value of what is between the braces.
+    /// Evaluates the text between `${` and `}`: a name, and optionally `-default`, `+replacement` or `?message`.
+    /// `depth` counts the expressions around this one.
     fn evaluate(&mut self, expression: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
         let (name, rest) = expression.split_at(name_length(expression));
         // With a colon, an empty value counts as not set.
@@ -107,22 +108,25 @@ impl Translator<'_> {
             current = None;
         }
 
-        let value = match (operator.split_at_checked(1), current) {
-            (Some(("+", other)), Some(_)) => self.interpolate(other, depth + 1)?,
+        let sign_and_argument = operator.split_at_checked(1);
+        let value = match (sign_and_argument, current) {
+            (Some(("+", replacement)), Some(_)) => self.interpolate(replacement, depth + 1)?,
             (Some(("+", _)), None) => String::new(),
             (_, Some(value)) => value,
             (Some(("-", default)), None) => {
                 let value = self.interpolate(default, depth + 1)?;
+                // In a template of Coolify, a default also counts for the other uses of the variable.
                 if self.variables.is_template {
-                    self.variables.of_template.entry(name.to_owned()).or_insert_with(|| value.clone());
+                    self.variables.from_template.entry(name.to_owned()).or_insert_with(|| value.clone());
                 }
                 value
             }
-            (Some((_, why)), None) => {
-                let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
+            // Only `?message` is left.
+            (Some((_, message)), None) => {
+                let why = if message.is_empty() { String::new() } else { format!(" ({message})") };
                 return Err([ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"))].into());
             }
-            (None, None) => match self.variables.of_template.get(name) {
+            (None, None) => match self.variables.from_template.get(name) {
                 Some(value) => value.clone(),
                 None => {
                     let advice = format!("; add {name}=VALUE to .env, or {name}= to leave it empty");
@@ -131,14 +135,14 @@ impl Translator<'_> {
             },
         };
 
-        self.spend(value.len()).map_err(ValueProblem::only)?;
+        self.charge_bytes(value.len()).map_err(ValueProblem::only)?;
         Ok(self.secrets.hide_variable(name, value))
     }
 
     /// The value of a variable, if it is set.
     pub(crate) fn variable(&mut self, name: &str) -> Result<Option<String>, String> {
-        let copied = self.variables.of_files.get(name).and_then(Node::text).map_or(0, str::len);
-        self.spend(copied)?;
+        let copied = self.variables.from_files.get(name).and_then(Node::text).map_or(0, str::len);
+        self.charge_bytes(copied)?;
 
         // A stranger's file must not get the token of this very command.
         if let Some(value) = self.input.folder.variable(name)
@@ -149,11 +153,11 @@ impl Translator<'_> {
             if name == "PWD" {
                 return Ok(Some(".".to_owned()));
             }
-            self.variables.of_shell.insert(name.to_owned());
+            self.variables.names_from_shell.insert(name.to_owned());
             return Ok(Some(value));
         }
 
-        match self.variables.of_files.get(name) {
+        match self.variables.from_files.get(name) {
             Some(Node { value: Value::Invalid(_), at, .. }) => Err(format!(
                 "the value of {name} at {}:{} needs a variable that is not set; if its $ is text, use single quotes",
                 at.file, at.line
@@ -188,18 +192,19 @@ impl Translator<'_> {
         Some(self.secrets.generate(name, format))
     }
 
-    /// Reads a file of variables. Each one is known to the lines below it, and stays in `of_files`.
+    /// Reads a file such as `.env`, and returns its variables. Each variable is also added to those of the project, so
+    /// that later lines can use it.
     pub(crate) fn read_variables(&mut self, text: &str, start: &At, quoting: Quoting) -> Vec<(String, Node)> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-        let is_text = !text.contains(MARK);
+        let is_binary = text.contains(MARK);
 
         let mut variables = Vec::new();
         let mut rest = text.as_str();
         let mut line = 1;
         while !rest.is_empty() {
             let at = start.on(line);
-            let may_continue = is_text && variables.len() < ENTRIES_MAX;
-            let statement = if may_continue { next_statement(rest, quoting) } else { None };
+            let is_refused = is_binary || variables.len() >= ENTRIES_MAX;
+            let statement = if is_refused { None } else { next_statement(rest, quoting) };
             let Some(statement) = statement else {
                 self.refuse(
                     &at,
@@ -215,6 +220,7 @@ impl Translator<'_> {
             let Some(name) = statement.name else { continue };
             let value = match statement.template {
                 Some(template) => self.interpolate(&template, 0).map_or_else(Value::Invalid, Value::Text),
+                // A name without a value takes the value that this variable has elsewhere.
                 None => match self.variable(name) {
                     Ok(Some(text)) => Value::Text(text),
                     Ok(None) => continue,
@@ -222,7 +228,7 @@ impl Translator<'_> {
                 },
             };
             let node = Node::new(&at, value);
-            self.variables.of_files.insert(name.to_owned(), node.clone());
+            self.variables.from_files.insert(name.to_owned(), node.clone());
             yaml::set(&mut variables, name.to_owned(), node);
         }
         variables
@@ -246,7 +252,7 @@ struct Statement<'a> {
     rest: &'a str,
 }
 
-/// The statement that a text begins with; none if it is invalid.
+/// Parses the first statement of a file of variables. Returns `None` if it is invalid.
 fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
     let (whole_line, rest) = text.split_once('\n').unwrap_or((text, ""));
     let line = whole_line.trim_start();
@@ -265,6 +271,7 @@ fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
 
     let mut statement = Statement { name: Some(name), template: None, rest };
     let Some(value) = value else { return Some(statement) };
+    // A raw value is not interpolated, so its dollar signs are escaped.
     if quoting == Quoting::Raw {
         statement.template = Some(value.replace('$', "$$"));
         return Some(statement);

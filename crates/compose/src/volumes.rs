@@ -3,7 +3,7 @@
 use crate::{
     Translator,
     extension::is_renamed,
-    mounts::below,
+    mounts::path_below,
     name_of,
     project::Project,
     toml_tree::{Key, Table, Toml},
@@ -25,6 +25,7 @@ struct ServiceMount {
 }
 
 impl Translator<'_> {
+    /// Makes one `[[volumes]]` table for each source that the services mount.
     pub(crate) fn volumes(&mut self, project: &Project, services: &mut [Service]) -> Vec<Table> {
         let mut mounts = Vec::new();
         for (service_index, service) in services.iter().enumerate() {
@@ -38,19 +39,21 @@ impl Translator<'_> {
         }
 
         self.name_volumes(project, &mut mounts);
-        self.drop_inner(&mut mounts);
+        self.drop_nested_mounts(&mut mounts);
         share_folders(&mut mounts);
-        self.keep_data(project, services, &mounts);
+        self.refuse_lost_data(project, services, &mounts);
 
-        // A named volume keeps its name, whatever else is mounted.
-        mounts.sort_by_key(|user| !matches!(user.mount.source, Source::Named(_)));
+        // Named volumes come first, so that a conflict of names is reported at the other volume.
+        let (named, unnamed): (Vec<_>, Vec<_>) =
+            mounts.into_iter().partition(|user| matches!(user.mount.source, Source::Named(_)));
+        let mut remaining = [named, unnamed].concat();
 
         let mut names = BTreeSet::new();
         let mut tables = Vec::new();
-        while let Some(ServiceMount { mount: first, .. }) = mounts.first().cloned() {
-            let users: Vec<_> = mounts.extract_if(.., |user| user.mount.source == first.source).collect();
+        while let Some(ServiceMount { mount: first, .. }) = remaining.first().cloned() {
+            let users: Vec<_> = remaining.extract_if(.., |user| user.mount.source == first.source).collect();
 
-            // A number in its name could give a volume the data of another one after an edit.
+            // Equal names are refused and not numbered, because an edit could then swap the data of two volumes.
             let name = name_of(first.source.text());
             if !names.insert(name.clone()) {
                 self.refuse(&first.at, format!("another volume is named {name} too; rename one"));
@@ -86,7 +89,8 @@ impl Translator<'_> {
                 let default = services[first.service_index].volume_size;
                 let advice = "To change it, add `x-holdfast: { size: 20Gi }` to a named volume";
                 self.note(at, format!("volumes get the default size of {default}. {advice}"));
-                Key::new("size", Toml::text(default), at).with("a default: it can grow, and never shrinks")
+                Key::new("size", Toml::text(default), at)
+                    .with_comment("a default: it can grow, and never shrinks")
             }
         };
 
@@ -98,7 +102,7 @@ impl Translator<'_> {
     }
 
     /// What a folder becomes depends on its files and on other mounts. A change of these must not take its data away.
-    fn keep_data(&mut self, project: &Project, services: &[Service], mounts: &[ServiceMount]) {
+    fn refuse_lost_data(&mut self, project: &Project, services: &[Service], mounts: &[ServiceMount]) {
         for (volume, process, path) in &self.input.deployed.mounts {
             let Some(index) = services.iter().position(|service| service.name == *process) else { continue };
             let Some(at) = services[index].targets.get(path) else { continue };
@@ -132,7 +136,7 @@ impl Translator<'_> {
             let Source::Named(key) = &mount.source else { continue };
             let declared = project.root.get("volumes").and_then(|all| all.get(key));
             if let Some(name) = declared.and_then(|declared| declared.get("name")) {
-                self.plain(name);
+                self.plain_text(name);
             }
 
             let VolumeName { name, has_prefix } = volume_name(project, key, declared);
@@ -144,7 +148,7 @@ impl Translator<'_> {
     }
 
     /// One volume cannot be in another. The outer one keeps the data of an inner one that is not shared.
-    fn drop_inner(&mut self, mounts: &mut Vec<ServiceMount>) {
+    fn drop_nested_mounts(&mut self, mounts: &mut Vec<ServiceMount>) {
         let all_mounts = mounts.clone();
         mounts.retain(|ServiceMount { service_index, mount }| {
             let is_shared = all_mounts.iter().filter(|other| other.mount.source == mount.source).count() > 1;
@@ -168,7 +172,7 @@ impl Translator<'_> {
     }
 
     fn declared_size(&mut self, declared: &Node) -> Option<Toml> {
-        self.known_keys(declared, "volumes", "name external driver driver_opts");
+        self.check_keys(declared, "volumes", "name external driver driver_opts");
         if declared.get("driver_opts").is_some()
             || declared.text_of("driver").is_some_and(|driver| driver != "local")
         {
@@ -180,13 +184,13 @@ impl Translator<'_> {
         if declared.get("external").is_some_and(|external| external.text() != Some("false")) {
             self.note(&declared.at, "an external volume becomes a new, empty one");
         }
-        self.parsed(declared.get("x-holdfast")?.get("size"), value_syntax::size).map(Toml::text)
+        self.parse_or_refuse(declared.get("x-holdfast")?.get("size"), value_syntax::size).map(Toml::text)
     }
 }
 
 /// Whether `outer` is writable and has the target of `inner` below its own.
 fn encloses(outer: &Mount, inner: &Mount) -> bool {
-    !outer.is_read_only && below(&inner.target, &outer.target).is_some_and(|rest| !rest.is_empty())
+    !outer.is_read_only && path_below(&inner.target, &outer.target).is_some_and(|rest| !rest.is_empty())
 }
 
 /// What identifies a named volume within its environment.
@@ -231,7 +235,7 @@ fn share_folders(mounts: &mut [ServiceMount]) {
 
     for ServiceMount { mount, .. } in mounts {
         let Source::Folder(path) = &mount.source else { continue };
-        let outermost = folders.iter().find_map(|outer| Some((outer, below(path, outer)?)));
+        let outermost = folders.iter().find_map(|outer| Some((outer, path_below(path, outer)?)));
         if let Some((outer, rest)) = outermost
             && !rest.is_empty()
         {
@@ -241,7 +245,8 @@ fn share_folders(mounts: &mut [ServiceMount]) {
     }
 }
 
-/// The keys of a volume that say who mounts it.
+/// Makes the keys of a volume that say which processes mount it. In the long form, this also marks a writing process
+/// with one instance as `unique`.
 fn users_of(users: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
     // One process that mounts all of the volume for writing gets the short form.
     if let [ServiceMount { service_index, mount }] = users
@@ -260,7 +265,7 @@ fn users_of(users: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
         let service = &mut services[*service_index];
         if !mount.is_read_only && has_one_instance(service) && !service.has("unique") {
             let why = "as in Compose, two releases never write to a volume at once";
-            service.keys.push(Key::new("unique", Toml::raw(true), &mount.at).with(why));
+            service.keys.push(Key::new("unique", Toml::raw(true), &mount.at).with_comment(why));
         }
 
         let mut table = vec![("process", Toml::text(&service.name)), ("path", Toml::text(&mount.target))];

@@ -244,6 +244,7 @@ impl Open {
 }
 
 impl Builder {
+    /// Adds one event of the YAML parser to the tree.
     fn take(&mut self, event: Event<'_>, at: &At) -> Result<(), String> {
         match event {
             Event::DocumentStart { .. } if self.root.is_some() => {
@@ -252,9 +253,10 @@ impl Builder {
             Event::Scalar { value, .. } if value.contains(MARK) => return Err("a NUL character".into()),
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let is_key = self.open.last().is_some_and(Open::expects_key);
-                let is_text = is_key || tag.as_deref().and_then(Tag::core_suffix) == Some("str");
-                let is_plain = matches!(style, ScalarStyle::Plain { .. }) && !is_text;
-                let value = if is_plain { plain(&value) } else { Value::Text(value.into_owned()) };
+                let is_tagged_as_text = tag.as_deref().and_then(Tag::core_suffix) == Some("str");
+                let is_quoted = !matches!(style, ScalarStyle::Plain { .. });
+                let is_verbatim = is_key || is_tagged_as_text || is_quoted;
+                let value = if is_verbatim { Value::Text(value.into_owned()) } else { plain(&value) };
 
                 let scalar = Open::new(at, value, anchor_id, tag.as_deref())?;
                 self.close(scalar)?;

@@ -9,6 +9,7 @@ use super::{
 /// The oldest Go 1.x that is used. It compiles an older module with the semantics that its `go.mod` declares.
 const MINOR_MIN: u32 = 26;
 
+/// Writes a Dockerfile that builds all main packages of a Go module, and runs one of them.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let module = source.text("go.mod")?;
     let minor = minor_version(source, &module)?;
@@ -31,6 +32,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
         }
     };
 
+    // Modules cannot be downloaded ahead of the source if they are vendored, or replaced by local directories.
     let download = if source.has("vendor") || module.contains("=> .") {
         ""
     } else {

@@ -54,7 +54,7 @@ const OTHER_LANGUAGES: &str =
 /// Writes a Dockerfile for the project in `directory`, which is relative to the folder and may be empty.
 ///
 /// # Errors
-/// The project is not recognised. The text says what was looked for, and the way on.
+/// The project is not recognised. The text says what was looked for, and what to do.
 pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, String> {
     let source = Source::open(folder, directory)?;
     if let Some(file) = source.present(OTHER_LANGUAGES).first() {

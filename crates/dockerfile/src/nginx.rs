@@ -25,7 +25,8 @@ pub(super) fn static_folder(source: &Source<'_>) -> Generated {
 }
 
 impl Site {
-    /// `origin` stands before the site's directory in the `COPY` instruction.
+    /// Writes the stage that serves this site with nginx. `origin` is put before the site's directory in the `COPY`
+    /// instruction, as in `--from=base /app/`.
     pub fn stage(&self, origin: &str) -> String {
         let Self { directory, hashed, fallback } = self;
         let hashed = match hashed {

@@ -21,6 +21,7 @@ enum Output {
     Server(String),
 }
 
+/// Writes a Dockerfile for a project with a `package.json`.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let text = source.text("package.json")?;
     let json =
@@ -74,6 +75,8 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     Ok(Generated::new(format!("{title} {kind}, built with {program} on Node.js {version}"), &stages, notes))
 }
 
+/// Decides whether a project is a static site or a server. `framework` is the package of its framework, or empty.
+/// Returns `None` if there is no way to start the project.
 fn output(source: &Source<'_>, package: &Package, framework: &str) -> Result<Option<Output>, String> {
     let mut config = String::new();
     for extension in ["js", "mjs", "ts", "mts"] {
@@ -180,7 +183,7 @@ fn start_script(source: &Source<'_>, package: &Package) -> Option<String> {
     }
 }
 
-/// The instructions from the first `COPY` on.
+/// Writes the instructions that install the dependencies, build the project and start it.
 fn stages(
     source: &Source<'_>,
     package: &Package,
@@ -191,16 +194,18 @@ fn stages(
     let needs_source = package.install_needs_source(source)?;
 
     // The source is copied after the installation, unless the installation reads it.
-    let inputs = if needs_source { COPY_SOURCE.to_owned() } else { copy_install_inputs(source, installer) };
-    let copy = if needs_source { "" } else { COPY_SOURCE };
+    let copy_before =
+        if needs_source { COPY_SOURCE.to_owned() } else { copy_install_inputs(source, installer) };
+    let copy_after = if needs_source { "" } else { COPY_SOURCE };
 
     let has_build = package.script("build").is_some();
-    let build = if has_build { build_step(package, installer, copy) + "\n" } else { copy.to_owned() };
+    let build =
+        if has_build { build_step(package, installer, copy_after) + "\n" } else { copy_after.to_owned() };
 
     let script = match output {
         Output::Site(site) => {
             let serve = site.stage("--from=base /app/");
-            return Ok(format!("{inputs}{install_all}{build}\n{serve}"));
+            return Ok(format!("{copy_before}{install_all}{build}\n{serve}"));
         }
         Output::Server(script) => script,
     };
@@ -214,16 +219,17 @@ fn stages(
 
     if needs_source || runs_development_tool(source, package, script)? {
         return Ok(format!(
-            "{inputs}# The image keeps devDependencies, because the project's scripts use them.\n{install_all}{run}{build}"
+            "{copy_before}# The image keeps devDependencies, because the project's scripts use them.\n{install_all}{run}{build}"
         ));
     }
     if !has_build {
-        return Ok(format!("{inputs}{install_production}{run}{copy}"));
+        return Ok(format!("{copy_before}{install_production}{run}{copy_after}"));
     }
 
-    let build_and_clean = build_step(package, installer, copy) + " && rm -rf node_modules .next/cache\n";
+    let build_and_clean =
+        build_step(package, installer, copy_after) + " && rm -rf node_modules .next/cache\n";
     Ok(format!(
-        "{inputs}\nFROM base AS build\n{install_all}{build_and_clean}\n# The final image has no devDependencies.\n\
+        "{copy_before}\nFROM base AS build\n{install_all}{build_and_clean}\n# The final image has no devDependencies.\n\
          FROM base\n{install_production}{run}COPY --from=build --chown=node:node /app ./\n"
     ))
 }

@@ -66,6 +66,7 @@ const LOCK_FILES: [(&str, &str); 3] =
     [("pnpm", "pnpm-lock.yaml"), ("yarn", "yarn.lock"), ("npm", "package-lock.json npm-shrinkwrap.json")];
 
 impl Installer {
+    /// Finds the package manager of a project and its version. `node` is the version of Node.js in the image.
     pub fn detect(source: &Source<'_>, package: &Package, node: &str) -> Result<Self, String> {
         let name = manager_name(source, package);
         let Some((program, lock_files)) = LOCK_FILES.into_iter().find(|(program, _)| *program == name) else {
@@ -77,6 +78,9 @@ impl Installer {
 
         // A lock file that is too large to read gives no hint about the version.
         let lock = lock_file.and_then(|name| source.text(name).ok()).unwrap_or_default();
+
+        // These are the major versions that suit the project, with the preferred one first. The last four arms are for
+        // pnpm.
         let majors = match program {
             "npm" => "11 10 12",
             "yarn" if lock.contains("__metadata:\n  version: 6") => "3",
@@ -98,6 +102,7 @@ impl Installer {
         let major = numbers(&version)[0];
 
         let setup = match (program, major) {
+            // The npm that comes with Node.js will do, unless the project asks for a particular version.
             ("npm", ..12) if range.starts_with(['*', '>']) => String::new(),
             ("pnpm", _) => install_globally("pnpm", &version) + PNPM_SETTINGS,
             ("yarn", 2..) => {

@@ -57,6 +57,7 @@ struct Installer {
     listed: BTreeSet<String>,
 }
 
+/// Writes a Dockerfile for a Python project.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let pyproject: Value = toml::from_str(&source.text("pyproject.toml")?)
         .map_err(|error| format!("pyproject.toml is not valid TOML: {}", error.message()))?;
@@ -179,6 +180,7 @@ fn package_name(requirement: &str) -> String {
         .collect()
 }
 
+/// Describes how a Django project runs. `listed` has the names of its declared dependencies.
 fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String> {
     // A formatter may have put the value on the line after its name.
     let manage = source.text("manage.py")?.replace(",\n", ",");
@@ -189,7 +191,8 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
 
     let package = module.split('.').next().unwrap_or(module);
     let mut command = source.procfile_command.clone().unwrap_or_else(|| format!("{GUNICORN} {package}.wsgi"));
-    // Settings often need the app's secrets, which a build does not have.
+
+    // Static files are collected at the start and not in the build, because settings often need the app's secrets.
     let needs_static_files = listed.contains("whitenoise") || settings.contains("ManifestStatic");
     if needs_static_files && !command.contains("collectstatic") {
         command = format!("python manage.py collectstatic --noinput && {command}");
@@ -219,6 +222,7 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
     let instructions = format!(
         "# These settings add what production needs to those of the project.\n{}\
          ENV PYTHONPATH=/opt/python DJANGO_SETTINGS_MODULE=holdfast_settings\n",
+        // The instruction ends with the path, so the `mkdir` after it becomes a second command.
         write_file(
             "/opt/python/holdfast_settings.py && mkdir /opt/python/static",
             &format!("from {module} import *\n{DJANGO_SETTINGS}")

@@ -231,7 +231,8 @@ impl OutlineReader {
         self.last_line = line;
     }
 
-    /// Notes what a statement needs, and returns which of its errors are tolerated.
+    /// Records in the outline what a statement of the dump needs. Returns which errors of that statement are tolerated,
+    /// or `None` if it must succeed.
     fn note(&mut self, statement: Statement<'_>, line: u64) -> Option<Tolerance> {
         let connected = self.outline.database_at(line).to_owned();
         let database = self.database(&connected);
@@ -254,13 +255,14 @@ impl OutlineReader {
                 Some(Tolerance::Any)
             }
             Kind::DatabaseSetting(name) => {
+                // The lookup adds the database to the outline if it is new.
                 self.database(name);
                 Some(Tolerance::Reported)
             }
             Kind::Unsupported => Some(Tolerance::Reported),
-            Kind::Drop if database.has_content => Some(Tolerance::Undefined),
-            // The database has nothing of the dump yet.
-            Kind::Drop => Some(Tolerance::Any),
+            // While the database has nothing of the dump, it does not matter why a `DROP` fails.
+            Kind::Drop if !database.has_content => Some(Tolerance::Any),
+            Kind::Drop => Some(Tolerance::Undefined),
             Kind::CreateSchema => Some(Tolerance::DuplicateSchema),
             Kind::CreateExtension { name, schema } => self.note_extension(&connected, name, schema),
             Kind::Content => {

@@ -168,6 +168,8 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Plans the creation of the dump's extensions in the target, and leaves out those that belong to a hosting
+    /// platform.
     fn add_extensions(
         &mut self,
         source: Source<'_>,
@@ -177,7 +179,7 @@ impl Plan {
         let declared = &source.outline.declared_extensions;
         let wanted = target.with_requirements(declared);
 
-        // The outline also has those that the throw-away server could not create.
+        // The names come from the outline too, which has the extensions that the temporary server could not create.
         let mut names: BTreeSet<&String> = source.database.extensions.iter().collect();
         names.extend(extensions.iter().map(|extension| &extension.name));
         for name in names {
@@ -201,7 +203,8 @@ impl Plan {
                 Some(available) if available.is_trusted => Creator::Importer,
                 Some(_) => return Err(Refusal::UndeclaredExtension(name)),
             };
-            if !is_plain_name(&schema) || (schema.starts_with("pg_") && schema != "pg_catalog") {
+            let is_reserved_schema = schema.starts_with("pg_") && schema != "pg_catalog";
+            if !is_plain_name(&schema) || is_reserved_schema {
                 return Err(Refusal::UnusualName(schema));
             }
 

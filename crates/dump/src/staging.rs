@@ -120,7 +120,7 @@ impl Plan {
         sql
     }
 
-    /// Creates the extensions in the empty database. It runs as [`Session::Staged`].
+    /// Returns the SQL that creates the extensions in the empty database. That SQL runs as [`Session::Staged`].
     pub fn create_extensions(&self) -> String {
         let mut sql = String::new();
         for extension in &self.extensions {
@@ -132,6 +132,7 @@ impl Plan {
             if let Some(schema) = platforms::second_schema(&extension.name) {
                 sql += &format!("create schema if not exists {schema} authorization app_import;\n");
             }
+            // The role `none` is the session's own user, which is the superuser.
             let role = match extension.creator {
                 Creator::Superuser => "none",
                 Creator::Importer => "app_import",
@@ -141,7 +142,8 @@ impl Plan {
             );
         }
 
-        // pg_cron can exist only in the database of the name `app`, so it is created after the exchange.
+        // pg_cron is skipped. It can exist only in the database named `app`, so it is created once this database has
+        // replaced that one.
         sql += "set search_path = public;\n";
         for name in &self.declared_extensions {
             if name != platforms::CRON {
@@ -149,6 +151,7 @@ impl Plan {
             }
         }
 
+        // The importer must be able to restore the rows and sequences that some extensions keep in their own tables.
         sql + &format!(
             "reset search_path;
 select format('grant %s on %s to app_import', case relkind when 'S' then 'update' else 'insert' end, pg_class.oid::regclass)

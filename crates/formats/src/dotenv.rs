@@ -199,8 +199,9 @@ pub fn left_out(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| line.strip_prefix("# ")?.strip_suffix(LEFT_OUT))
 }
 
-/// Parses a quoted value like a shell; gives it and the text after its line. In double quotes `\n` is a line end, as for all
-/// parsers except a shell.
+/// Parses a quoted value as a shell does. Returns the value, and the text after the line on which it ends.
+///
+/// Unlike a shell, and like all other parsers, this reads `\n` in double quotes as a line end.
 fn word(text: &str) -> Result<(String, &str), &'static str> {
     let mut value = String::new();
     let mut quote = None;

@@ -66,6 +66,7 @@ enum Key {
 }
 
 impl Builder {
+    /// Adds one event of the YAML parser to the document.
     fn take(&mut self, event: Event<'_>, at: Marker) -> Result<(), String> {
         match event {
             Event::DocumentStart { .. } if self.root.is_some() => {
@@ -79,7 +80,7 @@ impl Builder {
                     return self.check_key();
                 }
 
-                // A tag decides before quotes do.
+                // A tag says whether the scalar is text. Without a tag, a quoted scalar is text.
                 let is_text = match core_tag(tag.as_deref())? {
                     Some(name) => name == "str",
                     None => !is_plain,

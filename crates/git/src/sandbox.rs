@@ -68,7 +68,8 @@ pub(crate) async fn run(mut command: Command, folder: Option<&Path>, secret: &st
     Ok(Output { status: child.wait().await?, stdout, stderr })
 }
 
-/// Starts a command under Landlock. This takes a thread of its own, because Landlock restricts the calling thread for good.
+/// Starts a command under Landlock. This takes a thread of its own, because Landlock restricts the calling thread for
+/// good.
 fn spawn_restricted(command: &mut Command, folder: Option<&Path>) -> io::Result<Child> {
     let runtime = tokio::runtime::Handle::current();
     std::thread::scope(|scope| {

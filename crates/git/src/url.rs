@@ -34,7 +34,8 @@ impl std::str::FromStr for RepositoryUrl {
             _ => text.to_owned(),
         };
         let parsed = Url::parse(&as_url).map_err(|_| FORMS)?;
-        if !parsed.host_str().is_some_and(is_word) || parsed.path().len() < 2 {
+        let has_repository_path = parsed.path().len() >= 2;
+        if !parsed.host_str().is_some_and(is_word) || !has_repository_path {
             return Err(FORMS);
         }
 

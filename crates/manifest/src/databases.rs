@@ -18,7 +18,7 @@ const DATABASES_MAX: usize = 8;
 /// The last checkpoint of a busy database can take this long.
 const STOP_GRACE: &str = "60s";
 
-/// Replaces `[databases]` by what it stands for.
+/// Replaces each table in `[databases]` by a process, a volume, two generated secrets, and a variable for its clients.
 pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
     let Some(section) = take(root, "databases") else { return };
     let Some(databases) = section.get_ref().as_table().filter(|databases| has_valid_shape(databases)) else {

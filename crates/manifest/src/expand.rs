@@ -288,14 +288,17 @@ fn explicit_source(named: &Value<'_>) -> Option<VolumeSource> {
     Some(VolumeSource { name: named.get_ref().as_str()?.to_owned(), is_explicit: true })
 }
 
-/// Lets a task see the volumes of a process, so that it never works on a copy that is thrown away. The task joins the
-/// shared volumes, and gets a `volumes_from` for the others.
+/// Gives the task `name` the volumes of the process `source`, so that the task does not write to files that are thrown
+/// away. The task gets its own mount of each shared volume, and `volumes_from` for the volumes that only the process
+/// has.
 fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report: &mut Report<'_>) {
     let process = source.name.as_str();
-    let mut has_own = false;
+
+    // An exclusive volume names its `process`, and a shared volume has a list of `mounts`.
+    let mut has_exclusive = false;
     let mut has_shared = false;
     for volume in elements(get(root, "volumes")) {
-        has_own |= text_at(volume, "process") == Some(process);
+        has_exclusive |= text_at(volume, "process") == Some(process);
 
         let Some(DeValue::Array(mounts)) = get(volume, "mounts").map(Value::get_mut) else { continue };
         let mounts_of_process = mounts.iter().filter(|mount| text_at(mount, "process") == Some(process));
@@ -315,15 +318,17 @@ fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report:
     }
 
     let Some(task) = get(root, "tasks").and_then(|tasks| get(tasks, name)) else { return };
-    if has_own && !source.is_explicit && task.get_ref().get("schedule").is_some() {
+    let is_scheduled = task.get_ref().get("schedule").is_some();
+    if has_exclusive && is_scheduled && !source.is_explicit {
         let problem = format!(
             "{name} is like {process}, which has a volume; write volumes_from = \"{process}\" to stop {process} for \
              each run and use its volumes, or volumes_from = false to run without them"
         );
         report.at(&task.span(), problem);
-    } else if has_own && task.get_ref().get(VOLUMES_FROM).is_none() {
+    } else if has_exclusive && task.get_ref().get(VOLUMES_FROM).is_none() {
         insert_text(task, VOLUMES_FROM, process);
-    } else if !has_own && has_shared {
+    } else if !has_exclusive && has_shared {
+        // The task's own mounts give it all volumes, so the process need not be stopped for it.
         take(task, VOLUMES_FROM);
     }
 }

@@ -67,11 +67,13 @@ pub fn absolute_reference(reference: &str, home: &Path) -> String {
     path.map_or_else(|| reference.to_owned(), |path| format!("oci:{}", path.display()))
 }
 
-/// Reports the errors of an expanded tree, and returns what could be read of it.
+/// Deserializes and validates an expanded tree, and adds all errors to `report`. Returns as much of the manifest as
+/// could be read.
 fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
     let spans = Spans::of(&tree);
     let mut removed = Removed::default();
 
+    // Serde stops at its first error. To find the next one, the refused value is removed and the tree is read again.
     let manifest = loop {
         let error = match deserialize(&tree) {
             Ok(manifest) => break manifest,
@@ -86,8 +88,15 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
         }
 
         if error.message() == "missing field `app`" {
+            // A stand-in for the name lets the other keys be checked.
             insert_text(&mut tree, "app", "app");
-        } else if report.is_full() || span == tree.span() || !removed.remove(&mut tree, "", &span) {
+            continue;
+        }
+        if report.is_full() || span == tree.span() {
+            return None;
+        }
+        let has_removed = removed.remove(&mut tree, "", &span);
+        if !has_removed {
             return None;
         }
     };
@@ -98,7 +107,7 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
             continue;
         }
 
-        // An error in what a database was expanded to gets the path of the short form, which the user has written.
+        // If the value comes from `[databases]`, the error names that table, and not the process that was made from it.
         let span = spans.around(&path);
         if let Some(span) = &span
             && let Some(written_path) = report.path_at(span)

@@ -94,8 +94,9 @@ fn health(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Health> {
         count => Some(count),
     };
 
-    // Docker gives up after the start period and the retries. Agents add the time of declared retries themselves, so only
-    // that of the default ones is added here. Agents check a starting instance more often, so no deploy waits for an interval.
+    // Docker gives up after the start period and the retries. Agents add the time of declared retries themselves, so
+    // only that of the default ones is added here. Agents check a starting instance more often, so no deploy waits for
+    // an interval.
     let retrying_ms = if retries.is_some() { 0 } else { u64::from(DEFAULT_RETRIES) * interval_ms };
     let grace = DurationMs::from_ms(capped_ms(check.start_period) + retrying_ms);
 
@@ -132,7 +133,8 @@ fn health_command(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Vec
     Some(command)
 }
 
-/// An interval or a timeout in milliseconds. Each check starts a process, so an image cannot ask for less than a second.
+/// An interval or a timeout in milliseconds. Each check starts a process, so an image cannot ask for less than a
+/// second.
 fn wait_ms(nanoseconds: u64) -> u64 {
     if nanoseconds == 0 { DEFAULT_WAIT_MS } else { capped_ms(nanoseconds).max(1000) }
 }

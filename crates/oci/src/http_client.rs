@@ -78,7 +78,8 @@ struct Request<'a> {
 const REDIRECTS: usize = 5;
 
 impl Endpoint {
-    /// The registry of a reference.
+    /// Creates the client for the registry that a reference names. If an operator has approved the reference, that
+    /// registry is allowed even in a private network.
     pub(crate) fn of_registry(
         name: &RegistryName,
         registries: &Registries,
@@ -96,6 +97,7 @@ impl Endpoint {
             )
         })?;
 
+        // A registry on this machine is tried with plain HTTP first, unless it has a certificate authority configured.
         let is_loopback = name.is_loopback() && !setting.http;
         let uses_tls = is_loopback && !setting.authorities.is_empty();
         let policy = match trust {

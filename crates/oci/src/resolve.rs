@@ -97,7 +97,7 @@ pub async fn resolve(
         };
         match pause {
             Some(pause) if Instant::now() + pause < deadline => sleep(pause).await,
-            _ => return Err(error.into()),
+            _ => return Err(error),
         }
     }
 }

@@ -240,7 +240,8 @@ impl Source {
         Ok(())
     }
 
-    /// Checks and writes bytes. The first `bytes_to_skip` of a stream were written earlier, and that number is counted down.
+    /// Checks and writes bytes. The first `bytes_to_skip` of a stream were written earlier, and that number is counted
+    /// down.
     async fn write(
         &self,
         bytes: &[u8],

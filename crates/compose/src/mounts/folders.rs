@@ -3,7 +3,7 @@
 //! A folder that a service may write to is a volume, which its files fill once. Any other folder is read-only. A few small
 //! text files are listed in the manifest, where passwords in them become secrets. Anything else is sent as a layer.
 
-use super::{Extras, FILE_ENDINGS, Item, ProjectFile, below, has_ending, is_directory};
+use super::{Extras, FILE_ENDINGS, Item, ProjectFile, has_ending, is_directory, path_below};
 use crate::{
     Entry, Translator, name_of,
     passwords::has_word,
@@ -50,8 +50,9 @@ impl Listing {
 }
 
 impl Translator<'_> {
-    /// A directory becomes a read-only folder or a volume, unless the image is built from it.
-    pub(super) fn directory(
+    /// Translates a mount of the directory `path`. It is added to `extras` as a folder, and is also returned as the
+    /// source of a volume if a service writes to it. A directory that contains the build's `context` is not mounted.
+    pub(super) fn mount_directory(
         &mut self,
         project: &Project,
         item: &Item,
@@ -60,7 +61,7 @@ impl Translator<'_> {
         extras: &mut Extras,
     ) -> Option<Source> {
         let at = &item.node.at;
-        if context.is_some_and(|context| below(context, &path).is_some()) {
+        if context.is_some_and(|context| path_below(context, &path).is_some()) {
             let text = format!(
                 "{path} is not mounted: the image is built from it, and must have its files. What the app writes \
                  there is lost at a restart; mount a volume for that"
@@ -69,7 +70,8 @@ impl Translator<'_> {
             return None;
         }
 
-        // All that mount a part of a volume bring the whole folder, because any of them may start first.
+        // If the path is inside a volume, the volume's whole folder is sent. Any service that mounts a part of the
+        // volume may start first, and must then fill all of it.
         let volume_root = self.volume_folder(project, &path);
         let root = volume_root.as_deref().unwrap_or(&path);
 
@@ -88,7 +90,7 @@ impl Translator<'_> {
             extras.folders.push(Key::new("", table, at));
         }
 
-        // A folder that no service writes to is no volume.
+        // A folder that no service writes to stays read-only, and needs no volume.
         let root = volume_root?;
         extras.filling.push(item.target.clone());
         if !is_empty {
@@ -102,7 +104,7 @@ impl Translator<'_> {
     }
 
     /// Pasted text has no files, so its folders are empty volumes. A mount that only makes sense with files is refused.
-    pub(super) fn pasted_directory(
+    pub(super) fn mount_pasted_directory(
         &mut self,
         project: &Project,
         item: &Item,
@@ -112,7 +114,7 @@ impl Translator<'_> {
         let at = &item.node.at;
         let is_file = has_ending(FILE_ENDINGS, &path) && !is_directory(&item.node);
         if is_file || path == "." || self.volume_folder(project, &path).is_none() {
-            return self.accept(at, Err(pasted::no_mount(&item.source)));
+            return self.ok_or_refuse(at, Err(pasted::no_mount(&item.source)));
         }
         let text = format!(
             "{path} becomes a volume that starts empty; if the folder has files that the app needs, {}",
@@ -127,7 +129,7 @@ impl Translator<'_> {
     /// Refuses a file that is mounted into a folder which is a volume. It would pass for a file of that folder.
     pub(super) fn refuse_files_in_volumes(&mut self, extras: &Extras) {
         for (path, at) in &extras.single_files {
-            if let Some(volume) = extras.filling.iter().find(|volume| below(path, volume).is_some()) {
+            if let Some(volume) = extras.filling.iter().find(|volume| path_below(path, volume).is_some()) {
                 let text = format!(
                     "a volume is at {volume}, and a file cannot be mounted in one; move the file into that folder, or \
                      mount the folder with :ro"
@@ -137,20 +139,24 @@ impl Translator<'_> {
         }
     }
 
-    /// Puts the folder `root` into the manifest with its files.
+    /// Adds a small folder to the manifest, with the text of each file in `listing`. `root` is the folder's path in the
+    /// project.
     fn add_listed(&mut self, item: &Item, root: &str, listing: Listing, extras: &mut Extras) {
         let at = &item.node.at;
         let target = &item.target;
 
-        // An outer volume keeps what the app writes here.
-        let is_in_writable_mount =
-            extras.writable.iter().any(|outer| below(target, outer).is_some_and(|rest| !rest.is_empty()));
+        // An empty, writable folder inside another writable mount needs nothing: the outer volume keeps what is
+        // written.
+        let is_in_writable_mount = extras
+            .writable
+            .iter()
+            .any(|outer| path_below(target, outer).is_some_and(|rest| !rest.is_empty()));
         if listing.is_empty() && !item.is_read_only && is_in_writable_mount {
             return;
         }
 
         // This folder hides what an outer folder has at its path.
-        extras.files.retain(|(path, _)| below(path, target).is_none());
+        extras.files.retain(|(path, _)| path_below(path, target).is_none());
 
         let mut table = vec![("path", Toml::text(target))];
         if !listing.empty_directories.is_empty() {
@@ -162,11 +168,11 @@ impl Translator<'_> {
         extras.listed_files += listing.files.len();
         extras.listed_bytes += listing.bytes();
 
-        // `send` records each file as mounted by itself, which the files of a folder are not.
+        // Adding a file also records it in `single_files`. That list is for files outside folders, so it is cut back.
         let single_file_count = extras.single_files.len();
         for file in listing.files {
             let path = mounted_path(&file.path, root, target);
-            self.send(at, &path, file, extras);
+            self.add_project_file(at, &path, file, extras);
         }
         extras.single_files.truncate(single_file_count);
     }
@@ -208,54 +214,63 @@ impl Translator<'_> {
         if self.volume_folders.is_none() {
             self.volume_folders = Some(self.find_volume_folders(project));
         }
-        let outer = self.volume_folders.iter().flatten().filter(|outer| below(path, outer).is_some());
+        let outer = self.volume_folders.iter().flatten().filter(|outer| path_below(path, outer).is_some());
         outer.min_by_key(|outer| (*outer != ".", outer.len())).cloned()
     }
 
-    /// Finds the paths that a service writes to, and those through which another service reads what is written.
+    /// Finds the mounted folders that must be volumes. These are the folders that a service may write to, and the
+    /// read-only folders below which another service writes.
     fn find_volume_folders(&mut self, project: &Project) -> VolumeFolders {
         // Both sets hold a path with the index of the service that mounts it.
-        let mut written = BTreeSet::new();
-        let mut read = BTreeSet::new();
+        let mut writable = BTreeSet::new();
+        let mut read_only = BTreeSet::new();
         for (index, (name, service)) in project.services.iter().enumerate() {
             let context = service.get("build").map(build_context);
             for node in service.items_of("volumes") {
-                let Some(item) = self.item(&name_of(name), node) else { continue };
+                let Some(item) = self.parse_item(&name_of(name), node) else { continue };
 
                 let is_path = item.source.starts_with('.')
                     || item.source.contains('/')
                     || node.text_of("type") == Some("bind");
                 let path = resolve(&node.at.directory, &item.source);
-                let is_build_source = context.as_ref().is_some_and(|context| below(context, &path).is_some());
+                let is_build_source =
+                    context.as_ref().is_some_and(|context| path_below(context, &path).is_some());
                 if !is_path || is_build_source {
                     continue;
                 }
 
-                let paths = if item.is_read_only { &mut read } else { &mut written };
-                paths.insert((path, index));
+                if item.is_read_only {
+                    read_only.insert((path, index));
+                } else {
+                    writable.insert((path, index));
+                }
             }
         }
 
-        let mut folders: VolumeFolders = written.iter().map(|(path, _)| path.clone()).collect();
-        for (path, reader) in read {
+        let mut folders: VolumeFolders = writable.iter().map(|(path, _)| path.clone()).collect();
+        for (path, reader) in read_only {
+            // The set is sorted by path, so all paths below this one follow each other.
             let prefix = format!("{path}/");
-            let mut writes_below =
-                written.range((prefix.clone(), 0)..).take_while(|(inner, _)| inner.starts_with(&prefix));
-            // A file that is mounted by itself is read-only, with or without `:ro`.
-            let is_written = writes_below.any(|(inner, writer)| {
-                *writer != reader && !matches!(self.read(inner), Ok(Entry::File { .. }))
-            });
+            let mut writable_below =
+                writable.range((prefix.clone(), 0)..).take_while(|(inner, _)| inner.starts_with(&prefix));
+
+            // A mounted file does not count, because it is read-only with or without `:ro`.
+            let is_written = writable_below.any(|(inner, writer)| *writer != reader && !self.is_file(inner));
             if is_written {
                 folders.insert(path);
             }
         }
         folders
     }
+
+    fn is_file(&mut self, path: &str) -> bool {
+        matches!(self.read(path), Ok(Entry::File { .. }))
+    }
 }
 
 /// The path in the instance of what is at `path` in the folder `root`, which is mounted at `target`.
 fn mounted_path(path: &str, root: &str, target: &str) -> String {
-    format!("{target}/{}", below(path, root).unwrap_or_default())
+    format!("{target}/{}", path_below(path, root).unwrap_or_default())
 }
 
 /// The context of a `build`, relative to the project's folder.

@@ -161,7 +161,8 @@ impl Context {
         }
     }
 
-    /// Builds the context from the flags and the saved contexts. `app_here` is the app of the current directory.
+    /// Builds the context from the flags and the saved contexts. `announced` are the servers that the cluster has
+    /// announced, and `app_here` is the app of the current directory.
     fn compose(
         global: &Global,
         mut saved: SavedContexts,
@@ -200,6 +201,7 @@ impl Context {
             others.push(client_for(server, token.clone(), global)?);
         }
 
+        // Commands that a message suggests need these flags to reach the same servers.
         let flags = match other_context {
             Some(name) => format!(" --context {name}"),
             None if named == saved_servers => String::new(),

@@ -33,8 +33,8 @@ const NEW_MODE: RawMode = 0o644;
 
 /// Replaces a file if its content differs, and returns whether it did. The file keeps its mode and owner.
 ///
-/// The file is replaced in one step. If that is impossible, it is written in place, and a note says so once. The target of
-/// a link must be in the same directory, because repositories can have links that lead elsewhere.
+/// The file is replaced in one step. If that is impossible, it is written in place, and a note says so once. The target
+/// of a link must be in the same directory, because repositories can have links that lead elsewhere.
 ///
 /// # Errors
 /// The system refused, or a link leads elsewhere; the file is unchanged.
@@ -42,10 +42,11 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<bool> {
     replace_after(path, text, || Ok(()))
 }
 
-/// Like [`replace`], but calls `before_change` just before the file changes.
+/// Replaces a file if its content differs from `text`, and returns whether it did. `before_change` is called just
+/// before the file changes. See [`replace`] for how the file is written.
 ///
 /// # Errors
-/// As [`replace`], or the function has failed; the file is unchanged.
+/// The system refused, a link leads elsewhere, or `before_change` has failed. The file is then unchanged.
 pub fn replace_after(
     path: &Path,
     text: &[u8],
@@ -71,14 +72,14 @@ pub fn replace_after(
             }
             Some(file.metadata()?)
         }
-        // A dangling link is replaced itself.
+        // There is no file, or only a dangling link. In both cases a new file takes that name.
         Err(Errno::NOENT | Errno::LOOP) => None,
         Err(error) => return Err(error.into()),
     };
 
     let Err(error) = entry.rename_onto(old_metadata.as_ref(), text, &before_change) else { return Ok(true) };
 
-    // Only a file that exists can be written in place.
+    // The rename has failed. For some causes, a file that exists can be overwritten in place instead.
     if old_metadata.is_none() {
         return Err(error);
     }

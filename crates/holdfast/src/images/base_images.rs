@@ -20,17 +20,19 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
     names
 }
 
+/// Collects the images that one reading of a Dockerfile names. `args` are the build arguments.
 fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut values = BTreeMap::new();
     let mut stages = BTreeSet::from(["scratch".to_owned()]);
     let mut stage_count = 0;
-    // Within a stage its own name still means an image.
+    // A stage joins `stages` only when the next one begins, because within a stage its own name still means an image.
     let mut current_stage = None;
     let mut has_heredoc = false;
 
     for Instruction { keyword, flags, arguments, may_open_heredoc } in instructions {
         match (keyword.as_str(), arguments.as_slice()) {
+            // Only arguments before the first stage can be used in `FROM`.
             ("ARG", _) if stage_count == 0 => {
                 for word in arguments {
                     declare_argument(word, args, &mut values);
@@ -43,7 +45,8 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
                     names.insert(name);
                 }
 
-                // A line in a heredoc only looks like the start of a stage.
+                // After a heredoc may have begun, this `FROM` may be mere text. Its stage is then not trusted to hide
+                // an image.
                 if !has_heredoc || stage_count == 0 {
                     stage_count += 1;
                     current_stage = stage_name(after);

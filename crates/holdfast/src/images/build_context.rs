@@ -21,7 +21,8 @@ pub(super) const IGNORE_FILES: [&str; 2] = [".containerignore", ".dockerignore"]
 pub(super) fn copy(context: &Path, to: &Path, ignored: &str, consent: &Consent) -> io::Result<()> {
     let ignored = Ignored::parse(ignored);
     fs::create_dir(to)?;
-    // The temporary directory may itself be in the context.
+
+    // The temporary directory around `to` may itself be in the context, and must then be skipped.
     let scratch = crate::files::parent(to).canonicalize()?;
 
     let mut pending_folders = vec![PathBuf::new()];

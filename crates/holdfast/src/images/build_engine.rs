@@ -198,7 +198,8 @@ impl Engine {
     ) -> Result<String, Failure> {
         let Inputs { build, context, .. } = inputs;
 
-        // Each build has its own name, so that builds do not replace each other's images and the engine keeps their cache.
+        // The tag is a hash of the build's settings. So different builds do not replace each other's images, and the
+        // engine keeps the cache of each.
         let key = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
         let name = format!("localhost/holdfast/{}:{}", target.repository.app, &key.hex()[..12]);
 
@@ -229,8 +230,8 @@ impl Engine {
             command.arg("--signature-policy").arg(write_temporary(dir, "policy.json", &policy)?);
         }
 
-        // The copy has a fixed name. Under a name that ends in `.in`, Buildah would let the Dockerfile include any file
-        // of this machine.
+        // The engine gets a copy of the Dockerfile under a fixed name. If the name ended in `.in`, Buildah would let
+        // the Dockerfile include any file of this machine.
         let dockerfile = write_temporary(dir, "Dockerfile", &inputs.dockerfile)?;
         if let Some(text) = &inputs.own_ignore_file {
             write_temporary(dir, "Dockerfile.dockerignore", text)?;
@@ -308,7 +309,8 @@ fn registry_settings() -> Option<String> {
     std::fs::read_to_string(path.unwrap_or_else(|| "/etc/containers/registries.conf".into())).ok()
 }
 
-/// Adds Docker Hub for short names to a `registries.conf`; none if that says where to look. Debian's refuses `FROM nginx`.
+/// Adds Docker Hub for short names to a `registries.conf`; none if that says where to look. Debian's refuses
+/// `FROM nginx`.
 fn with_docker_hub(settings: &str) -> Option<String> {
     const KEY: &str = "unqualified-search-registries";
 

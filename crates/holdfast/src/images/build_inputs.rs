@@ -67,6 +67,7 @@ impl Inputs {
             }
         };
 
+        // Builders differ in which of two ignore files they read, so one is applied here only if it is the only one.
         let mut ignore_files = Vec::new();
         for name in IGNORE_FILES {
             ignore_files.extend(read_optional(&context.join(name), consent)?);

@@ -71,7 +71,7 @@ pub(super) fn list(context: &Path) -> io::Result<Vec<(PathBuf, Entry)>> {
         for child in fs::read_dir(context.join(&folder))? {
             let child = child?;
             let path = folder.join(child.file_name());
-            // The metadata of a link is that of the link itself.
+            // `DirEntry::metadata` does not follow links.
             let metadata = child.metadata()?;
 
             total_bytes += metadata.len();

@@ -103,7 +103,7 @@ fn unsent(source: &str, error: &io::Error) -> Failure {
     )
 }
 
-/// Lists all that the project may read in the folder with this real path.
+/// Lists the files, links and directories below `root` that the project may read. `root` must be a real path.
 fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
     let mut members = Members::new();
     let mut total_bytes = 0;
@@ -123,7 +123,7 @@ fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
                 return Err(io::Error::other(format!("a layer cannot have the name {}", path.display())));
             }
 
-            // The metadata of a link is that of the link itself.
+            // `DirEntry::metadata` does not follow links.
             let metadata = entry.metadata()?;
             if metadata.is_dir() {
                 pending_directories.push(path.clone());
@@ -209,7 +209,7 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
     }
     archive.into_inner()?.flush()?;
 
-    // A file that has become a link to another folder since it was listed now lacks consent.
+    // If a file was replaced by a link to another folder after it was listed, opening it has asked for new consent.
     if !consent.missing().is_empty() {
         return Err(io::Error::other("it has changed while it was read"));
     }

@@ -113,7 +113,7 @@ impl<'a> RunningBuild<'a> {
         context.client.read(routes::RUN, &[&env.org, &env.app, &env.env, run]).await.map_err(Failure::of_read)
     }
 
-    /// Waits for the build's turn, and connects to it; none if it has ended first.
+    /// Waits until the build runs, and connects to its builder. Returns `None` if the build ends before that.
     async fn connect(&self) -> Result<Option<Session>, Failure> {
         let began = Instant::now();
         let mut running_since = None;
@@ -126,12 +126,7 @@ impl<'a> RunningBuild<'a> {
 
             let is_slow = began.elapsed() > NOTE_DELAY;
             if row.state == RunState::Running {
-                let mut session = match self.context.client.exec(&self.env.names(), self.port_request()).await
-                {
-                    Ok(session) => session,
-                    Err(_) if self.row().await?.state.has_ended() => return Ok(None),
-                    Err(error) => return Err(Failure::of_read(error)),
-                };
+                let Some(mut session) = self.open_session().await? else { return Ok(None) };
                 if let Some(Frame::Started) = session.receiver.next().await {
                     return Ok(Some(session));
                 }
@@ -154,6 +149,17 @@ impl<'a> RunningBuild<'a> {
 
             tokio::time::sleep(if is_slow { 5 * POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
+    }
+
+    /// Opens a session to the builder's port. Returns `None` if that fails because the build has ended.
+    async fn open_session(&self) -> Result<Option<Session>, Failure> {
+        let error = match self.context.client.exec(&self.env.names(), self.port_request()).await {
+            Ok(session) => return Ok(Some(session)),
+            Err(error) => error,
+        };
+
+        let row = self.row().await?;
+        if row.state.has_ended() { Ok(None) } else { Err(Failure::of_read(error)) }
     }
 
     /// The request for a connection to the port on which the builder receives files.

@@ -149,8 +149,8 @@ pub(super) fn read_env_files(
     paths.iter().map(|path| named_file(path)).collect()
 }
 
-fn real_path(path: &Path, shown_as: &Path) -> Result<PathBuf, String> {
-    path.canonicalize().map_err(|error| format!("{}: {error}", shown_as.display()))
+fn path_error(path: &Path, error: &std::io::Error) -> String {
+    format!("{}: {error}", path.display())
 }
 
 impl Project {
@@ -159,7 +159,8 @@ impl Project {
         Self::open_with(named, home, &[], grants)
     }
 
-    /// Like [`Self::open`], with files of variables that the user has named instead of `.env`.
+    /// Opens the `named` Compose files, or those of the current directory. `home` is the project's folder, and defaults
+    /// to the directory of the first file. `env_files` replace `.env`, if there are any.
     pub fn open_with(
         named: &[PathBuf],
         home: Option<&Path>,
@@ -170,8 +171,8 @@ impl Project {
         let home = home.unwrap_or(first_directory);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
 
-        let real_directory = real_path(first_directory, home)?;
-        let real_home = real_path(home, home)?;
+        let real_directory = first_directory.canonicalize().map_err(|error| path_error(home, &error))?;
+        let real_home = home.canonicalize().map_err(|error| path_error(home, &error))?;
         let Ok(relative) = real_directory.strip_prefix(real_home) else {
             return Err(format!("{} is not in --folder", first_directory.display()));
         };
@@ -193,7 +194,8 @@ impl Project {
             directory_name,
         };
 
-        // Without named files, those in `COMPOSE_FILE` come before those with the usual names.
+        // Unless the user has named files, `COMPOSE_FILE` says which are used. Its error is stored and not returned,
+        // because it may quote something that has no consent yet.
         if named.is_empty() && project.sets_compose_file() {
             project.problem = project.take_listed_files().err();
         }
@@ -225,7 +227,8 @@ impl Project {
         (name_without == name).then_some(name)
     }
 
-    /// Takes the files that `COMPOSE_FILE` lists. As in Compose, paths then begin at the directory of the first.
+    /// Reads the Compose files that `COMPOSE_FILE` lists. As in Compose, the directory of the first file becomes the
+    /// one in which relative paths begin.
     pub(super) fn take_listed_files(&mut self) -> Result<(), String> {
         let paths = holdfast_compose::listed_files(&self.input())?;
         let Some(first) = paths.first() else { return Ok(()) };
@@ -257,7 +260,11 @@ impl Project {
             }
         }
 
-        let real = real_path(&self.home.join(new_directory), Path::new(new_directory))?;
+        let real = self
+            .home
+            .join(new_directory)
+            .canonicalize()
+            .map_err(|error| format!("{new_directory}: {error}"))?;
         self.directory = new_directory.to_owned();
         self.directory_name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(())

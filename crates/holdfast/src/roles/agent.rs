@@ -45,11 +45,11 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     require_root()?;
     let data_dir = process::data_dir(&args.node.common.data_dir)?;
 
-    let capacity = capacity(&args)?;
+    let configured_capacity = capacity(&args)?;
     let new_node = NewNode {
         instance_range: args.instances.instance_range,
         roles: vec![NodeRole::Agent],
-        capacity: capacity.unwrap_or_else(holdfast_agent::capacity),
+        capacity: configured_capacity.unwrap_or_else(holdfast_agent::capacity),
     };
     let (identity, client) = args.node.connect(&global, &data_dir, new_node).await?;
     installer::connect("agent", client.installer());
@@ -61,7 +61,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         node: identity.node,
         cluster: identity.cluster.clone(),
         metrics: Some(args.metrics),
-        capacity,
+        capacity: configured_capacity,
         job_memory: args.instances.job_memory,
         instance_range: args.instances.instance_range,
         edges: args.instances.edges,

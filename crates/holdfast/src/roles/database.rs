@@ -114,7 +114,8 @@ pub fn prepare(data_dir: &Path, database: &DatabaseArgs, standby: &StandbyArgs) 
     }
 }
 
-/// Replaces this process by one whose command line has `clean_url` in place of `given_url`. Returns if that changes nothing.
+/// Replaces this process by one whose command line has `clean_url` in place of `given_url`. Returns if that changes
+/// nothing.
 fn restart_with_url(given_url: &str, clean_url: &str) -> Result<(), Failure> {
     let mut line: Vec<OsString> = Vec::new();
     for word in std::env::args_os() {

@@ -124,7 +124,8 @@ pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
     RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
 }
 
-/// Executes the plan, and returns the end of the recovered log. A step that is done already is skipped or repeated safely.
+/// Executes the plan, and returns the end of the recovered log. A step that is done already is skipped or repeated
+/// safely.
 pub(crate) fn execute(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
@@ -152,14 +153,15 @@ pub(crate) fn execute(
         sync_dir(disk, data_dir)?;
     }
 
-    // The settings record where the recovery was, because the log still lists the servers of the old cluster. A database
-    // belongs to the old cluster too, unless the plan keeps it.
+    // The settings record the event of the recovery, because the log before it still lists the old cluster's servers.
+    // The old cluster's database is dropped from them, unless the plan keeps it.
     let recovered_at = Some(log_end.tail.event.get());
     let postgres = if plan.keeps_database { settings.postgres.clone() } else { None };
     let new_settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
     new_settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
 
-    // The plan leaves the stage first, because a stage without a plan is only a leftover.
+    // The plan is moved out before the staging directory is deleted. After a crash in between, `finish` only deletes
+    // it.
     fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
     sync_dir(disk, &stage)?;
     sync_dir(disk, data_dir)?;

@@ -71,8 +71,8 @@ pub(super) fn is_disk_full() -> bool {
     free_percent() == 0
 }
 
-/// Empties a folder, except for the names that begin with `kept_prefix`. Errors are ignored, because an entry that stays
-/// causes its own error when it is in the way.
+/// Empties a folder, except for the names that begin with `kept_prefix`. Errors are ignored, because an entry that
+/// stays causes its own error when it is in the way.
 fn clear(folder: &str, kept_prefix: Option<&str>) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     for entry in entries.flatten() {
@@ -251,7 +251,7 @@ impl Buildah {
             if let Some(message) = line.strip_prefix("Error: ") {
                 last_error = Some(message.to_owned());
             }
-            // The first letter is left out, because it comes in either case.
+            // This matches both "No space" and "no space".
             is_disk_full |= line.contains("o space left on device");
 
             output::raw(format!("{line}\n").as_bytes());

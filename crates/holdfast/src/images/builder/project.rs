@@ -30,7 +30,7 @@ pub(super) struct Project {
     pub(super) consent: Rc<Consent>,
 }
 
-/// Reads the project, and sends the folders that it mounts.
+/// Reads the manifest of the fetched commit, or translates its Compose files, and sends the folders that it mounts.
 pub(super) async fn read(
     target: &Target<'_>,
     job: &BuildJob,
@@ -38,6 +38,7 @@ pub(super) async fn read(
 ) -> Result<Project, Failure> {
     enter_folder(&checkout.source.dir)?;
 
+    // The project may read all of its repository, also outside its own folder.
     let grants = Grants { typed: vec![FOLDER.to_owned()], store: None };
     let env = match checkout.pull {
         Some(_) => manifest::Target::Preview(job.env.as_str()),

@@ -135,7 +135,8 @@ pub(super) async fn check_server(servers: &[String], within: std::time::Duration
             Err(error) => error,
         };
 
-        // Waiting does not help against a wrong fingerprint or clock. Each server is asked once, even after the deadline.
+        // Waiting does not help against a wrong fingerprint or clock. Each server is asked once, even after the
+        // deadline.
         let is_permanent = error.is_fingerprint_mismatch() || error.is_clock_skew();
         let has_tried_all = attempt + 1 >= clients.len();
         if is_permanent || (Instant::now() >= deadline && has_tried_all) {

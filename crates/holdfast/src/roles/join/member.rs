@@ -93,7 +93,8 @@ pub(super) fn peer_listen(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(listen.ip(), peer_port(listen))
 }
 
-/// Makes the data directory that of a member, which votes only after its server has started and caught up.
+/// Joins the cluster as a server, and prepares the data directory for it. The new server gets its vote later, when it
+/// has started and caught up with the log.
 pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Failure> {
     let args = &join.args;
     let dir = &join.machine.data_dir;

@@ -215,8 +215,8 @@ impl Join<'_> {
         }
 
         if let Some(named) = self.named_servers() {
-            // All servers of a cluster have the same fingerprint, so the named ones get the stored one. `pinned_servers`
-            // takes it from the end of a token.
+            // All servers of a cluster have the same fingerprint, so the named ones get the stored one.
+            // `pinned_servers` takes it from the end of a token.
             let pinned_url = identity.server.split(',').find_map(|server| server.split_once('#'));
             let stored_pin = pinned_url.map_or("", |(_, pin)| pin);
             let (_, named) = pinned_servers(&format!(".{stored_pin}"), named);

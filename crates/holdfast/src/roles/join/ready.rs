@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const JOIN_LINKS_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
 /// Waits until all roles of the node send heartbeats, and then for up to [`JOIN_LINKS_TIMEOUT`] until its links to other
-/// hosts are up. A host that is down keeps no other from joining.
+/// hosts are up. That second wait may run out without an error, so that a host that is down does not block a join.
 pub(super) async fn wait(
     identity: &Identity,
     data_dir: &Path,
@@ -35,12 +35,13 @@ pub(super) async fn wait(
                 why = format!("it is {}", node.state);
             }
             Ok(node) => {
-                let links_deadline =
+                let stop_at =
                     *links_deadline.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS_TIMEOUT));
+                let has_waited_enough = Instant::now() >= stop_at.min(deadline);
+
                 // An empty list means that no link was probed yet.
                 let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);
-                if is_linked || node.overlay_error.is_some() || Instant::now() >= links_deadline.min(deadline)
-                {
+                if is_linked || node.overlay_error.is_some() || has_waited_enough {
                     return Ok(node);
                 }
             }

@@ -87,23 +87,24 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
         return Err(Failure::new(Code::Conflict, what, next));
     }
 
-    let has_single = is_on(SINGLE);
-    if has_single && let Err(why) = check_unused().await {
+    // The package starts a cluster of one machine. It is turned off below, but only if it was never used.
+    let runs_own_cluster = is_on(SINGLE);
+    if runs_own_cluster && let Err(why) = check_unused().await {
         let what = format!("this machine runs a cluster of its own in {SINGLE}, and {why}");
         let next =
             "to turn it off and keep its data: systemctl disable --now holdfast, then the same command";
         return Err(Failure::new(Code::Conflict, what, next));
     }
 
-    // While one of the two services runs, it holds the ports itself.
-    if !has_single && !is_on(UNIT) {
+    // The ports can be checked only if no service of Holdfast holds them already.
+    if !runs_own_cluster && !is_on(UNIT) {
         join.check_ports()?;
     }
 
     let identity = join.enrol().await?;
     save(join, identity.as_ref())?;
 
-    if has_single {
+    if runs_own_cluster {
         systemctl(&["disable", "--now", SINGLE])?;
         output::note(&format!(
             "{SINGLE} was never used and is turned off; its data stays in /var/lib/holdfast"
@@ -115,7 +116,8 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     report_when_ready(join, identity).await
 }
 
-/// Waits for the server and then for the node. The result of the command is the node, or the server if there is no node.
+/// Waits for the server and then for the node. The result of the command is the node, or the server if there is no
+/// node.
 async fn report_when_ready(join: &Join<'_>, identity: Option<Identity>) -> Result<(), Failure> {
     let within = join.global.timeout.unwrap_or(JOIN_READY_TIMEOUT);
     let form = join.global.form();
