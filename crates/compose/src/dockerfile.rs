@@ -3,13 +3,13 @@
 use crate::{
     Entry, Input, Message, Translation, Translator,
     dockerfile_reader::read_dockerfile,
-    dockerfiles::{PORT, PROJECT_FILES, generate_dockerfile, with_exec},
     name_of,
     passwords::has_word,
     toml_tree::{Key, Table, Toml},
     translated_service::Service,
     yaml::At,
 };
+use holdfast_dockerfile::{PORT, PROJECT_FILES, generate_dockerfile, with_exec};
 use std::collections::BTreeMap;
 
 /// Lines of a Procfile that are read; more than a valid manifest has.
@@ -18,38 +18,56 @@ const PROCESSES_MAX: usize = 256;
 /// Translates the `Dockerfile` and the `Procfile` of the folder. The process `web` gets a route.
 pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     let mut translator = Translator::new(input);
+    // There are no Compose files, so this only reads `.env`.
     translator.load();
     let app = translator.app(None);
+
+    // Messages point to the first of these files that exists.
     let names = ["Dockerfile", "Containerfile"].iter().chain(PROJECT_FILES).chain(&["Procfile"]);
-    let name = names.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
-    let at = At::new(name, "");
-    let [dockerfile, procfile] =
-        [if name == "Containerfile" { name } else { "Dockerfile" }, "Procfile"].map(|name| {
-            translator.exists(name).then(|| translator.read_text(&At::new(name, ""), name)).flatten()
-        });
+    let main_file = names.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
+    let at = At::new(main_file, "");
+
+    let dockerfile_name = if main_file == "Containerfile" { main_file } else { "Dockerfile" };
+    let dockerfile = translator.read_if_exists(dockerfile_name);
+    let procfile = translator.read_if_exists("Procfile");
     let generated =
         if dockerfile.is_none() && translator.errors.is_empty() { translator.generate(&at) } else { None };
+
     let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
     let port = exposed.unwrap_or(PORT);
-    let script = if generated.is_some() { with_exec } else { str::to_owned };
-    let mut services = procfile.as_ref().map(|text| translator.procfile(text, script)).unwrap_or_default();
-    if procfile.is_none() || (generated.is_some() && services.iter().all(|service| service.is_task)) {
+
+    // In a generated image, each command replaces its shell, so that signals reach the app.
+    let to_script = if generated.is_some() { with_exec } else { str::to_owned };
+    let mut services = match &procfile {
+        Some(text) => translator.procfile(text, to_script),
+        None => Vec::new(),
+    };
+
+    // The image's own command runs as `web`, unless the Procfile says what runs.
+    let has_only_tasks = services.iter().all(|service| service.is_task);
+    if procfile.is_none() || (generated.is_some() && has_only_tasks) {
         services.insert(0, Service::new(name_of("web"), &at));
     }
+
+    // Only a user's own Dockerfile that exposes a port, and runs its own command, does not need to be told the port.
+    let knows_its_port = exposed.is_some() && procfile.is_none() && generated.is_none();
+
     let mut tables = Vec::new();
     for service in &mut services {
+        let is_web = service.name.as_str() == "web";
         if generated.is_none() {
             service.set("image.build", Toml::text("."), &at);
-        } else if service.name.as_str() == "web" {
-            // The image's own command is made from this line of the Procfile.
+        } else if is_web {
+            // The generated Dockerfile already has the Procfile's command for `web`.
             service.keys.retain(|key| key.name != "command");
         }
-        service
-            .keys
-            .push(Key::new("default_memory", Toml::text("512Mi"), &at).with("`memory` sets a fixed cap"));
-        if service.name.as_str() == "web" {
+        let memory =
+            Key::new("default_memory", Toml::text("512Mi"), &at).with_comment("`memory` sets a fixed cap");
+        service.keys.push(memory);
+
+        if is_web {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
-            if exposed.is_none() || procfile.is_some() || generated.is_some() {
+            if !knows_its_port {
                 service.env.push(Key::new("PORT", Toml::text(port), &at));
             }
             if exposed.is_none() {
@@ -59,7 +77,8 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
             tables.push(Table::new("[[routes]]", vec![("process", Toml::text("web"))], &at));
         }
     }
-    if !translator.variables.of_files.is_empty() {
+
+    if !translator.variables.from_files.is_empty() {
         translator.note(
             &At::new(".env", ""),
             "not used without a Compose file; put variables into `env` of a manifest",
@@ -77,12 +96,21 @@ impl Translator<'_> {
         !matches!(self.read(name), Ok(Entry::Missing))
     }
 
+    fn read_if_exists(&mut self, name: &str) -> Option<String> {
+        if !self.exists(name) {
+            return None;
+        }
+        self.read_text(&At::new(name, ""), name)
+    }
+
     /// The text of a Dockerfile for the folder, if its project is recognised.
     fn generate(&mut self, at: &At) -> Option<String> {
         match generate_dockerfile(self.input.folder, "") {
             Ok(generated) => {
                 self.note(at, format!("recognised {}", generated.description));
-                generated.notes.iter().for_each(|note| self.note(at, note));
+                for note in &generated.notes {
+                    self.note(at, note);
+                }
                 return Some(generated.dockerfile);
             }
             // The processes of a Procfile are worth a manifest even without an image.
@@ -110,6 +138,7 @@ impl Translator<'_> {
                 self.refuse(&at, "expected NAME: COMMAND");
                 continue;
             };
+
             let mut service = Service::new(name_of(name), &at);
             service.set("command", Toml::Words(vec!["sh".into(), "-c".into(), script(command.trim())]), &at);
             service.is_task = name == "release";
@@ -122,29 +151,33 @@ impl Translator<'_> {
     }
 }
 
-/// The first TCP port that the last stage exposes, itself or through a well-known web server.
+/// Finds the first TCP port that the last stage of a Dockerfile exposes. A stage without `EXPOSE` inherits the port of
+/// the stage that it is based on, or port 80 from a well-known web server.
 fn exposed_port(text: &str) -> Option<u16> {
     let instructions = read_dockerfile(text);
-    let mut stages = BTreeMap::new();
+    let mut ports_of_stages = BTreeMap::new();
     let mut variables = BTreeMap::new();
+
+    // These describe the stage that is being read.
     let mut stage = "";
-    let mut inherited = None;
-    let mut own = None;
+    let mut inherited_port = None;
+    let mut own_port = None;
+
     for instruction in &instructions {
         let words: Vec<&str> = instruction.arguments.iter().map(String::as_str).collect();
         match (instruction.keyword.as_str(), words.as_slice()) {
             ("FROM", [image] | [image, _, _]) => {
-                stages.insert(stage, own.take().or(inherited));
-                let name = image
-                    .trim_start_matches("docker.io/")
-                    .trim_start_matches("library/")
-                    .split([':', '@'])
-                    .next();
-                let is_server = name.is_some_and(|name| {
-                    has_word("nginx httpd caddy", name) || (name == "php" && image.contains("apache"))
-                });
-                inherited = stages.get(image).copied().unwrap_or(is_server.then_some(80));
+                let finished_port = own_port.or(inherited_port);
+                ports_of_stages.insert(stage, finished_port);
+
+                // The third word is the name in `FROM image AS name`.
                 stage = words.get(2).unwrap_or(&"");
+                own_port = None;
+                inherited_port = match ports_of_stages.get(image) {
+                    Some(port) => *port,
+                    None if is_web_server(image) => Some(80),
+                    None => None,
+                };
             }
             ("ENV", [name, value]) if !name.contains('=') => {
                 variables.insert(*name, resolve(value, &variables));
@@ -154,16 +187,26 @@ fn exposed_port(text: &str) -> Option<u16> {
                     variables.insert(name, resolve(value, &variables));
                 }
             }
-            ("EXPOSE", _) => {
-                let mut ports = words
-                    .iter()
-                    .filter_map(|word| resolve(word.trim_end_matches("/tcp"), &variables).parse().ok());
-                own = own.or(ports.find(|port| ![0, 22, 443].contains(port)));
+            ("EXPOSE", _) if own_port.is_none() => {
+                own_port = words.iter().find_map(|word| web_port(word, &variables));
             }
             _ => {}
         }
     }
-    own.or(inherited)
+
+    own_port.or(inherited_port)
+}
+
+/// The number in a word of `EXPOSE`, unless plain HTTP cannot be expected there.
+fn web_port(word: &str, variables: &BTreeMap<&str, &str>) -> Option<u16> {
+    let port = resolve(word.trim_end_matches("/tcp"), variables).parse().ok()?;
+    if [0, 22, 443].contains(&port) { None } else { Some(port) }
+}
+
+fn is_web_server(image: &str) -> bool {
+    let short_image = image.trim_start_matches("docker.io/").trim_start_matches("library/");
+    let name = short_image.split([':', '@']).next().unwrap_or(short_image);
+    has_word("nginx httpd caddy", name) || (name == "php" && image.contains("apache"))
 }
 
 /// The value of a word that is `$NAME`, `${NAME}` or `${NAME:-default}`. Any other word only loses its quotes.

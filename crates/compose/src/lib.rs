@@ -13,7 +13,6 @@
 
 mod dockerfile;
 mod dockerfile_reader;
-mod dockerfiles;
 mod extension;
 mod manifest_text;
 mod mounts;
@@ -29,9 +28,7 @@ mod volumes;
 mod yaml;
 
 pub use dockerfile_reader::{Instruction, possible_readings};
-pub use dockerfiles::{
-    DEFAULT_IGNORE, GENERATED_HEADER, Generated, PROJECT_FILES, declare_build_args, generate_dockerfile,
-};
+pub use holdfast_dockerfile::{Entry, FILE_BYTES, Folder};
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -47,44 +44,10 @@ pub const FILE_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The names in a mounted folder that are not deployed. Tools change them by themselves, and no app needs them.
 pub const UNSENT_NAMES: [&str; 2] = [".git", "__pycache__"];
-/// The largest file that is read.
-pub const FILE_BYTES: usize = 1 << 20;
 /// The bytes that files, variables and `extends` may add together.
 const ADDED_BYTES_MAX: usize = 32 << 20;
 /// Different notes, and different errors, that are kept.
 const MESSAGES_MAX: usize = 500;
-
-/// The folder of a project, and the variables of the user's shell. It decides what needs the user's consent.
-pub trait Folder {
-    /// What is at a path relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
-    ///
-    /// # Errors
-    /// Why it cannot be read: it is no regular file, or has more than [`FILE_BYTES`].
-    fn read(&self, path: &str) -> Result<Entry, String>;
-
-    /// The value of a variable of the shell.
-    fn variable(&self, name: &str) -> Option<String>;
-
-    /// Whether it is a commit. That lacks the files of variables, and its variables are those of its environment.
-    fn is_commit(&self) -> bool {
-        false
-    }
-}
-
-/// What is at a path.
-#[derive(Clone, Debug)]
-pub enum Entry {
-    /// Nothing.
-    Missing,
-    /// A regular file.
-    File {
-        bytes: Vec<u8>,
-        /// Whether it can be run.
-        is_executable: bool,
-    },
-    /// A directory, with its names in order.
-    Directory(Vec<String>),
-}
 
 /// A file that the user named.
 #[derive(Clone)]
@@ -170,7 +133,7 @@ pub struct Message {
     pub lines: Vec<usize>,
     /// The column in the first of them, counted from 1.
     pub column: usize,
-    /// What is the case, and the way on.
+    /// What is the case, and what the user can do.
     pub text: String,
     pub topic: Topic,
 }
@@ -205,7 +168,7 @@ impl fmt::Display for Message {
 }
 
 /// Translates the Compose files or, without any, the folder's `Dockerfile` and `Procfile`.
-/// A folder without a `Dockerfile` gets one from [`generate_dockerfile`].
+/// A folder without a `Dockerfile` gets one from [`holdfast_dockerfile::generate_dockerfile`].
 ///
 /// The parser of manifests may still refuse the text: see [`Translation::message_at`].
 ///
@@ -219,20 +182,23 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
 }
 
 fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
-    let root = translator.load();
-    let project = root.map(|root| translator.select(root));
+    let Some(root) = translator.load() else { return Err(translator.errors) };
+    let project = translator.select(root);
     // Values that are missing would cause further errors.
-    let Some(project) = project.filter(|_| translator.errors.is_empty()) else {
+    if !translator.errors.is_empty() {
         return Err(translator.errors);
-    };
+    }
+
     let mut services = translator.services(&project);
     let volumes = translator.volumes(&project, &mut services);
     let routes = translator.routes(&mut services);
+
     let mut deploy = toml_tree::Table::new("[deploy]", Vec::new(), &project.at);
     deploy.keys = vec![
         Key::new("deadline", Toml::text("20m"), &project.at)
-            .with("for all pulls and first starts, one after the other"),
+            .with_comment("for all pulls and first starts, one after the other"),
     ];
+
     let mut tables = [volumes, routes, vec![deploy]].concat();
     translator.extend_project(&project, &services, &mut tables);
     translator.write(&project.app, &project.at, &services, &tables)
@@ -288,7 +254,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    fn spend(&mut self, bytes: usize) -> Result<(), String> {
+    fn charge_bytes(&mut self, bytes: usize) -> Result<(), String> {
         self.spent_bytes += bytes;
         if self.is_pasted && self.spent_bytes > pasted::EXPANDED_BYTES_MAX {
             Err(format!("too large once its aliases and variables are expanded; {}", pasted::USE_APPLY))
@@ -299,39 +265,41 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Spends the bytes of a copy, or else refuses it.
-    fn afford(&mut self, at: &At, bytes: usize) -> Option<()> {
-        let spent = self.spend(bytes);
-        self.accept(at, spent)
+    /// Counts bytes against the limit of the whole translation. Beyond that limit, records an error and returns `None`.
+    fn charge_or_refuse(&mut self, at: &At, bytes: usize) -> Option<()> {
+        let spent = self.charge_bytes(bytes);
+        self.ok_or_refuse(at, spent)
     }
 
     fn note(&mut self, at: &At, text: impl AsRef<str>) {
-        add(&mut self.notes, at.message(text.as_ref()));
+        add_message(&mut self.notes, at.message(text.as_ref()));
     }
 
     fn refuse(&mut self, at: &At, text: impl AsRef<str>) {
-        add(&mut self.errors, at.message(text.as_ref()));
+        add_message(&mut self.errors, at.message(text.as_ref()));
     }
 
     fn refuse_value(&mut self, at: &At, problem: &ValueProblem) {
-        add(&mut self.errors, Message { topic: problem.topic.clone(), ..at.message(&problem.text) });
+        add_message(&mut self.errors, Message { topic: problem.topic.clone(), ..at.message(&problem.text) });
     }
 
-    /// The value, or else its problem is refused.
-    fn accept<T>(&mut self, at: &At, result: Result<T, String>) -> Option<T> {
+    /// Returns the value of a result. An error is recorded at `at` instead.
+    fn ok_or_refuse<T>(&mut self, at: &At, result: Result<T, String>) -> Option<T> {
         result.map_err(|problem| self.refuse(at, problem)).ok()
     }
 }
 
 /// Equal texts about one file are one message.
-fn add(messages: &mut Vec<Message>, new: Message) {
-    if let Some(same) = messages.iter_mut().find(|it| it.text == new.text && it.file == new.file) {
-        if new.lines.first() < same.lines.first() {
-            same.column = new.column;
+fn add_message(messages: &mut Vec<Message>, new: Message) {
+    if let Some(earlier) =
+        messages.iter_mut().find(|message| message.text == new.text && message.file == new.file)
+    {
+        if new.lines.first() < earlier.lines.first() {
+            earlier.column = new.column;
         }
-        same.lines.extend(new.lines);
-        same.lines.sort_unstable();
-        same.lines.dedup();
+        earlier.lines.extend(new.lines);
+        earlier.lines.sort_unstable();
+        earlier.lines.dedup();
     } else if messages.len() < MESSAGES_MAX {
         messages.push(new);
     }
@@ -347,9 +315,9 @@ fn name_of(text: &str) -> Name {
 
 /// The name of the process that a service becomes: `my-db` for `my_db`. There is none if no service can have this name.
 pub fn process_of_service(service: &str) -> Option<Name> {
-    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
+    let is_valid = service.chars().all(|char| char.is_ascii_alphanumeric() || "._-".contains(char));
     let has_word = service.contains(|char: char| char.is_ascii_alphanumeric());
-    (has_word && service.chars().all(is_allowed)).then(|| name_of(service))
+    if is_valid && has_word { Some(name_of(service)) } else { None }
 }
 
 #[cfg(test)]

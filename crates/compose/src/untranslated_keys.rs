@@ -51,7 +51,7 @@ const LEFT_OUT: [(&str, &str); 16] = [
     ),
 ];
 
-/// Keys that are refused, with the way on.
+/// Keys that are refused, each with what the user can do instead.
 const REFUSED: [(&str, &str); 5] = [
     (
         "privileged devices device_cgroup_rules gpus pid ipc uts userns_mode cgroup cgroup_parent use_api_socket \
@@ -70,7 +70,7 @@ const REFUSED: [(&str, &str); 5] = [
     ),
 ];
 
-/// The way on for all that an instance never gets.
+/// The end of the error for anything that an instance never gets.
 pub(crate) const POWER: &str =
     "needs power over the host, which no instance gets; remove it, or run this service outside Holdfast";
 
@@ -79,18 +79,23 @@ const GRANTED: &str = "CHOWN DAC_OVERRIDE FSETID FOWNER SETGID SETUID SETFCAP SE
 /// Capabilities that programs ask for to tune themselves, and run without.
 const OPTIONAL: &str = "SYS_NICE IPC_LOCK SYS_RESOURCE NET_RAW MKNOD DAC_READ_SEARCH";
 
+/// The text that [`LEFT_OUT`] or [`REFUSED`] has for a key.
+fn reason(table: &[(&str, &'static str)], key: &str) -> Option<&'static str> {
+    table.iter().find(|(keys, _)| has_word(keys, key)).map(|(_, text)| *text)
+}
+
 impl Translator<'_> {
     /// Names or refuses each key of the mapping at `path` that is not in the list `known`.
-    pub(crate) fn known_keys(&mut self, node: &Node, path: &str, known: &str) {
-        let others = node.entries().iter().filter(|(key, _)| !has_word(known, key) && !key.starts_with("x-"));
-        for (key, value) in others.filter(|(_, value)| !value.is_null()) {
+    pub(crate) fn check_keys(&mut self, node: &Node, path: &str, known: &str) {
+        for (key, value) in node.entries() {
+            if has_word(known, key) || key.starts_with("x-") || value.is_null() {
+                continue;
+            }
+
             let key = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-            let find = |table: &[(&str, &'static str)]| {
-                table.iter().find(|(keys, _)| has_word(keys, &key)).map(|(_, text)| *text)
-            };
             let is_off = value.items().is_empty()
-                || value.text().is_some_and(|it| has_word("false private shareable runc", it));
-            match (find(&LEFT_OUT), find(&REFUSED)) {
+                || value.text().is_some_and(|text| has_word("false private shareable runc", text));
+            match (reason(&LEFT_OUT, &key), reason(&REFUSED, &key)) {
                 (Some(why), _) => self.note(&value.at, format!("`{key}` is {why}")),
                 (_, Some(_)) if is_off => {
                     self.note(&value.at, format!("`{key}` is needless: that is the default"))
@@ -111,17 +116,18 @@ impl Translator<'_> {
         node
     }
 
-    /// The same, with only these keys.
-    pub(crate) fn section(&mut self, parent: &Node, path: &str, known: &str) -> Node {
+    /// The mapping at a key, or an empty one. Any key of it that is not in the list `known` gets a note or an error.
+    pub(crate) fn checked_mapping(&mut self, parent: &Node, path: &str, known: &str) -> Node {
         let node = self.mapping(parent, path);
-        self.known_keys(&node, path, known);
+        self.check_keys(&node, path, known);
         node
     }
 
-    /// Checks the keys of a service whose values decide whether it can run here.
+    /// Checks `cap_add`, `security_opt`, `sysctls` and `network_mode`. A value that needs power over the host is
+    /// refused, and a harmless one gets a note.
     pub(crate) fn check_sandbox(&mut self, service: &Node) {
         for item in service.items_of("cap_add") {
-            let name = self.plain(item).unwrap_or_default().to_uppercase();
+            let name = self.plain_text(item).unwrap_or_default().to_uppercase();
             match name.trim_start_matches("CAP_") {
                 name if has_word(GRANTED, name) => {
                     self.note(&item.at, "`cap_add` is needless: instances have this capability")
@@ -135,8 +141,9 @@ impl Translator<'_> {
                 name => self.refuse(&item.at, format!("the capability {name} {POWER}")),
             }
         }
+
         for item in service.items_of("security_opt") {
-            let option = self.plain(item).unwrap_or_default();
+            let option = self.plain_text(item).unwrap_or_default();
             if option.starts_with("no-new-privileges") || option.starts_with("label") {
                 self.note(
                     &item.at,
@@ -146,6 +153,7 @@ impl Translator<'_> {
                 self.refuse(&item.at, format!("`security_opt: {option}` {POWER}"));
             }
         }
+
         for (name, value) in self.mapping(service, "sysctls").entries() {
             if name.ends_with("forward") || name.ends_with("forwarding") || name.ends_with("src_valid_mark") {
                 self.refuse(&value.at, format!("the sysctl {name} {POWER}"));
@@ -153,8 +161,9 @@ impl Translator<'_> {
                 self.note(&value.at, format!("the sysctl {name} is not applied"));
             }
         }
+
         let Some(node) = service.get("network_mode") else { return };
-        match self.plain(node).unwrap_or_default().as_str() {
+        match self.plain_text(node).unwrap_or_default().as_str() {
             "" | "bridge" | "default" => self.note(&node.at, "`network_mode` is needless: that is the default"),
             "host" => self.refuse(&node.at, format!("`network_mode: host` {POWER}; `ports` makes a port public")),
             mode => self.refuse(

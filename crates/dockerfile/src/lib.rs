@@ -4,6 +4,7 @@
 //! - The text has no heredocs, `--link` or bind mounts, so that Buildah 1.28 builds it correctly.
 //! - The source is copied as late as possible, because Buildah commits an image for each instruction after a change.
 
+mod folder;
 mod source;
 mod syntax;
 mod versions;
@@ -14,10 +15,9 @@ mod node;
 mod node_packages;
 mod python;
 
-pub use syntax::{GENERATED_HEADER, Generated, declare_build_args};
-pub(crate) use syntax::{PORT, with_exec};
+pub use folder::{Entry, FILE_BYTES, Folder, resolve};
+pub use syntax::{GENERATED_HEADER, Generated, PORT, declare_build_args, with_exec};
 
-use crate::Folder;
 use source::Source;
 
 /// The names of files whose presence suggests a project for [`generate_dockerfile`].
@@ -54,7 +54,7 @@ const OTHER_LANGUAGES: &str =
 /// Writes a Dockerfile for the project in `directory`, which is relative to the folder and may be empty.
 ///
 /// # Errors
-/// The project is not recognised. The text says what was looked for, and the way on.
+/// The project is not recognised. The text says what was looked for, and what to do.
 pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, String> {
     let source = Source::open(folder, directory)?;
     if let Some(file) = source.present(OTHER_LANGUAGES).first() {
@@ -62,6 +62,7 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
             "Holdfast cannot generate a Dockerfile for a project with {file}; add a Dockerfile"
         ));
     }
+
     let mut generated = match PROJECT_FILES.iter().copied().find(|name| source.has(name)) {
         Some("package.json") => return node::generate(&source),
         Some("index.html") => nginx::static_folder(&source),
@@ -74,6 +75,7 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
             ));
         }
     };
+
     if source.has("package.json") {
         generated.notes.push(
             "package.json is not built; to add a stage for it, run `holdfast init --dockerfile`".into(),
