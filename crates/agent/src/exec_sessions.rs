@@ -86,7 +86,8 @@ impl Sessions {
             let ended = match &grant.action {
                 Action::Port(port) => forward(shared, &grant, &spec, *port, (&sender, &mut receiver)).await,
                 Action::Import => {
-                    let import = shared.volumes.import(grant.instance, &spec, &sender, &mut receiver);
+                    let import =
+                        shared.imports.run(&shared.volumes, grant.instance, &spec, &sender, &mut receiver);
                     Ok(Box::pin(import).await)
                 }
                 _ => match start(shared, &grant, &spec).await {

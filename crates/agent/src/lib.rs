@@ -8,6 +8,9 @@
 //! They keep running when the agent ends, and the next
 //! agent with the same data directory adopts them. After a reboot the agent starts them again from the stored plan.
 //!
+//! Stored data has four layers, and each imports only those before it: `volumes`, `volume_jobs`, `databases` and
+//! `volume_workers`.
+//!
 //! Images, the network, logs and the host have crates of their own: `holdfast_agent_images` and its neighbours.
 
 mod agent;
@@ -15,6 +18,7 @@ mod builds;
 mod config;
 mod config_files;
 mod control_link;
+mod databases;
 mod exec_sessions;
 #[cfg(test)]
 mod fixtures;
@@ -27,6 +31,8 @@ mod runtime;
 mod secrets;
 mod sleep;
 mod state;
+mod volume_jobs;
+mod volume_workers;
 mod volumes;
 
 pub use agent::{Agent, StartError};

@@ -56,7 +56,9 @@ impl AgentState {
                             Ok(NodeMessage::RemoteLogs(RemoteLogsAsk { request, server })) => {
                                 self.answer_logs(request, Some(server), &readers);
                             }
-                            Ok(NodeMessage::Copy(request)) => self.shared.volumes.copy(request),
+                            Ok(NodeMessage::Copy(request)) => {
+                                self.shared.copies.start(&self.shared.volumes, request)
+                            }
                             Ok(NodeMessage::Exec(ask)) => self.answer_exec(ask, &sessions),
                             Err(error) => {
                                 self.link_failed("plan stream", &error);

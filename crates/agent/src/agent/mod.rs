@@ -14,6 +14,7 @@ use crate::{
     config::Config,
     config_files::ConfigFiles,
     control_link::{ControlLink, Servers},
+    databases::{self, Imports},
     instance::{
         reconciler::{self, Goal, InstanceState, Observed, Presence, Step},
         status::{InstanceStatus, UncleanStops},
@@ -27,6 +28,8 @@ use crate::{
         journal::{Journal, JournalError},
         plan_store::{OpenError, PlanStore},
     },
+    volume_jobs::Copies,
+    volume_workers,
     volumes::{self, Volumes},
 };
 use futures_util::FutureExt as _;
@@ -167,7 +170,12 @@ impl Agent {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let paths = AgentPaths::new(&config.data_dir);
         let user_namespaces = Arc::new(UserNamespaces::new(&paths, config.without_user_namespaces));
-        let containers = Containers::new(tools.clone(), paths.clone(), Arc::clone(&user_namespaces))?;
+        let containers = Containers::new(
+            tools.clone(),
+            paths.clone(),
+            Arc::clone(&user_namespaces),
+            databases::INSTANCE_SETUP,
+        )?;
         let reserve = Reserve::new(&config.data_dir);
         let disk = reserve.back(disk);
         let lock = lock_data_dir(disk.as_ref(), &config, &paths)?;
@@ -208,6 +216,8 @@ impl Agent {
             logs: Arc::new(logs::Store::new(paths.clone())),
             tools,
             volumes,
+            copies: Copies::default(),
+            imports: Imports::default(),
             images,
             secrets,
             sleepers: Arc::default(),
@@ -285,7 +295,7 @@ impl Agent {
         tasks.spawn(async move { helpers.dns.run().await });
         tasks.spawn(Arc::clone(&inner).store_reports().boxed());
         tasks.spawn(Arc::clone(&inner).send_reports().boxed());
-        tasks.spawn(Arc::clone(&shared.volumes).run().boxed());
+        tasks.spawn(volume_workers::run(Arc::clone(&shared.volumes)).boxed());
         tasks.spawn(Arc::clone(&shared.volumes).watch().boxed());
         tasks.spawn(Arc::clone(&inner).send_volume_reports().boxed());
         tasks.spawn(Arc::clone(&inner).renew_leases().boxed());

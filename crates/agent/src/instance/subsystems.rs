@@ -1,8 +1,9 @@
 //! The parts of an agent that the supervisors of all its instances use.
 
 use crate::{
-    config_files::ConfigFiles, instance::status::UncleanStops, metrics::Counts, runtime::Runtime,
-    secrets::Secrets, sleep::Sleepers, state::journal::Journal, volumes::Volumes,
+    config_files::ConfigFiles, databases::Imports, instance::status::UncleanStops, metrics::Counts,
+    runtime::Runtime, secrets::Secrets, sleep::Sleepers, state::journal::Journal, volume_jobs::Copies,
+    volumes::Volumes,
 };
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools, tenant::TenantPool};
 use holdfast_agent_images::ImageStore;
@@ -29,6 +30,8 @@ pub(crate) struct Subsystems {
     pub(crate) builds: crate::builds::Builds,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) volumes: Arc<Volumes>,
+    pub(crate) copies: Copies,
+    pub(crate) imports: Imports,
     pub(crate) sleepers: Arc<Sleepers>,
     pub(crate) journal: Journal,
     pub(crate) config_files: ConfigFiles,

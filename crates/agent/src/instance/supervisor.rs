@@ -30,15 +30,13 @@ use super::{
 };
 use crate::{
     builds::Cache,
+    databases::{Preflight, archiver},
     instance::{
         prober::{Prober, Since},
         subsystems::Subsystems,
     },
     metrics::add_one,
-    runtime::{
-        Created, Exit, StartError, bind_mounts::Access, database::Preflight, folders::Layers,
-        secrets_file::SecretsFile,
-    },
+    runtime::{Created, Exit, StartError, bind_mounts::Access, folders::Layers, secrets_file::SecretsFile},
     sleep::Sleeper,
     volumes::Attachment,
 };
@@ -573,7 +571,7 @@ impl Supervisor {
     async fn stop(&self, run: Option<Run>) {
         let Some(Run { volumes, _image, .. }) = run else { return };
         tokio::select! {
-            _ = OptionFuture::from(volumes.as_ref().map(Attachment::drain_wal)) => {}
+            _ = OptionFuture::from(volumes.as_ref().map(archiver::drain_instance)) => {}
             Some(()) = OptionFuture::from(self.sleeper.as_ref().map(Sleeper::overdue)) => {}
         }
         volumes.iter().for_each(Attachment::stopping);

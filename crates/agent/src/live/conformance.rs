@@ -34,7 +34,8 @@ pub(super) struct Fixture {
 async fn open(paths: AgentPaths, images: &ImageStore) -> Arc<dyn Runtime> {
     let tools = preflight::check(&paths.instances).expect("the tools are installed");
     let namespaces = Arc::new(UserNamespaces::new(&paths, crate::WithoutUserNamespaces::Refuse));
-    let containers = Containers::new(tools, paths, namespaces).expect("control groups");
+    let containers =
+        Containers::new(tools, paths, namespaces, crate::databases::INSTANCE_SETUP).expect("control groups");
     let reserve = Reserve::new(ByteSize::from_mib(1024), holdfast_agent_host::capacity::available_memory);
     let runtimes = MicroVms::open(containers, super::microvms::config(), images.clone(), reserve).await;
     tokio::spawn(async move { runtimes.one_offs.hypervisor.watch(&runtimes.one_offs, || {}).await });

@@ -40,6 +40,15 @@ use std::{
 pub(super) trait Wrap: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static {}
 impl<F: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static> Wrap for F {}
 
+/// What the instance of a database needs beyond its specification. Both functions ignore other instances.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DatabaseSetup {
+    /// Adds files and variables, after the secrets are filled in.
+    pub(crate) complete: fn(&mut InstanceSpec),
+    /// Returns the rules for `nft` in the network namespace of the instance, if it needs any.
+    pub(crate) isolation_rules: fn(&InstanceSpec) -> Option<String>,
+}
+
 /// What a bundle needs of its host.
 pub(super) struct Host<'a> {
     pub(super) tools: &'a Tools,
@@ -48,6 +57,7 @@ pub(super) struct Host<'a> {
     pub(super) shares: &'a Shares,
     pub(super) user_namespaces: &'a UserNamespaces,
     pub(super) max_open_files: u64,
+    pub(super) database_setup: DatabaseSetup,
 }
 
 /// A bundle that is ready for the runtime.
@@ -106,7 +116,7 @@ impl Host<'_> {
         let view = rootfs::view(&own, &image.layers).map_err(root_failed)?;
         let identity = user::of_instance(&view.root, spec, &image.config)?;
         expand(&mut limited, image, secrets.as_ref())?;
-        super::database::complete(&mut limited);
+        (self.database_setup.complete)(&mut limited);
         let wanted_volumes = volumes.len().max(spec.volumes.len());
         folders::check(spec, &layers)?;
         let mut namespace = None;

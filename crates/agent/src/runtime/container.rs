@@ -11,7 +11,7 @@ use super::{
     Created, Exec, Execution, Exit, ExitCode, InstanceAddresses, Namespace, Parts, Ports, Runtime,
     StartError, Streams, Transport, Usage,
     attach::Attachment,
-    bundle::{self, Bundle, Wrap},
+    bundle::{self, Bundle, DatabaseSetup, Wrap},
     conmon::{self, CreateError},
     daemon_hints,
     exec::RuncExec,
@@ -85,6 +85,7 @@ pub(crate) struct Containers {
     /// The highest limit of open files that a process of an instance can get.
     max_open_files: u64,
     log_limit: ByteSize,
+    database_setup: DatabaseSetup,
 }
 
 /// A container that was created or adopted.
@@ -169,6 +170,7 @@ impl Containers {
         tools: Tools,
         paths: AgentPaths,
         user_namespaces: Arc<UserNamespaces>,
+        database_setup: DatabaseSetup,
     ) -> Result<Self, PreflightError> {
         let cgroups = Cgroups::detect(paths.name.clone())?;
         let features = cgroups.features();
@@ -187,6 +189,7 @@ impl Containers {
             containers: Arc::default(),
             max_open_files: max_open_files(),
             log_limit: LOG_FORCE_ROTATE_BYTES,
+            database_setup,
         })
     }
 
@@ -214,6 +217,7 @@ impl Containers {
             shares: &self.shares,
             user_namespaces: &self.user_namespaces,
             max_open_files: self.max_open_files,
+            database_setup: self.database_setup,
         }
     }
 
@@ -426,7 +430,7 @@ impl Runtime for Containers {
 
     async fn start(&self, id: InstanceId, spec: &InstanceSpec) -> Result<(), StartError> {
         let container = self.get(id).map_err(|error| StartError::io("its process", &error))?;
-        if let Some(rules) = super::database::isolation_rules(spec) {
+        if let Some(rules) = (self.database_setup.isolation_rules)(spec) {
             let nft = [&*self.tools.nft.to_string_lossy(), "-f", "-"];
             let isolated = self.tools.in_namespace(container.process.pid(), &nft, &rules).await;
             isolated.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;

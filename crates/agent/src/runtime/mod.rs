@@ -18,7 +18,6 @@ mod bundle;
 mod conmon;
 mod container;
 mod daemon_hints;
-pub(crate) mod database;
 mod disk_and_pid_shares;
 mod exec;
 mod exit_reason;
@@ -38,6 +37,7 @@ pub(crate) mod timed_command;
 pub(crate) mod user;
 mod user_namespaces;
 
+pub(crate) use bundle::DatabaseSetup;
 pub(crate) use container::Containers;
 pub(crate) use exit_reason::{Exit, ExitCode};
 pub(crate) use holdfast_guest::shared::program_check::Unrunnable;

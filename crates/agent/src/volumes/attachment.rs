@@ -11,9 +11,9 @@
 //! volume count as one writer together.
 
 use super::{
-    jobs,
     lifecycle::Load,
-    record::Writer,
+    record::{Writer, error_text},
+    snapshots::snapshot_before_release,
     volume::{Claim, Holder, Volume, inode},
 };
 use crate::runtime::{
@@ -36,7 +36,7 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 
 /// How often an agent measures its volumes and looks for errors of their file systems.
-pub(super) const VOLUME_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
+pub(crate) const VOLUME_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// How often an instance that is next looks whether the last processes of the previous one have ended.
 const VOLUME_WRITER_POLL_INTERVAL: DurationMs = DurationMs::from_ms(5);
 
@@ -62,7 +62,13 @@ impl Attachment {
         Self { writer, claims, bound: Vec::new(), has_snapshot: false }
     }
 
-    fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+    /// The instance that has the volumes.
+    pub(crate) fn instance(&self) -> InstanceId {
+        self.writer.id
+    }
+
+    /// The volumes, in the order of the specification.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.claims.iter().map(|claim| &claim.volume)
     }
 
@@ -115,8 +121,9 @@ impl Attachment {
     /// One cannot be taken. Then no file changes.
     pub(crate) async fn snapshot_for_new_owner(&mut self) -> Result<(), StartError> {
         for Claim { volume, .. } in &self.claims {
-            let taken = jobs::snapshot_before_release(volume, self.writer.spec.release.unwrap_or(0)).await;
-            taken.map_err(|why| {
+            let taken = snapshot_before_release(volume, self.writer.spec.release.unwrap_or(0)).await;
+            taken.map_err(|error| {
+                let why = error_text(&error);
                 volume.error(
                     Reason::VolumeUnavailable,
                     &format!("needs a snapshot before its owner changes: {why}"),
@@ -249,8 +256,9 @@ impl Attachment {
             let is_due =
                 !is_shared && !self.has_snapshot && record.writer.as_ref().map_or(is_first_guest, is_new);
             if let Some(release) = spec.release.filter(|_| is_due && !volume.context.pool.is_plain(volume.id))
-                && let Err(error) = jobs::snapshot_before_release(volume, release).await
+                && let Err(error) = snapshot_before_release(volume, release).await
             {
+                let error = error_text(&error);
                 tracing::warn!(volume = %volume.id, release, error, "the release starts without a snapshot");
             }
             let writer = runs_commands(spec, volume.id).then(|| self.writer.clone());
@@ -313,20 +321,6 @@ impl Attachment {
         }
     }
 
-    /// Runs the snapshot commands, since the snapshots of a sleeping instance are taken without them.
-    pub(crate) async fn prepare_for_sleep(&self) {
-        for volume in self.volumes() {
-            jobs::prepare_for_sleep(volume, self.writer.id).await;
-        }
-    }
-
-    /// Lets the store take the last WAL of a database that is about to stop.
-    pub(crate) async fn drain_wal(&self) {
-        for volume in self.volumes() {
-            jobs::drain(volume).await;
-        }
-    }
-
     /// Waits until one of the volumes must not be written any more.
     pub(crate) async fn revoked(&self) -> StartError {
         if self.claims.is_empty() {
@@ -337,7 +331,7 @@ impl Attachment {
 }
 
 /// Whether the snapshot commands and `backup.verify` of a volume run in the process of an instance.
-pub(super) fn runs_commands(spec: &InstanceSpec, volume: VolumeId) -> bool {
+pub(crate) fn runs_commands(spec: &InstanceSpec, volume: VolumeId) -> bool {
     spec.volumes.iter().any(|it| it.volume == volume && it.sharing.as_ref().is_none_or(|it| it.is_first))
 }
 

@@ -1,6 +1,6 @@
 //! Reserves memory for the containers that work on a volume, and shows when one waits for it.
 
-use super::Volume;
+use super::volume::Volume;
 use crate::runtime::{
     admission::{Job, NoRoom, Priority, Reservation},
     one_off::OneOffError,
@@ -14,7 +14,7 @@ const NORMAL_WAIT: Duration = Duration::from_secs(30);
 
 /// What a container does with a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(crate) enum Work {
     /// It checks a backup. The schedule repeats a proof that could not run.
     Proof,
     /// It prepares a new volume: a restore, a scrubbed copy or an upgrade.
@@ -39,7 +39,7 @@ impl Volume {
     ///
     /// # Errors
     /// [`OneOffError::NotRun`]: it was cancelled, or the node had no room in time.
-    pub(super) async fn reserve(
+    pub(crate) async fn reserve(
         &self,
         spec: &InstanceSpec,
         work: Work,

@@ -13,10 +13,7 @@
 //! - A volume is created only if the plan has an origin and the record never was ready. A missing one is damaged.
 //! - Only a plan that says *deleted* removes anything.
 
-use super::{
-    error_text,
-    record::{RecordError, RecordStore},
-};
+use super::record::{RecordError, RecordStore, error_text};
 use holdfast_types::{
     ByteSize, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, VolumePlan},
@@ -74,7 +71,7 @@ impl Storage for holdfast_pool::Pool {
 
 /// A step failed, and is to be repeated later.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum StepError {
+pub(crate) enum StepError {
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
@@ -85,23 +82,23 @@ pub(super) enum StepError {
 
 /// Whether something may write to a volume now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Load {
+pub(crate) enum Load {
     InUse,
     Idle,
 }
 
 /// What is left to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     Nothing,
     /// Fill it from the backup or the database that is its origin, and advance again.
     Restore,
 }
 
 /// One volume, and its plan.
-pub(super) struct Lifecycle<'a> {
+pub(crate) struct Lifecycle<'a> {
     pub(super) id: VolumeId,
-    pub(super) plan: &'a VolumePlan,
+    pub(crate) plan: &'a VolumePlan,
     pub(super) storage: &'a dyn Storage,
     pub(super) record: &'a RecordStore,
     pub(super) now: Timestamp,
@@ -109,7 +106,7 @@ pub(super) struct Lifecycle<'a> {
 
 impl Lifecycle<'_> {
     /// Does what can be done now.
-    pub(super) fn advance(&self, load: Load) -> Result<Next, StepError> {
+    pub(crate) fn advance(&self, load: Load) -> Result<Next, StepError> {
         if self.condition() == Condition::Deleted {
             return Ok(Next::Nothing);
         }
@@ -131,7 +128,7 @@ impl Lifecycle<'_> {
     }
 
     /// Reports why it could not be created, and returns that error.
-    pub(super) fn failed(&self, error: StepError) -> Result<Next, StepError> {
+    pub(crate) fn failed(&self, error: StepError) -> Result<Next, StepError> {
         self.record.update(|record| {
             if matches!(record.report.condition, Condition::Creating | Condition::Failed(_)) {
                 record.report.condition = Condition::Failed(error_text(&error));
@@ -141,7 +138,7 @@ impl Lifecycle<'_> {
     }
 
     /// Reports damage of a volume that exists.
-    pub(super) fn damaged(&self, why: &str) -> Result<(), RecordError> {
+    pub(crate) fn damaged(&self, why: &str) -> Result<(), RecordError> {
         self.record.update(|record| {
             if record.report.condition != Condition::Deleted {
                 record.report.condition = Condition::Damaged(error_text(&why));

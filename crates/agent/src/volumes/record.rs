@@ -4,12 +4,14 @@
 //! - A change that could not be stored is not reported.
 //! - Sequence numbers are at least the time in milliseconds, so that servers also accept those after a lost record.
 
-use super::{growth::Samples, jobs};
+use super::{growth::Samples, job_record};
 use holdfast_rt::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
-use holdfast_types::{ByteSize, InstanceId, VolumeId, plan::InstanceSpec, volume::VolumeReport};
+use holdfast_types::{
+    ByteSize, DurationMs, InstanceId, VolumeId, limits, plan::InstanceSpec, volume::VolumeReport,
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{path::Path, sync::Arc};
+use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
 
 /// The version of the stored form.
 const VERSION: u32 = 1;
@@ -31,7 +33,7 @@ pub(crate) struct Record {
     /// The volume's usage at earlier times.
     pub(crate) samples: Samples,
     /// The state of snapshots, backups and verifications.
-    pub(crate) jobs: jobs::State,
+    pub(crate) jobs: job_record::State,
 }
 
 /// An instance that got a volume.
@@ -145,4 +147,16 @@ fn next_sequence(last: u64, clock: &dyn Clock) -> u64 {
 
 fn store(slot: &mut Slot, record: &Record) -> Result<(), RecordError> {
     Ok(slot.store(&serde_json::to_vec(&Stored { version: VERSION, record })?)?)
+}
+
+/// Shortens a text to the length of an error in the report of a volume.
+pub(crate) fn error_text(error: &dyn Display) -> String {
+    let mut text = error.to_string();
+    text.truncate(text.floor_char_boundary(limits::VOLUME_ERROR_BYTES));
+    text
+}
+
+/// Converts a span to the unit of reports.
+pub(crate) fn millis(span: Duration) -> DurationMs {
+    DurationMs::from_ms(span.as_millis().try_into().unwrap_or(u64::MAX))
 }

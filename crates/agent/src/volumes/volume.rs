@@ -1,7 +1,7 @@
 //! One volume, as the tasks of the agent share it.
 
 use super::{
-    jobs,
+    job_state::{self, JobState},
     lifecycle::{Lifecycle, Load},
     record::{Record, RecordError, RecordStore},
 };
@@ -15,7 +15,7 @@ use crate::{
     },
     secrets::Secrets,
 };
-use holdfast_agent_host::paths::AgentPaths;
+use holdfast_agent_host::{blocking::blocking, paths::AgentPaths};
 use holdfast_agent_images::ImageStore;
 use holdfast_pool::Image;
 use holdfast_rt::{Clock, Disk, SystemClock};
@@ -48,7 +48,7 @@ pub(crate) struct Context {
     pub(crate) plans: watch::Sender<Option<Arc<NodePlan>>>,
     /// Notified when a report may have to be sent.
     pub(crate) reports: Notify,
-    pub(crate) jobs: jobs::Node,
+    pub(crate) jobs: job_state::Node,
 }
 
 /// A volume that is or was in the plan.
@@ -57,30 +57,30 @@ pub(crate) struct Volume {
     pub(crate) context: Arc<Context>,
     /// The volume's part of the last plan that had it.
     pub(crate) plan: watch::Sender<VolumePlan>,
-    pub(crate) jobs: jobs::JobState,
+    pub(crate) jobs: JobState,
     pub(super) record: RecordStore,
     pub(super) activity: Mutex<Option<String>>,
     /// Why a container that is to work on it has no memory, if that is worth telling.
     pub(super) memory_wait: Mutex<Option<NoRoom>>,
     /// Also marked as changed when the plan or the record has changed.
-    pub(super) state: watch::Sender<State>,
+    pub(crate) state: watch::Sender<State>,
     /// Held during an import into its database.
-    pub(super) importing: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) importing: Arc<tokio::sync::Mutex<()>>,
     /// Locked while it is mounted, unmounted, created, grown or deleted.
     operation: Mutex<()>,
 }
 
 /// What is known of a volume in memory only.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(crate) struct State {
     /// The volume is not in the plan any more, and is left alone.
-    pub(super) is_unplanned: bool,
+    pub(crate) is_unplanned: bool,
     /// The number of its [`Claim`]s, held or not. It is not unmounted while there are any.
     claims: usize,
     /// The one that may write.
-    pub(super) holder: Option<Holder>,
+    pub(crate) holder: Option<Holder>,
     /// Damage that was noticed. It has effect also while the record cannot be stored.
-    pub(super) damage: Option<String>,
+    pub(crate) damage: Option<String>,
     /// Why the pool cannot be written now.
     pub(super) pool_fault: Option<String>,
     /// When an instance got its stop signal to make way for another, until another is ready.
@@ -89,7 +89,7 @@ pub(super) struct State {
 
 /// Who may write to a volume.
 #[derive(Clone, Debug)]
-pub(super) enum Holder {
+pub(crate) enum Holder {
     /// Files are copied into or out of it.
     Copy,
     /// An instance that has not become ready yet.
@@ -113,13 +113,18 @@ pub(crate) struct Claim {
     is_held: bool,
 }
 
+/// The guest that has a volume has not frozen it.
+#[derive(Debug, thiserror::Error)]
+#[error("its microVM has not frozen the volume: {0}")]
+pub(crate) struct FreezeError(std::io::Error);
+
 impl Volume {
     pub(super) fn new(id: VolumeId, context: Arc<Context>, plan: VolumePlan, record: RecordStore) -> Self {
         Self {
             id,
             context,
             plan: watch::Sender::new(plan),
-            jobs: jobs::JobState::default(),
+            jobs: JobState::default(),
             record,
             activity: Mutex::default(),
             memory_wait: Mutex::default(),
@@ -170,12 +175,12 @@ impl Volume {
     }
 
     /// The microVMs that work on it and on its copies.
-    pub(super) fn microvm(&self) -> MicroVm {
+    pub(crate) fn microvm(&self) -> MicroVm {
         self.plan.borrow().microvm.unwrap_or(MicroVm { allow_emulation: true })
     }
 
     /// A command of our own in a microVM, on one of its images that has the mark of guests.
-    pub(super) fn tool(&self, image: Image, name: &'static str, command: &[&str]) -> OneOff {
+    pub(crate) fn tool(&self, image: Image, name: &'static str, command: &[&str]) -> OneOff {
         // The pool has no room for writes to the snapshot of a copy.
         let sharing =
             (image == Image::Copy(self.id)).then(|| Sharing { read_only: true, ..Sharing::default() });
@@ -186,7 +191,7 @@ impl Volume {
     }
 
     /// The id of the instance that works on one of its images. A verification, an import and a copy may run side by side.
-    pub(super) fn tool_id(&self, image: Image) -> InstanceId {
+    pub(crate) fn tool_id(&self, image: Image) -> InstanceId {
         let id = self.id.as_u128();
         InstanceId::from_u128(match image {
             Image::Aside(_) => id,
@@ -195,10 +200,9 @@ impl Volume {
         })
     }
 
-    /// Freezes it if a guest has it. The error is for users.
-    pub(super) async fn freeze_in_guest(&self) -> Result<Frozen, String> {
-        let frozen = self.context.runtime.freeze(self.id).await;
-        frozen.map_err(|error| format!("its microVM has not frozen the volume: {error}"))
+    /// Freezes it if a guest has it.
+    pub(crate) async fn freeze_in_guest(&self) -> Result<Frozen, FreezeError> {
+        self.context.runtime.freeze(self.id).await.map_err(FreezeError)
     }
 
     /// Claims it for a copy, and mounts it unless it has the mark of guests. The error says, for users, why it cannot be had now.
@@ -234,7 +238,7 @@ impl Volume {
     }
 
     /// Why nothing may start to write to it now, with or without a claim.
-    pub(super) fn blocker(&self) -> Option<StartError> {
+    pub(crate) fn blocker(&self) -> Option<StartError> {
         self.revocation().or_else(|| {
             let why = match &self.record().report.condition {
                 Condition::Ready => return None,
@@ -298,25 +302,25 @@ impl Volume {
     }
 
     /// Whether a process has it on this machine, also one that no task of this agent knows.
-    pub(super) fn has_processes(&self) -> bool {
+    pub(crate) fn has_processes(&self) -> bool {
         self.context.runtime.has_writer(self.id)
     }
 
     /// Whether its environment may sleep, and no instance has it now.
-    pub(super) fn is_asleep(&self) -> bool {
+    pub(crate) fn is_asleep(&self) -> bool {
         let env = self.plan.borrow().env;
         let may_sleep =
             self.context.plans.borrow().as_ref().is_some_and(|plan| plan.sleep.envs.contains_key(&env));
         may_sleep && self.state.borrow().claims == 0
     }
 
-    pub(super) fn load(&self) -> Load {
+    pub(crate) fn load(&self) -> Load {
         let is_claimed = self.state.borrow().claims > 0;
         if is_claimed || self.has_processes() { Load::InUse } else { Load::Idle }
     }
 
     /// Runs a step of its life, one at a time. Blocks.
-    pub(super) fn operate<T>(&self, step: impl FnOnce(&Lifecycle<'_>) -> T) -> T {
+    pub(crate) fn operate<T>(&self, step: impl FnOnce(&Lifecycle<'_>) -> T) -> T {
         let _turn = self.operation.lock();
         let plan = self.plan.borrow().clone();
         let storage = &self.context.pool;
@@ -325,7 +329,7 @@ impl Volume {
     }
 
     /// Unmounts it if no instance needs it. One that is between two runs does: mounting takes time. Blocks.
-    pub(super) fn unmount_if_unused(&self) -> Result<(), holdfast_pool::Error> {
+    pub(crate) fn unmount_if_unused(&self) -> Result<(), holdfast_pool::Error> {
         let _turn = self.operation.lock();
         let plan = self.context.plans.borrow().clone();
         let mut instances = plan.iter().flat_map(|plan| plan.instances.values());
@@ -352,12 +356,12 @@ impl Volume {
     }
 
     /// Runs something that blocks. It is completed also if the caller is cancelled.
-    pub(super) async fn on_thread<T: Send + 'static>(
+    pub(crate) async fn on_thread<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         let own = Arc::clone(self);
-        super::blocking(move || work(&own)).await
+        blocking(move || work(&own)).await
     }
 
     /// Wakes those who wait for the record if `work` changes it.

@@ -4,7 +4,9 @@
 //! the journal what was under way, and finds that in a [`Mark`].
 
 use super::{Run, Supervisor};
-use crate::{instance::prober::Prober, sleep::Sleeper};
+use crate::{
+    instance::prober::Prober, sleep::Sleeper, volume_jobs::snapshots_and_commands::prepare_for_sleep,
+};
 use holdfast_agent_host::command::detail;
 use holdfast_rt::sleep_pool::RETURN_WAIT;
 use holdfast_types::{
@@ -115,7 +117,7 @@ impl Supervisor {
                 self.write(self.ports_path(), &serde_json::to_string(&ports).expect("ports are numbers"));
                 if let Some(volumes) = volumes {
                     // The kill also ends the commands, whose failure is then recorded.
-                    let mut commands = pin!(volumes.prepare_for_sleep());
+                    let mut commands = pin!(prepare_for_sleep(volumes));
                     tokio::select! {
                         () = &mut commands => {}
                         () = sleeper.overdue() => {

@@ -1,14 +1,17 @@
 //! The backup store of a volume: fetched from the control plane, and kept encrypted for when no server answers.
 
-use super::{Failed, blocking};
+use super::error::Failed;
 use crate::{control_link::CREDENTIALS_FETCH_TIMEOUT, volumes::Volume};
+use holdfast_agent_host::blocking::blocking;
 use holdfast_rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
-use holdfast_types::volume::{BackupStore, RepositoryAccess};
-use parking_lot::Mutex;
+use holdfast_types::{
+    DurationMs,
+    volume::{BackupStore, RepositoryAccess},
+};
 use std::{path::PathBuf, sync::Arc};
 
-/// The key of a node's copies. Locked while one of them is used.
-pub(super) type Key = Mutex<Option<SealingKey>>;
+/// How often an agent asks whether the backup store of a volume has changed.
+pub(super) const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
 
 /// The current store, or the last one if no server answers.
 pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed> {
@@ -40,6 +43,14 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
     store.ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set URL`".into())
 }
 
+/// Removes what is kept of a volume outside the pool and its record.
+pub(crate) async fn forget(volume: &Arc<Volume>) {
+    let own = Arc::clone(volume);
+    if let Err(error) = blocking(move || write(&own, None)).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the copy of the backup store");
+    }
+}
+
 /// What may be used without a server: only the volume's own password.
 fn lasting(access: RepositoryAccess) -> RepositoryAccess {
     RepositoryAccess { source_passwords: Vec::new(), recorded: Vec::new(), earlier: Vec::new(), ..access }
@@ -53,7 +64,7 @@ pub(super) fn redact(text: &str, store: &BackupStore) -> String {
 }
 
 /// Replaces or removes the copy. Blocks on the disk.
-pub(super) fn write(volume: &Volume, store: Option<&RepositoryAccess>) -> Result<(), DiskError> {
+fn write(volume: &Volume, store: Option<&RepositoryAccess>) -> Result<(), DiskError> {
     let disk = volume.context.disk.as_ref();
     let Some(store) = store else { return if_exists(disk.remove(&path(volume))).map(drop) };
     if read(volume).is_ok_and(|copy| copy.as_ref() == Some(store)) {

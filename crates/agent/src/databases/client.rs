@@ -3,13 +3,10 @@
 //! The other end is a tenant's program, and client libraries trust their server: they look up its types, keep its
 //! parameters and log its notices. So this reads only one row for each query, with a bound on its time and its size.
 
-use super::Failed;
+use super::{instance::COPY_ROLE_SETTINGS, settings::SESSION_OPTIONS};
 use crate::{
-    runtime::{
-        Exec, Streams,
-        database::{COPY_ROLE_SETTINGS, SESSION_OPTIONS},
-        timed_command::run_command,
-    },
+    runtime::{Exec, Streams, timed_command::run_command},
+    volume_jobs::Failed,
     volumes::{Volume, error_text},
 };
 use holdfast_rt::{OsRandom, Random as _};

@@ -1,20 +1,14 @@
 //! Runs PostgreSQL on the temporary copy of a volume, in an instance that has no network.
 
 use super::{
-    Failed, background,
-    backup::Repository,
-    progress,
+    findings::{self, Verdict},
+    instance::without_memory_settings,
+    script_run::{ScriptRun, run_script},
     wal_reader::{Target, WalError, WalReader},
 };
 use crate::{
-    runtime::{
-        database::{
-            ScriptRun,
-            findings::{self, Verdict},
-            run_script, without_memory_settings,
-        },
-        one_off::{OneOff, OneOffError},
-    },
+    runtime::one_off::{OneOff, OneOffError},
+    volume_jobs::{Failed, Repository, background, progress},
     volumes::{Volume, job_memory::Work},
 };
 use holdfast_agent_host::tenant::Tenant;
@@ -177,4 +171,9 @@ pub(super) async fn find_target(
     }
     let Some((base, replay)) = base.zip(replay) else { return Ok(None) };
     Ok(Some((base, with_wal(repository, base, move |mut wal| wal.target(replay)).await?)))
+}
+
+/// Makes the copy into the volume.
+pub(super) async fn adopt(volume: &Arc<Volume>) -> Result<(), Failed> {
+    Ok(volume.on_thread(|volume| volume.context.pool.create_from_aside(volume.id)).await?)
 }

@@ -4,23 +4,24 @@
 //! store is out of reach or the node has no room, says nothing about the backup. Nor does a break in the WAL beside it.
 
 use super::{
-    Failed, archive_state, background,
-    backup::{self, Repository},
-    database_tool::{Tool, find_target, with_wal},
-    finish, millis,
+    background::background,
+    backup,
+    database_steps::DatabaseSteps,
+    error::Failed,
+    repository::Repository,
     restore::{fill, short},
     snapshots_and_commands,
+    tasks::finish,
 };
 use crate::{
     config_files,
     runtime::one_off::{OneOff, OneOffError, TOOL},
-    volumes::{Record, RecordError, Volume, Writer, job_memory::Work},
+    volumes::{Record, RecordError, Volume, Writer, job_memory::Work, millis},
 };
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
-    database::{Replay, WalBreak, WalEnd, WalStart},
     microvm::MicroVm,
     plan::InstanceSpec,
     secret_reference::escape,
@@ -50,6 +51,7 @@ struct Findings {
 pub(super) async fn run(
     volume: &Arc<Volume>,
     task: Option<u64>,
+    database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<(), RecordError> {
     if volume.record().report.backups.is_empty() {
@@ -58,7 +60,7 @@ pub(super) async fn run(
     volume.set_activity(Some("verifying".into()));
     let started = SystemClock.now();
     let mut findings = Findings::default();
-    let failed = verify(volume, &mut findings, cancel).await.err();
+    let failed = verify(volume, &mut findings, database, cancel).await.err();
     let own = Arc::clone(volume);
     if let Err(error) =
         background(move || Ok(own.context.pool.delete(holdfast_pool::Image::Aside(own.id))?)).await
@@ -165,6 +167,7 @@ async fn open_own(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<Re
 async fn verify(
     volume: &Arc<Volume>,
     findings: &mut Findings,
+    database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     let repository = open_own(volume, cancel).await?;
@@ -201,7 +204,7 @@ async fn verify(
         failed => failed,
     };
     if checked.is_ok() && volume.plan.borrow().database.is_some() {
-        checked = Box::pin(check_database(volume, &repository, &backup, cancel)).await;
+        checked = database.check_backup(volume, &repository, &backup, cancel).await;
         let proof = findings.proof.filter(|_| checked.is_ok());
         findings.proof = proof.map(|proof| Proof { at: SystemClock.now(), with_command: true, ..proof });
     }
@@ -279,53 +282,6 @@ async fn check(
     ended.map_err(|error| of_command("`backup.verify`", error))?;
     findings.proof = proof(true);
     Ok(())
-}
-
-/// Replays the archived WAL on the restored copy of a database, and checks the result. The WAL since the last proven backup
-/// is read too: a proof usually follows its backup at once, and would see little of the archive.
-async fn check_database(
-    volume: &Arc<Volume>,
-    repository: &Repository,
-    backup: &Backup,
-    cancel: &CancellationToken,
-) -> Result<(), Failed> {
-    let tool = Tool { volume, like: volume, cancel };
-    let Some(base) = backup.wal else { return tool.replay("prove", repository, None).await };
-    let record = volume.record();
-    let open = archive_state::current(volume).filter(|series| series.id == base.series);
-    let known = open.map(|series| series.end).or(record.report.archive.ends.get(&base.series).copied());
-    let is_kept =
-        |other: &&Backup| other.proof.is_some() && Some(other.at) >= record.report.archive.kept_from;
-    let proven = record.report.backups.iter().rfind(is_kept).and_then(|it| it.wal);
-
-    let mut earlier = WalEnd { lsn: base.lsn, at: Timestamp::ZERO };
-    let checked = async {
-        if let Some(proven) = proven.filter(|it| it.series == base.series) {
-            earlier = read_between(repository, proven, base).await?;
-        }
-        let wal = find_target(repository, Some(base), Some(Replay::all(known))).await?;
-        tool.replay("prove", repository, wal).await
-    };
-
-    let checked = checked.await;
-    if let Err(Failed::Wal(intact, why)) = &checked {
-        // The WAL after the backup may be broken before its first commit.
-        let end = WalEnd { at: intact.at.max(earlier.at), ..*intact };
-        volume
-            .update(move |record| record.report.damage.add_break(WalBreak { series: base.series, end }))
-            .await?;
-        archive_state::close(volume, base.series, end, Some(why.clone())).await?;
-    }
-    checked
-}
-
-/// Reads the WAL from one base backup to a later one, and returns its last commit.
-async fn read_between(repository: &Repository, from: WalStart, to: WalStart) -> Result<WalEnd, Failed> {
-    let read = with_wal(repository, from, move |mut wal| {
-        wal.send(to.lsn, std::io::sink(), |_, _| ())?;
-        Ok(wal.intact())
-    });
-    read.await
 }
 
 /// The instance that runs the commands of a volume, else the last that started with it. Of a shared volume the last one

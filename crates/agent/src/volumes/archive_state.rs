@@ -1,36 +1,34 @@
-//! What the jobs of a database share about its archive.
+//! How far the log of a database is archived, as the volume's record and its lease have it.
 //!
 //! Invariant: a series has no gap. When WAL is lost, the series ends, and the next one gets a new base backup at once.
 
-use crate::volumes::{Record, RecordError, Volume, error_text};
+use super::{
+    job_record::Series,
+    record::{Record, RecordError, error_text},
+    volume::Volume,
+};
 use holdfast_types::{
     Timestamp,
-    database::{SERIES_MAX, WalEnd, WalStart},
+    database::{DatabaseUsage, SERIES_MAX, WalEnd, WalStart},
 };
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The series that is being written.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Series {
-    /// Also in the name of the replication slot that holds WAL until the store has it.
-    pub(super) id: u64,
-    pub(super) timeline: u32,
-    /// The URL of its repository.
-    pub(super) repository: String,
-    /// Its end when that was last stored.
-    pub(super) end: WalEnd,
+/// What the lease says of a database; `None` for another volume.
+pub(crate) fn database_usage(volume: &Volume) -> Option<DatabaseUsage> {
+    volume.plan.borrow().database.as_ref()?;
+    let archived = current(volume).map(|series| (series.id, series.end));
+    Some(DatabaseUsage { archived, ..*volume.jobs.database.borrow() })
 }
 
 /// The series that is being written, with its present end.
-pub(super) fn current(volume: &Volume) -> Option<Series> {
+pub(crate) fn current(volume: &Volume) -> Option<Series> {
     let series = volume.record().jobs.series.clone()?;
     let live = volume.jobs.database.borrow().archived.filter(|(id, _)| *id == series.id);
     Some(Series { end: live.map_or(series.end, |(_, end)| end), ..series })
 }
 
 /// Records a new series, which makes a backup due.
-pub(super) async fn begin(volume: &Arc<Volume>, series: Series) -> Result<(), RecordError> {
+pub(crate) async fn begin(volume: &Arc<Volume>, series: Series) -> Result<(), RecordError> {
     let begun = volume.update(|record| {
         record.report.archive.open = Some(series.id);
         record.jobs.series = Some(series);
@@ -40,7 +38,7 @@ pub(super) async fn begin(volume: &Arc<Volume>, series: Series) -> Result<(), Re
 }
 
 /// Puts the end of the open series into the report.
-pub(super) fn report_end(record: &mut Record, series: Option<&Series>) {
+pub(crate) fn report_end(record: &mut Record, series: Option<&Series>) {
     let archive = &mut record.report.archive;
     if let Some(series) = series.filter(|it| archive.open == Some(it.id)) {
         archive.ends.insert(series.id, series.end);
@@ -52,7 +50,7 @@ pub(super) fn report_end(record: &mut Record, series: Option<&Series>) {
 }
 
 /// Ends a series. `gap` tells users why, if that is a fault.
-pub(super) async fn close(
+pub(crate) async fn close(
     volume: &Arc<Volume>,
     id: u64,
     end: WalEnd,
@@ -70,7 +68,7 @@ pub(super) async fn close(
 }
 
 /// The series that goes on from a snapshot which is taken after this call and stored in `repository`.
-pub(super) async fn for_backup(
+pub(crate) async fn for_backup(
     volume: &Arc<Volume>,
     repository: &str,
 ) -> Result<Option<Series>, RecordError> {
@@ -84,7 +82,7 @@ pub(super) async fn for_backup(
 
 impl Series {
     /// Where it goes on from a snapshot that was complete at this time.
-    pub(super) fn start_of_backup(&self, finished: Timestamp) -> WalStart {
+    pub(crate) fn start_of_backup(&self, finished: Timestamp) -> WalStart {
         WalStart { series: self.id, timeline: self.timeline, lsn: self.end.lsn.segment_start(), finished }
     }
 }

@@ -3,8 +3,8 @@
 //! Only the last attempt is remembered, so any number of missed runs is made up for by one. A time that lies in the
 //! future means that the clock was set back; the job is then due, which records a time of the new clock.
 
+use crate::volumes::job_record::{Attempts, Schedule};
 use holdfast_types::{Backoff, DurationMs, Timestamp, manifest::BackupPolicy, volume::VolumeReport};
-use serde::{Deserialize, Serialize};
 
 /// The first scheduled backup follows this long after a volume was first used, or after its interval if that is shorter.
 const VOLUME_FIRST_BACKUP_DELAY: DurationMs = DurationMs::from_secs(60);
@@ -18,31 +18,9 @@ pub(super) const VOLUME_BACKUP_WRITER_WAIT: DurationMs = DurationMs::from_secs(3
 
 /// A job that reads or writes a whole volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Job {
+pub(crate) enum Job {
     Backup,
     Verify,
-}
-
-/// What the schedule must remember.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Schedule {
-    /// When the volume first got a writer or content.
-    pub(super) used_since: Option<Timestamp>,
-    pub(super) backup: Attempts,
-    pub(super) verify: Attempts,
-    /// The last backup that was found good or bad.
-    pub(super) verified: Option<String>,
-}
-
-/// The last attempts of one job.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Attempts {
-    /// When the last one that came to an end was started.
-    pub(super) completed: Option<Timestamp>,
-    /// When the last one failed, and how many did in a row.
-    pub(super) failed: Option<(Timestamp, u32)>,
 }
 
 /// What else the schedule depends on.

@@ -3,7 +3,7 @@
 //! Only PostgreSQL can check those, so it is started on an empty database in an instance without the volume. The next instance
 //! reports that it is prepared only afterwards, and the present one stops only after that report.
 
-use super::{findings, run_script};
+use super::{findings, script_run::run_script};
 use crate::runtime::{
     StartError,
     admission::{Job, Priority},

@@ -1,16 +1,16 @@
 //! Fills a new volume, or a temporary copy, from a backup.
 
 use super::{
-    Failed,
-    backup::Repository,
-    database_origins,
-    database_tool::{Tool, find_target},
-    progress,
+    background::{background, progress},
+    database_steps::DatabaseSteps,
+    error::Failed,
+    repository::Repository,
 };
 use crate::volumes::Volume;
 use holdfast_agent_host::tenant::Tenant;
+use holdfast_pool::Image;
 use holdfast_types::{
-    database::{Replay, WalBreak, WalEnd},
+    database::{Replay, WalBreak},
     limits,
     volume::{Backup, Damage, PREFERRED_BACKUP},
 };
@@ -25,46 +25,62 @@ pub(crate) struct WantedBackup<'a> {
     pub(crate) replay: Option<Replay>,
 }
 
-/// Creates a volume, or a copy to read files from, from a backup, at the size of the backup. It exists only once it is whole.
+/// Creates a volume from a backup, at the size of the backup. It exists only once it is whole.
 ///
 /// # Errors
-/// A text for users. Nothing of the volume is left.
+/// Nothing of the volume is left.
 pub(crate) async fn restore(
     volume: &Arc<Volume>,
-    image: holdfast_pool::Image,
     wanted: WantedBackup<'_>,
+    database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
-) -> Result<(), String> {
+) -> Result<(), Failed> {
     let cancel = cancel.child_token();
     // The threads also end if this is dropped.
     let _threads = cancel.clone().drop_guard();
 
-    volume.set_activity(Some("waiting for other restores".into()));
-    let tenant = Tenant::of_volume(&volume.plan.borrow());
-    let restored = match cancel.run_until_cancelled(volume.context.jobs.restores.take(tenant.holders())).await
-    {
-        None => Err("cancelled".into()),
-        Some(_turn) if image == volume.id.into() => restore_volume(volume, &wanted, &cancel).await,
-        Some(_turn) => restore_for_reading(volume, image, &wanted, &cancel).await,
-    };
-    volume.set_activity(None);
-    restored.map_err(|error| error.text())
+    in_turn(volume, &cancel, restore_volume(volume, &wanted, database, &cancel)).await
 }
 
-async fn restore_for_reading(
+/// Restores a backup as the [`Image::Copy`] of a volume, to read files from.
+pub(super) async fn restore_for_reading(
     volume: &Arc<Volume>,
-    image: holdfast_pool::Image,
-    wanted: &WantedBackup<'_>,
+    wanted: WantedBackup<'_>,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
-    let (repository, backup) = find(volume, wanted, cancel).await?;
-    fill(volume, &repository, &backup, image, "restoring").await
+    let cancel = cancel.child_token();
+    // The threads also end if this is dropped.
+    let _threads = cancel.clone().drop_guard();
+
+    let restore = async {
+        let (repository, backup) = find(volume, &wanted, &cancel).await?;
+        fill(volume, &repository, &backup, Image::Copy(volume.id), "restoring").await
+    };
+    in_turn(volume, &cancel, restore).await
+}
+
+/// Runs a restore as soon as the node has a slot for it.
+async fn in_turn(
+    volume: &Volume,
+    cancel: &CancellationToken,
+    restore: impl Future<Output = Result<(), Failed>>,
+) -> Result<(), Failed> {
+    volume.set_activity(Some("waiting for other restores".into()));
+    let tenant = Tenant::of_volume(&volume.plan.borrow());
+    let slot = volume.context.jobs.restores.take(tenant.holders());
+    let restored = match cancel.run_until_cancelled(slot).await {
+        None => Err("cancelled".into()),
+        Some(_slot) => restore.await,
+    };
+    volume.set_activity(None);
+    restored
 }
 
 /// Fills the volume itself. Damage that this meets is reported, so that the next restore takes another copy.
 async fn restore_volume(
     volume: &Arc<Volume>,
     wanted: &WantedBackup<'_>,
+    database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     let mut id = wanted.id.to_owned();
@@ -77,7 +93,7 @@ async fn restore_volume(
         if volume.plan.borrow().database.is_none() {
             return fill(volume, &repository, &backup, volume.id.into(), "restoring").await;
         }
-        restore_database(volume, &repository, &backup, wanted.replay, cancel).await
+        database.restore(volume, &repository, &backup, wanted.replay, cancel).await
     };
     let restored = restored.await;
 
@@ -94,24 +110,18 @@ async fn restore_volume(
     if volume.plan.borrow().database.is_none() {
         return restored;
     }
-    Ok(database_origins::conclude(volume, restored).await?)
+    remove_if_failed(volume, restored).await
 }
 
-async fn restore_database(
-    volume: &Arc<Volume>,
-    repository: &Repository,
-    backup: &Backup,
-    replay: Option<Replay>,
-    cancel: &CancellationToken,
-) -> Result<(), Failed> {
-    let wal = find_target(repository, backup.wal, replay).await?;
-    fill(volume, repository, backup, holdfast_pool::Image::Aside(volume.id), "restoring").await?;
-    Tool { volume, like: volume, cancel }.replay("restore", repository, wal).await?;
-
-    // The old volume may go on archiving. A later restore must know where this history left that one.
-    let replayed = wal.map(|(_, target)| WalEnd { lsn: target.cut, at: target.complete_at });
-    volume.update(move |record| record.report.replayed = replayed).await?;
-    database_origins::adopt(volume).await
+/// Removes what a failed attempt has left of a volume that was never ready.
+pub(crate) async fn remove_if_failed(volume: &Arc<Volume>, made: Result<(), Failed>) -> Result<(), Failed> {
+    volume.set_activity(None);
+    let Err(failed) = made else { return Ok(()) };
+    let own = Arc::clone(volume);
+    if let Err(error) = background(move || Ok(own.context.pool.delete(Image::Volume(own.id))?)).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove an unfinished database");
+    }
+    Err(failed)
 }
 
 async fn find(
@@ -143,11 +153,11 @@ async fn find(
 }
 
 /// Restores a backup into a new image of the pool, and checks its hash.
-pub(super) async fn fill(
+pub(crate) async fn fill(
     volume: &Arc<Volume>,
     repository: &Repository,
     backup: &Backup,
-    image: holdfast_pool::Image,
+    image: Image,
     activity: &'static str,
 ) -> Result<(), Failed> {
     let size = backup.size;

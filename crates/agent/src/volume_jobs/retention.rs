@@ -2,7 +2,7 @@
 //!
 //! Lists are in the order in which their entries were made. Times do not decide that, because clocks jump.
 
-use super::backup::Listing;
+use super::repository::Listing;
 use holdfast_types::{
     DurationMs, Timestamp, backup_retention, limits,
     manifest::BackupPolicy,

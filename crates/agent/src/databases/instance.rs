@@ -1,15 +1,7 @@
 //! What an agent adds to the instance of a database: its script, its settings, and the rules that isolate a copy.
 
-mod settings;
-
-pub(crate) mod findings;
-mod preflight;
-mod script_run;
-
-pub(crate) use preflight::Preflight;
-pub(crate) use script_run::{ScriptRun, run_script};
-pub(crate) use settings::{SESSION_OPTIONS, preloaded_libraries};
-
+use super::settings::{self, SESSION_OPTIONS};
+use crate::runtime::DatabaseSetup;
 use holdfast_types::{
     InstanceId,
     database::{DATA_DIR, PORT, SCRIPT, VOLUME_PATH},
@@ -17,26 +9,29 @@ use holdfast_types::{
     plan::InstanceSpec,
 };
 
+/// What the runtime calls when it prepares and starts an instance.
+pub(crate) const INSTANCE_SETUP: DatabaseSetup = DatabaseSetup { complete, isolation_rules };
+
 /// The statement that copies the settings of the role `app` to its login roles. It does no harm under the script of 1.0.
-pub(crate) const COPY_ROLE_SETTINGS: &str = include_str!("database/copy_role_settings.sql");
+pub(super) const COPY_ROLE_SETTINGS: &str = include_str!("scripts/copy_role_settings.sql");
 
 /// The script and the SQL that it runs, by their paths in the instance.
 const FILES: [(&str, &str); 11] = [
-    (SCRIPT, include_str!("postgres.sh")),
-    ("/etc/holdfast/roles.sql", include_str!("database/roles.sql")),
+    (SCRIPT, include_str!("scripts/postgres.sh")),
+    ("/etc/holdfast/roles.sql", include_str!("scripts/roles.sql")),
     ("/etc/holdfast/copy_role_settings.sql", COPY_ROLE_SETTINGS),
-    ("/etc/holdfast/login_trigger.sql", include_str!("database/login_trigger.sql")),
-    ("/etc/holdfast/extension_grants.sql", include_str!("database/extension_grants.sql")),
-    ("/etc/holdfast/maintain.sql", include_str!("database/maintain.sql")),
-    ("/etc/holdfast/reindex.sql", include_str!("database/reindex.sql")),
-    ("/etc/holdfast/analyze.sql", include_str!("database/analyze.sql")),
-    ("/etc/holdfast/confine_functions.sql", include_str!("database/confine_functions.sql")),
-    ("/etc/holdfast/release_functions.sql", include_str!("database/release_functions.sql")),
-    ("/etc/holdfast/amcheck.sql", include_str!("database/amcheck.sql")),
+    ("/etc/holdfast/login_trigger.sql", include_str!("scripts/login_trigger.sql")),
+    ("/etc/holdfast/extension_grants.sql", include_str!("scripts/extension_grants.sql")),
+    ("/etc/holdfast/maintain.sql", include_str!("scripts/maintain.sql")),
+    ("/etc/holdfast/reindex.sql", include_str!("scripts/reindex.sql")),
+    ("/etc/holdfast/analyze.sql", include_str!("scripts/analyze.sql")),
+    ("/etc/holdfast/confine_functions.sql", include_str!("scripts/confine_functions.sql")),
+    ("/etc/holdfast/release_functions.sql", include_str!("scripts/release_functions.sql")),
+    ("/etc/holdfast/amcheck.sql", include_str!("scripts/amcheck.sql")),
 ];
 
 /// Adds files and variables to the specification of a database, after its secrets are filled in.
-pub(super) fn complete(spec: &mut InstanceSpec) {
+fn complete(spec: &mut InstanceSpec) {
     let Some(database) = &spec.database else { return };
 
     let configuration = settings::configuration(database, spec.memory);
@@ -72,7 +67,7 @@ pub(super) fn complete(spec: &mut InstanceSpec) {
 }
 
 /// Removes the manifest's settings of memory, for a job that has less than they were chosen for. Defaults follow the cap.
-pub(crate) fn without_memory_settings(spec: &mut InstanceSpec) {
+pub(super) fn without_memory_settings(spec: &mut InstanceSpec) {
     const SIZES: [&str; 6] = [
         "shared_buffers",
         "work_mem",
@@ -89,13 +84,13 @@ pub(crate) fn without_memory_settings(spec: &mut InstanceSpec) {
 
 /// The command that gives the database `app` its extensions and its login trigger. It does nothing in an instance that has the
 /// script of version 1.0, which knows neither that step nor this variable.
-pub(crate) fn prepare_database_command() -> Vec<String> {
+pub(super) fn prepare_database_command() -> Vec<String> {
     let text = format!(r#"[ -z "$HOLDFAST_PG_SHELL_ROLE" ] || exec /bin/sh {SCRIPT} prepare-database app"#);
     vec!["/bin/sh".to_owned(), "-c".to_owned(), text]
 }
 
 /// The rules for the network namespace of an isolated database, which only answers its clients.
-pub(super) fn isolation_rules(spec: &InstanceSpec) -> Option<String> {
+fn isolation_rules(spec: &InstanceSpec) -> Option<String> {
     spec.database.as_ref().filter(|database| database.isolated)?;
     let (family, hook, verdict) = match spec.microvm {
         Some(_) => ("netdev", "ingress device app priority filter - 1;", "drop"),

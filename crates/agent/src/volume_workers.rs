@@ -1,12 +1,16 @@
-//! The task of one volume: it follows the plan, and runs the volume's jobs while it may be written.
+//! The task of each volume: it follows the plan, and runs the volume's jobs while it may be written.
+//!
+//! This is the top layer of stored data. It imports `volumes`, `volume_jobs` and `databases`, and puts them together.
 
-use super::{
-    jobs,
-    lifecycle::{Load, Next, StepError},
-    volume::Volume,
+use crate::{
+    databases::{self, Postgres},
+    volume_jobs::{self, Failed, WantedBackup},
+    volumes::{
+        VOLUME_CHECK_INTERVAL, Volume, Volumes,
+        lifecycle::{Load, Next, StepError},
+    },
 };
-use crate::volumes::attachment::VOLUME_CHECK_INTERVAL;
-use holdfast_agent_host::start_and_reconcile_limits::AGENT_RECONCILE;
+use holdfast_agent_host::{blocking::blocking, start_and_reconcile_limits::AGENT_RECONCILE};
 use holdfast_types::{
     Backoff, VolumeId,
     volume::{Condition, DesiredVolume, Origin},
@@ -18,9 +22,6 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Finds another volume of this node.
-type Find = dyn Fn(VolumeId) -> Option<Arc<Volume>> + Send + Sync;
-
 /// The running jobs of a volume. Dropping it cancels them.
 struct Jobs {
     task: JoinSet<()>,
@@ -31,7 +32,7 @@ impl Jobs {
     fn start(volume: &Arc<Volume>) -> Self {
         let mut task = JoinSet::new();
         let cancel = CancellationToken::new();
-        task.spawn(jobs::run(Arc::clone(volume), cancel.clone()));
+        task.spawn(run_jobs(Arc::clone(volume), cancel.clone()));
         Self { task, cancel: cancel.drop_guard() }
     }
 
@@ -41,8 +42,47 @@ impl Jobs {
     }
 }
 
+/// Runs the workers of the volumes.
+pub(crate) async fn run(volumes: Arc<Volumes>) {
+    let mut workers = JoinSet::new();
+    loop {
+        for volume in volumes.take_new() {
+            let volumes = Arc::clone(&volumes);
+            workers.spawn(async move {
+                run_worker(Arc::clone(&volume), &volumes).await;
+                volume
+            });
+        }
+
+        let own = Arc::clone(&volumes);
+        tokio::select! {
+            Some(ended) = workers.join_next() => {
+                let volume = ended.expect("the worker of a volume does not panic");
+                blocking(move || own.forget(&volume)).await;
+            }
+            applied = timeout(AGENT_RECONCILE.into(), volumes.plan_applied()) => {
+                if applied.is_err() && volumes.has_unreadable() {
+                    blocking(move || own.apply(None)).await;
+                }
+            }
+        }
+    }
+}
+
+/// Runs the jobs of a volume that is ready. After `cancel` it returns when no thread or mount of them is left.
+async fn run_jobs(volume: Arc<Volume>, cancel: CancellationToken) {
+    let cancel = cancel.child_token();
+    // The threads also end if this is dropped.
+    let _threads = cancel.clone().drop_guard();
+    tokio::join!(
+        volume_jobs::snapshots_and_commands::run(&volume, &cancel),
+        volume_jobs::run_backups(&volume, &Postgres, &cancel),
+        Box::pin(databases::archiver::run(&volume, &cancel))
+    );
+}
+
 /// Runs until the volume is deleted and has left the plan.
-pub(super) async fn run(volume: Arc<Volume>, find: &Find) {
+async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
     let mut changes = volume.state.subscribe();
     let mut plans = volume.plan.subscribe();
     let mut backoff = Backoff::restart();
@@ -62,7 +102,7 @@ pub(super) async fn run(volume: Arc<Volume>, find: &Find) {
             jobs.stop().await;
         }
         let is_due = plans.borrow_and_update().has_changed() || Instant::now() >= retry_at;
-        match step(&volume, find, (is_planned && is_due).then_some(&mut running)).await {
+        match step(&volume, volumes, (is_planned && is_due).then_some(&mut running)).await {
             Ok(()) if is_due => backoff.reset(),
             Ok(()) => {}
             Err(error) if is_due => {
@@ -84,7 +124,11 @@ pub(super) async fn run(volume: Arc<Volume>, find: &Find) {
 }
 
 /// Reports damage and unmounts. With `jobs` it also follows the plan.
-async fn step(volume: &Arc<Volume>, find: &Find, jobs: Option<&mut Option<Jobs>>) -> Result<(), StepError> {
+async fn step(
+    volume: &Arc<Volume>,
+    volumes: &Volumes,
+    jobs: Option<&mut Option<Jobs>>,
+) -> Result<(), StepError> {
     let damage = volume.state.borrow().damage.clone();
     if let Some(why) = damage {
         // A full disk must not keep a damaged volume from being deleted.
@@ -93,19 +137,19 @@ async fn step(volume: &Arc<Volume>, find: &Find, jobs: Option<&mut Option<Jobs>>
         }
     }
     let advanced = match jobs {
-        Some(jobs) => advance(volume, find, jobs).await,
+        Some(jobs) => advance(volume, volumes, jobs).await,
         None => Ok(()),
     };
     advanced.and(volume.on_thread(Volume::unmount_if_unused).await.map_err(StepError::from))
 }
 
-async fn advance(volume: &Arc<Volume>, find: &Find, jobs: &mut Option<Jobs>) -> Result<(), StepError> {
+async fn advance(volume: &Arc<Volume>, volumes: &Volumes, jobs: &mut Option<Jobs>) -> Result<(), StepError> {
     let is_deleted = volume.plan.borrow().desired == DesiredVolume::Deleted;
     if is_deleted && volume.record().report.condition != Condition::Deleted {
         if let Some(jobs) = jobs.take() {
             jobs.stop().await;
         }
-        jobs::forget(volume).await;
+        volume_jobs::forget(volume).await;
     }
     let once = move |volume: &Volume| {
         volume.operate(|life| {
@@ -117,9 +161,10 @@ async fn advance(volume: &Arc<Volume>, find: &Find, jobs: &mut Option<Jobs>) -> 
         })
     };
     if volume.on_thread(once).await? == Next::Restore {
-        match Box::pin(restore(volume, find)).await {
+        match Box::pin(restore(volume, volumes)).await {
             Some(Ok(())) => volume.on_thread(once).await?,
-            Some(Err(why)) => {
+            Some(Err(error)) => {
+                let why = error.text();
                 volume.on_thread(|volume| volume.operate(|life| life.failed(StepError::Restore(why)))).await?
             }
             None => Next::Nothing,
@@ -129,7 +174,7 @@ async fn advance(volume: &Arc<Volume>, find: &Find, jobs: &mut Option<Jobs>) -> 
 }
 
 /// Fills the volume from its origin. `None` if the plan does not want that any more.
-async fn restore(volume: &Arc<Volume>, find: &Find) -> Option<Result<(), String>> {
+async fn restore(volume: &Arc<Volume>, volumes: &Volumes) -> Option<Result<(), Failed>> {
     let origin = volume.plan.borrow().origin.clone();
     let cancel = CancellationToken::new();
     let _when_the_agent_ends = cancel.clone().drop_guard();
@@ -146,17 +191,19 @@ async fn restore(volume: &Arc<Volume>, find: &Find) -> Option<Result<(), String>
         cancel.cancel();
         std::future::pending().await
     };
-    let source = |id: &VolumeId| find(*id).ok_or_else(|| format!("its source {id} is not on this node"));
+    let source =
+        |id: &VolumeId| volumes.get(*id).ok_or_else(|| format!("its source {id} is not on this node"));
     let fill = async {
         match &origin {
             Some(Origin::Backup { repository, id, cluster, replay }) => {
-                let wanted =
-                    jobs::WantedBackup { repository, id, cluster: cluster.as_deref(), replay: *replay };
-                jobs::restore(volume, volume.id.into(), wanted, &cancel).await
+                let wanted = WantedBackup { repository, id, cluster: cluster.as_deref(), replay: *replay };
+                volume_jobs::restore(volume, wanted, &Postgres, &cancel).await
             }
-            Some(Origin::Copy { volume: id }) => jobs::copy_database(volume, &source(id)?, &cancel).await,
+            Some(Origin::Copy { volume: id }) => {
+                databases::origins::copy(volume, &source(id)?, &cancel).await
+            }
             Some(Origin::Upgrade { volume: id }) => {
-                jobs::upgrade_database(volume, &source(id)?, &cancel).await
+                databases::origins::upgrade(volume, &source(id)?, &cancel).await
             }
             None | Some(Origin::Empty | Origin::Snapshot { .. }) => Ok(()),
         }

@@ -1,6 +1,6 @@
 //! Removes expired backups of the volumes that had this one's name before a restore. Servers say which they are.
 
-use super::{Failed, backup::Repository, store};
+use super::{error::Failed, repository::Repository, store};
 use crate::volumes::{RecordError, Volume};
 use holdfast_restic::Error;
 use holdfast_types::volume::EarlierRepository;

@@ -3,10 +3,14 @@
 //! Both work on a snapshot, which becomes the new volume only when all has succeeded. The source's data never changes.
 
 use super::{
-    Failed, POLL, archiver, background, database_tool::Tool, run_job, schedule::Job, snapshots_and_commands,
+    archiver,
+    job_steps::{Postgres, checkpoint},
+    tool::{Tool, adopt},
 };
-use crate::volumes::Volume;
-use holdfast_pool::Image;
+use crate::{
+    volume_jobs::{Failed, Job, POLL, remove_if_failed, run_job},
+    volumes::Volume,
+};
 use holdfast_types::VolumeId;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -14,30 +18,30 @@ use tokio_util::sync::CancellationToken;
 /// Copies a database for a preview. The source's image cleans the copy, because the preview may name any image.
 ///
 /// # Errors
-/// A text for users. Nothing of the volume is left.
+/// Nothing of the volume is left.
 pub(crate) async fn copy(
     volume: &Arc<Volume>,
     source: &Arc<Volume>,
     cancel: &CancellationToken,
-) -> Result<(), String> {
+) -> Result<(), Failed> {
     volume.set_activity(Some("copying the database".into()));
     let copied = async {
         copy_aside(volume, source).await?;
         Tool { volume, like: source, cancel }.run("the cleaning of the copy", &["scrub"], None).await?;
         adopt(volume).await
     };
-    conclude(volume, copied.await).await
+    remove_if_failed(volume, copied.await).await
 }
 
 /// Upgrades a database to the version of the new volume. The source is stopped for the last steps.
 ///
 /// # Errors
-/// A text for users. Nothing of the new volume is left, and the source may run again.
+/// Nothing of the new volume is left, and the source may run again.
 pub(crate) async fn upgrade(
     volume: &Arc<Volume>,
     source: &Arc<Volume>,
     cancel: &CancellationToken,
-) -> Result<(), String> {
+) -> Result<(), Failed> {
     let show = |step: &str| volume.set_activity(Some(format!("upgrading, {step}")));
     let upgrade_copy = async |name, stage| {
         copy_aside(volume, source).await?;
@@ -63,10 +67,10 @@ pub(crate) async fn upgrade(
         adopt(volume).await?;
         back_up(volume, cancel).await
     };
-    let upgraded = conclude(volume, upgraded.await).await;
+    let upgraded = remove_if_failed(volume, upgraded.await).await;
     // While the new volume exists, it will replace the old one, which must not get writes that it lacks.
     if upgraded.is_err() && !volume.context.pool.image_path(volume.id).exists() {
-        hold(source, None).await.map_err(|error| error.text())?;
+        hold(source, None).await?;
     }
     upgraded
 }
@@ -85,7 +89,7 @@ async fn back_up(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<(),
     }
     let newest = || volume.record().report.backups.last().map(|backup| backup.id.clone());
     let before = newest();
-    run_job(volume, Job::Backup, None, cancel).await?;
+    run_job(volume, Job::Backup, None, &Postgres, cancel).await?;
     if newest() != before {
         return Ok(());
     }
@@ -95,24 +99,8 @@ async fn back_up(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<(),
 
 async fn copy_aside(volume: &Arc<Volume>, source: &Arc<Volume>) -> Result<(), Failed> {
     let _lock = source.jobs.snapshots.lock().await;
-    snapshots_and_commands::checkpoint(source).await;
+    checkpoint(source).await;
     let _frozen = source.freeze_in_guest().await?;
     let source = source.id;
     Ok(volume.on_thread(move |volume| volume.context.pool.copy_aside(source, volume.id)).await?)
-}
-
-/// Makes the copy into the volume.
-pub(super) async fn adopt(volume: &Arc<Volume>) -> Result<(), Failed> {
-    Ok(volume.on_thread(|volume| volume.context.pool.create_from_aside(volume.id)).await?)
-}
-
-/// Removes what a failed attempt has left of a volume that was never ready.
-pub(super) async fn conclude(volume: &Arc<Volume>, made: Result<(), Failed>) -> Result<(), String> {
-    volume.set_activity(None);
-    let Err(failed) = made else { return Ok(()) };
-    let own = Arc::clone(volume);
-    if let Err(error) = background(move || Ok(own.context.pool.delete(Image::Volume(own.id))?)).await {
-        tracing::warn!(volume = %volume.id, %error, "cannot remove an unfinished database");
-    }
-    Err(failed.text())
 }

@@ -1,20 +1,30 @@
-//! Snapshots of a volume, with the app's commands around them. Invariants:
+//! Snapshots of a volume, with the app's commands around them.
 //!
-//! - A number is recorded before its snapshot is taken, and is never used again.
-//! - That the `after` command is owed is recorded before the `before` command starts. The next agent pays that debt.
+//! Invariant: that the `after` command is owed is recorded before the `before` command starts. The next agent pays that
+//! debt.
 
-use super::{Failed, POLL, VOLUME_STORE_REFRESH, blocking, finish, millis, open_tasks, retention};
+use super::{
+    background::POLL,
+    database_steps::DatabaseSteps,
+    error::Failed,
+    retention,
+    store::VOLUME_STORE_REFRESH,
+    tasks::{finish, open_tasks},
+};
 use crate::{
     runtime::{Exec, timed_command},
-    volumes::{Record, Volume, attachment::runs_commands},
+    volumes::{
+        Attachment, Record, Volume, millis, runs_commands,
+        snapshot_record::Purpose,
+        snapshots::{self, TakenSnapshot},
+    },
 };
-use holdfast_agent_host::started::Started;
+use holdfast_agent_host::{blocking::blocking, started::Started};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    Backoff, DurationMs, InstanceId, Timestamp, limits,
-    volume::{Snapshot, Task, TaskResult},
+    Backoff, DurationMs, InstanceId, limits,
+    volume::{Task, TaskResult},
 };
-use serde::{Deserialize, Serialize};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -22,38 +32,15 @@ use tokio_util::sync::CancellationToken;
 /// How long a command before or after a snapshot may run, unless the manifest says so.
 const SNAPSHOT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 
-/// What snapshots must remember.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct State {
-    /// The highest number that was used.
-    last: u32,
-    /// What the snapshot with that number is for, until it is in the report.
-    unfinished: Option<Purpose>,
-    /// The `after` command that has yet to run, and where.
-    owed: Option<(InstanceId, Vec<String>)>,
-    /// Why the `before` command failed when the writer last fell asleep.
-    failed_before_sleep: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Purpose {
-    Task(u64),
-    BeforeRelease(u32),
-}
-
-/// A snapshot that the pool has taken.
-pub(super) struct TakenSnapshot {
-    /// The snapshot holds all that was written before this time.
-    pub(super) at: Timestamp,
+/// A snapshot, and how the commands around it have ended.
+pub(super) struct SnapshotOutcome {
+    pub(super) taken: TakenSnapshot,
     /// Why the `after` command failed, or the commands before a sleep. The snapshot is good all the same.
     pub(super) after: Option<Failed>,
-    pool: holdfast_pool::SnapshotStats,
 }
 
 /// Runs snapshot tasks, and deletes expired snapshots.
-pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
+pub(crate) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
     let mut plans = volume.plan.subscribe();
     let mut is_recovered = false;
     let mut backoff = Backoff::restart();
@@ -81,48 +68,26 @@ pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
     }
 }
 
-/// Takes a snapshot before a release first gets the volume. No process has the volume, and the new one waits.
-pub(crate) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) -> Result<(), String> {
-    let lock = Arc::clone(&volume.jobs.snapshots).lock_owned().await;
-    let take = async {
-        let number = begin(volume, Purpose::BeforeRelease(release)).await?;
-        Ok((number, freeze(volume, holdfast_pool::Snapshot::Numbered(number)).await?))
-    };
-    let (number, taken) = take.await.map_err(|error: Failed| error.text())?;
-    let volume = Arc::clone(volume);
-    // The new instance does not wait for this write: after a crash the snapshot is found in the pool.
-    tokio::spawn(async move {
-        if let Err(error) = volume.update(move |record| add(record, number, &taken)).await {
-            tracing::warn!(volume = %volume.id, number, %error, "cannot record a snapshot yet");
-        }
-        drop(lock);
-        volume.jobs.snapshot_taken.notify_one();
-    });
-    Ok(())
-}
-
 /// Takes the temporary snapshot that a backup reads.
-pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapshot, Failed> {
+pub(super) async fn take_for_backup(
+    volume: &Arc<Volume>,
+    database: &dyn DatabaseSteps,
+) -> Result<SnapshotOutcome, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
-    checkpoint(volume).await;
+    database.before_snapshot(volume).await;
     with_commands(volume, holdfast_pool::Snapshot::Backup).await
 }
 
-/// Asks a running database for a checkpoint, so that the next snapshot needs little WAL. It is correct without one.
-pub(super) async fn checkpoint(volume: &Volume) {
-    let is_running = volume.plan.borrow().database.is_some() && volume.is_writer_ready();
-    let words = ["psql", "-Xw", "--dbname=postgres", "--command=checkpoint"].map(String::from);
-    if is_running
-        && let Some(writer) = writer(volume)
-        && let Err(error) = command(volume, writer, "before", &words).await
-    {
-        tracing::debug!(volume = %volume.id, %error, "no checkpoint before its snapshot");
+/// Runs the snapshot commands, since the snapshots of a sleeping instance are taken without them.
+pub(crate) async fn prepare_for_sleep(attachment: &Attachment) {
+    for volume in attachment.volumes() {
+        run_commands_before_sleep(volume, attachment.instance()).await;
     }
 }
 
 /// Runs the commands of an instance that is about to sleep, if it is the one that runs them. The second follows at once, so
 /// that the app does not wake locked or in a maintenance mode.
-pub(crate) async fn prepare_for_sleep(volume: &Arc<Volume>, instance: InstanceId) {
+async fn run_commands_before_sleep(volume: &Arc<Volume>, instance: InstanceId) {
     let _lock = volume.jobs.snapshots.lock().await;
     volume.jobs.has_slept.store(true, Relaxed);
     if volume.plan.borrow().snapshot.before.is_empty() || writer(volume) != Some(instance) {
@@ -136,7 +101,7 @@ pub(crate) async fn prepare_for_sleep(volume: &Arc<Volume>, instance: InstanceId
 
 /// The instance whose process has the volume, also if this agent has not adopted it yet. Of those that share it, the
 /// oldest that is to run its commands. Never a run, which may end between them.
-pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
+pub(crate) fn writer(volume: &Volume) -> Option<InstanceId> {
     let sharers = volume.plan.borrow().sharers.clone();
     let plan = volume.context.plans.borrow().clone();
     let is_chosen = |id: &InstanceId| {
@@ -157,7 +122,8 @@ async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
     let plan = volume.plan.borrow().clone();
     let record = volume.record();
     if record.jobs.snapshots.unfinished.is_some() {
-        return reconcile(volume).await.map(|()| true);
+        snapshots::reconcile(volume).await?;
+        return Ok(true);
     }
     let is_mine = |(_, task): &(u64, Task)| matches!(task, Task::Snapshot | Task::DeleteSnapshot(_));
     match open_tasks(&plan, &record).find(is_mine) {
@@ -187,17 +153,17 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
         );
         return Ok(finish(volume, Some((task, TaskResult::Failed(text))), |_| ()).await?);
     }
-    let number = begin(volume, Purpose::Task(task)).await?;
+    let number = snapshots::begin(volume, Purpose::Task(task)).await?;
     let taken = with_commands(volume, holdfast_pool::Snapshot::Numbered(number)).await;
     let result = match &taken {
-        Ok(TakenSnapshot { after: None, .. }) => TaskResult::Snapshot(number),
-        Ok(TakenSnapshot { after: Some(error), .. }) => {
+        Ok(SnapshotOutcome { after: None, .. }) => TaskResult::Snapshot(number),
+        Ok(SnapshotOutcome { after: Some(error), .. }) => {
             TaskResult::Failed(Failed::from(format!("snapshot {number} was taken, but {error}")).text())
         }
         Err(error) => TaskResult::Failed(error.text()),
     };
     let record = move |record: &mut Record| match taken {
-        Ok(taken) => add(record, number, &taken),
+        Ok(outcome) => snapshots::add(record, number, &outcome.taken),
         Err(_) => record.jobs.snapshots.unfinished = None,
     };
     Ok(finish(volume, Some((task, result)), record).await?)
@@ -219,60 +185,23 @@ async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
         .await?)
 }
 
-/// Records the next number and its purpose.
-async fn begin(volume: &Arc<Volume>, purpose: Purpose) -> Result<u32, Failed> {
-    // A hand-over can come before the recovery from a crash.
-    if volume.record().jobs.snapshots.unfinished.is_some() {
-        reconcile(volume).await?;
-    }
-    let next = volume.update(move |record| {
-        let state = &mut record.jobs.snapshots;
-        state.last += 1;
-        state.unfinished = Some(purpose);
-        state.last
-    });
-    Ok(next.await?)
-}
-
-/// Adds the snapshot that was begun last to the report.
-fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
-    let before_release = match record.jobs.snapshots.unfinished.take() {
-        Some(Purpose::BeforeRelease(release)) => Some(release),
-        _ => None,
-    };
-    let size = taken.pool.reserved;
-    let pause = millis(taken.pool.pause);
-    record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, size, pause });
-}
-
-async fn freeze(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<TakenSnapshot, Failed> {
-    let own = Arc::clone(volume);
-    let at = SystemClock.now();
-    let frozen = volume.freeze_in_guest().await?;
-    let began = std::time::Instant::now();
-    let mut pool = blocking(move || own.context.pool.snapshot(own.id, which)).await?;
-    if frozen.is_some() {
-        pool.pause = began.elapsed();
-    }
-    Ok(TakenSnapshot { at, after: None, pool })
-}
-
 /// Takes a snapshot between the app's commands. Without a running writer they are not needed.
 async fn with_commands(
     volume: &Arc<Volume>,
     which: holdfast_pool::Snapshot,
-) -> Result<TakenSnapshot, Failed> {
+) -> Result<SnapshotOutcome, Failed> {
     run_pending_after(volume).await;
     let Some(writer) = writer(volume) else {
         // The files of a stopped app are consistent, but a dump among them is then out of date.
         let has_command = !volume.plan.borrow().snapshot.before.is_empty();
         let failure = volume.record().jobs.snapshots.failed_before_sleep.clone().filter(|_| has_command);
         let after = failure.map(|why| format!("before the app fell asleep, {why}").into());
-        return Ok(TakenSnapshot { after, ..freeze(volume, which).await? });
+        return Ok(SnapshotOutcome { taken: snapshots::freeze(volume, which).await?, after });
     };
-    let taken = between_commands(volume, writer, freeze(volume, which)).await;
+    let freeze = async { Ok(snapshots::freeze(volume, which).await?) };
+    let taken = between_commands(volume, writer, freeze).await;
     let (taken, after) = taken.map_err(|error| format!("no snapshot was taken: {error}"))?;
-    Ok(TakenSnapshot { after, ..taken })
+    Ok(SnapshotOutcome { taken, after })
 }
 
 /// Does `work` if the `before` command succeeds. Also returns why the `after` command has failed.
@@ -300,7 +229,12 @@ async fn between_commands<T>(
 }
 
 /// Runs one of the app's commands. It does not count as failed if the instance has ended meanwhile.
-async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[String]) -> Result<(), Failed> {
+pub(crate) async fn command(
+    volume: &Volume,
+    writer: InstanceId,
+    name: &str,
+    words: &[String],
+) -> Result<(), Failed> {
     let runtime = &volume.context.runtime;
     if words.is_empty() {
         return Ok(());
@@ -350,90 +284,5 @@ async fn clear_pending_after(volume: &Arc<Volume>) {
 async fn recover(volume: &Arc<Volume>) -> Result<(), Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
     run_pending_after(volume).await;
-    reconcile(volume).await
-}
-
-/// Makes the report list the snapshots that the pool has.
-async fn reconcile(volume: &Arc<Volume>) -> Result<(), Failed> {
-    let own = Arc::clone(volume);
-    let work = move || {
-        let pool = &own.context.pool;
-        // The image of a snapshot was last written before it was taken.
-        let written = |number| {
-            let path = pool.snapshot_path(own.id, holdfast_pool::Snapshot::Numbered(number));
-            let age = std::fs::metadata(path).and_then(|found| found.modified()).ok()?.elapsed().ok()?;
-            Some(SystemClock.now().minus(millis(age)))
-        };
-        let found = pool.snapshots(own.id)?.into_iter();
-        let found: Vec<_> =
-            found.map(|number| (number, written(number).unwrap_or(SystemClock.now()))).collect();
-        Ok(own.update_blocking(|record| adopt(record, &found))?)
-    };
-    blocking(work).await
-}
-
-/// Adds the snapshots that the record does not know, with the result of their task, and drops those that are gone.
-fn adopt(record: &mut Record, found: &[(u32, Timestamp)]) {
-    let report = &mut record.report;
-    let state = &mut record.jobs.snapshots;
-    let unfinished = state.unfinished.take();
-    report.snapshots.retain(|snapshot| found.iter().any(|(number, _)| *number == snapshot.number));
-    for &(number, at) in found {
-        if report.snapshots.iter().any(|snapshot| snapshot.number == number) {
-            continue;
-        }
-        let mut before_release = None;
-        match unfinished.filter(|_| number == state.last) {
-            Some(Purpose::Task(task)) => drop(report.results.insert(task, TaskResult::Snapshot(number))),
-            Some(Purpose::BeforeRelease(release)) => before_release = Some(release),
-            None => {}
-        }
-        report.snapshots.push(Snapshot {
-            number,
-            at,
-            before_release,
-            size: report.size,
-            pause: DurationMs::default(),
-        });
-    }
-    report.snapshots.sort_by_key(|snapshot| snapshot.number);
-    state.last = found.iter().map(|(number, _)| *number).fold(state.last, u32::max);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The record after a crash during snapshot 3, if the pool has these.
-    fn recovered(purpose: Purpose, numbers: &[u32]) -> Record {
-        let mut record = Record::default();
-        adopt(&mut record, &[(1, Timestamp::ZERO), (2, Timestamp::ZERO)]);
-        record.jobs.snapshots = State { last: 3, unfinished: Some(purpose), ..State::default() };
-        adopt(&mut record, &numbers.iter().map(|number| (*number, Timestamp::ZERO)).collect::<Vec<_>>());
-        record
-    }
-
-    fn listed(record: &Record) -> Vec<(u32, Option<u32>)> {
-        record.report.snapshots.iter().map(|snapshot| (snapshot.number, snapshot.before_release)).collect()
-    }
-
-    #[test]
-    fn a_snapshot_that_was_taken_before_a_crash_is_not_taken_again() {
-        let record = recovered(Purpose::Task(7), &[2, 3]);
-        assert_eq!(listed(&record), [(2, None), (3, None)]);
-        assert_eq!(record.report.results, [(7, TaskResult::Snapshot(3))].into());
-        assert_eq!(listed(&recovered(Purpose::BeforeRelease(9), &[3])), [(3, Some(9))]);
-    }
-
-    #[test]
-    fn untaken_snapshot_leaves_task_open_and_number_used() {
-        let record = recovered(Purpose::Task(7), &[1, 2]);
-        assert!(record.report.results.is_empty());
-        assert_eq!(record.jobs.snapshots, State { last: 3, ..State::default() });
-        assert_eq!(
-            recovered(Purpose::Task(7), &[8]).jobs.snapshots.last,
-            8,
-            "the record is older than the pool"
-        );
-    }
+    Ok(snapshots::reconcile(volume).await?)
 }

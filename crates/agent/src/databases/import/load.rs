@@ -1,7 +1,7 @@
 //! The first half of an import: the dump is loaded, unchanged, into the throw-away server, and dumped again.
 
-use super::{Import, client::Client, error::Error, throwaway::Throwaway};
-use crate::runtime::database::preloaded_libraries;
+use super::{client::Client, error::Error, running::Import, throwaway::Throwaway};
+use crate::databases::settings::preloaded_libraries;
 use holdfast_dump::{
     Answer, Completeness, Format, LeftOut, Message, Outline, OutlineReader, Plan, Refusal, Selection, Source,
     check_load,

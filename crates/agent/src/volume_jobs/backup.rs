@@ -1,62 +1,30 @@
 //! Backups: a temporary snapshot is copied to the volume's repository, and old backups are removed from it.
 
 use super::{
-    BACKGROUND, Failed, archive_state, background, blocking, finish, progress, retention,
+    background::progress,
+    database_steps::DatabaseSteps,
+    error::Failed,
+    inherited_backups,
+    repository::{Listing, Repository, WhenGone},
+    retention,
     schedule::{NOW, remaining},
-    snapshots_and_commands, store,
+    snapshots_and_commands,
+    tasks::finish,
 };
-use crate::volumes::{Record, RecordError, Volume, jobs::inherited_backups};
-use holdfast_restic::{SealedWal, WalChunk};
+use crate::volumes::{Record, RecordError, Volume, archive_state};
+use holdfast_agent_host::blocking::blocking;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    DurationMs, Timestamp,
-    volume::{Backup, BackupStore, Failure, Origin, TaskResult},
+    DurationMs,
+    volume::{Backup, Failure, Origin, TaskResult},
 };
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
-use tokio::runtime::Handle;
+use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// The shortest time between two prunes of a volume's repository, unless [`VOLUME_PRUNE_BATCH`] backups have expired.
 const VOLUME_PRUNE_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// So many expired backups are pruned without waiting.
 const VOLUME_PRUNE_BATCH: usize = 16;
-const GONE: &str = "the repository is gone; mount the store again, or start a new repository with `holdfast volumes backup NAME`";
-const NO_PASSWORD: &str = "this node was given no password for the repository: a server must answer, the backup must \
-                           still be listed, and the URL must end in the repository's own name, vol_…";
-
-/// What is to be done for a repository.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Upkeep {
-    /// Backups that are no longer reported, and go with the next prune.
-    expired: Vec<String>,
-    /// The ids of backups that users asked for.
-    manual: BTreeSet<String>,
-    pruned: Option<Timestamp>,
-    has_prune_failed: bool,
-    /// Damage was found. Without a repair, new backups would refer to the damaged data.
-    pub(super) needs_repair: bool,
-    /// No verification has passed since damage was found.
-    pub(super) was_damaged: bool,
-}
-
-/// An opened repository.
-#[derive(Clone)]
-pub(super) struct Repository {
-    opened: Arc<holdfast_restic::Repository>,
-    store: Arc<BackupStore>,
-    /// The ids of the volume's backups in the log.
-    recorded: Vec<String>,
-}
-
-/// What a repository holds. Any holder of its password can have written that.
-pub(super) struct Listing {
-    pub(super) url: String,
-    pub(super) backups: Vec<Backup>,
-    /// The ids of the volume's backups in the log.
-    pub(super) recorded: Vec<String>,
-}
 
 /// A backup that was made.
 struct BackupOutcome {
@@ -68,126 +36,15 @@ struct BackupOutcome {
     repository: Repository,
 }
 
-/// A store that is not mounted looks empty. Only a user may decide that the backups in it are lost.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum WhenGone {
-    Fail,
-    StartAgain,
-}
-
-type Opened = Result<holdfast_restic::Repository, holdfast_restic::Error>;
-
-impl Repository {
-    /// Opens the repository at `url`, which is in the volume's history or its origin, or else the volume's own.
-    pub(super) async fn open(
-        volume: &Arc<Volume>,
-        url: Option<&str>,
-        open: impl Fn(&str, &BackupStore, Handle, CancellationToken) -> Opened + Send + 'static,
-        cancel: &CancellationToken,
-    ) -> Result<Self, Failed> {
-        let access = store::get(volume).await?;
-        let cancel = cancel.clone();
-        let passwords = match url {
-            Some(url) => {
-                let earlier = access.earlier.iter().find(|it| it.url == url).map(|it| it.passwords.clone());
-                let own = (url == access.repository).then(|| vec![access.password.clone()]);
-                [access.source_passwords.clone(), own.or(earlier).unwrap_or_default()].concat()
-            }
-            None => vec![access.password.clone()],
-        };
-        let url = url.unwrap_or(&access.repository).to_owned();
-        let work = move || {
-            let mut failure = Failed::from(NO_PASSWORD);
-            for password in passwords {
-                let store = BackupStore { url: url.clone(), password, variables: access.variables.clone() };
-                let error = match open(&url, &store, BACKGROUND.handle().clone(), cancel.clone()) {
-                    Ok(opened) => {
-                        opened.expect_backups(&access.recorded);
-                        let opened = Arc::new(opened);
-                        let store = Arc::new(store);
-                        return Ok(Self { opened, store, recorded: access.recorded });
-                    }
-                    Err(error) => error,
-                };
-                failure = Failed::of_repository(&error, &store);
-                // With a damaged key file beside the others, a wrong password looks like damage.
-                if !error.is_damage() && !matches!(error, holdfast_restic::Error::WrongPassword { .. }) {
-                    break;
-                }
-            }
-            Err(failure)
-        };
-        background(work).await
-    }
-
-    /// Opens the volume's own repository, and creates it if it is new.
-    pub(super) async fn open_to_write(
-        volume: &Arc<Volume>,
-        when_gone: WhenGone,
-        cancel: &CancellationToken,
-    ) -> Result<Self, Failed> {
-        let _one_creates = volume.jobs.opening.lock().await;
-        let known = volume
-            .record()
-            .report
-            .backups
-            .last()
-            .filter(|_| when_gone == WhenGone::Fail)
-            .map(|last| last.repository.clone());
-        let open = move |url: &str, store: &BackupStore, runtime, cancel| {
-            if known.as_deref() != Some(url) {
-                return holdfast_restic::Repository::open_or_init(url, store, runtime, cancel);
-            }
-            holdfast_restic::Repository::open(url, store, runtime, cancel).map_err(|error| match error {
-                holdfast_restic::Error::NoRepository { url } => {
-                    holdfast_restic::Error::Store { url, why: GONE.into() }
-                }
-                error => error,
-            })
-        };
-        Self::open(volume, None, open, cancel).await
-    }
-
-    pub(super) fn url(&self) -> &str {
-        &self.store.url
-    }
-
-    /// Whether new backups of the volume still go here, with these credentials.
-    pub(super) fn is_current(&self, volume: &Volume) -> bool {
-        volume.jobs.store.lock().as_ref() == Some(&self.store)
-    }
-
-    /// Lists its backups.
-    pub(super) async fn list(&self) -> Result<Listing, Failed> {
-        let backups = self.call(holdfast_restic::Repository::list).await?;
-        Ok(Listing { url: self.store.url.clone(), backups, recorded: self.recorded.clone() })
-    }
-
-    /// Compresses and encrypts WAL. The database is not held up meanwhile, so this does not run at the low priority of backups.
-    pub(super) async fn seal_wal(&self, chunk: WalChunk, bytes: Arc<Vec<u8>>) -> SealedWal {
-        let opened = Arc::clone(&self.opened);
-        blocking(move || opened.seal_wal(chunk, &bytes)).await
-    }
-
-    /// Works with it in the background.
-    pub(super) async fn call<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&holdfast_restic::Repository) -> Result<T, holdfast_restic::Error> + Send + 'static,
-    ) -> Result<T, Failed> {
-        let opened = Arc::clone(&self.opened);
-        let store = Arc::clone(&self.store);
-        background(move || work(&opened).map_err(|error| Failed::of_repository(&error, &store))).await
-    }
-}
-
 /// Makes a backup and records how that ended, unless it was cancelled.
 pub(super) async fn run(
     volume: &Arc<Volume>,
     task: Option<u64>,
+    database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<(), RecordError> {
     volume.set_activity(Some("backing up".into()));
-    let made = back_up(volume, task, cancel).await;
+    let made = back_up(volume, task, database, cancel).await;
     if made.is_err() && cancel.is_cancelled() {
         return Ok(());
     }
@@ -300,6 +157,7 @@ pub(super) fn reconcile(record: &mut Record, mut listed: Listing) {
 async fn back_up(
     volume: &Arc<Volume>,
     task: Option<u64>,
+    database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<BackupOutcome, Failed> {
     let when_gone = if task.is_some() { WhenGone::StartAgain } else { WhenGone::Fail };
@@ -314,11 +172,11 @@ async fn back_up(
     // Before the upload, so that nothing can fail between that and its record.
     let listed = repository.list().await?;
     let series = archive_state::for_backup(volume, repository.url()).await?;
-    let taken = snapshots_and_commands::take_for_backup(volume).await?;
+    let snapshot = snapshots_and_commands::take_for_backup(volume, database).await?;
     let wal = series.map(|series| series.start_of_backup(SystemClock.now().plus(DurationMs::from_ms(1))));
     let own = Arc::clone(volume);
     let plan = volume.plan.borrow().clone();
-    let at = taken.at;
+    let at = snapshot.taken.at;
     let copy = repository.call(move |repository| {
         let image = &own.context.pool.snapshot_path(own.id, holdfast_pool::Snapshot::Backup);
         let source = holdfast_restic::Source {
@@ -339,7 +197,7 @@ async fn back_up(
     if let Err(error) = removed.await {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
     }
-    Ok(BackupOutcome { backup: backup?, listed, warning: taken.after, repository })
+    Ok(BackupOutcome { backup: backup?, listed, warning: snapshot.after, repository })
 }
 
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.

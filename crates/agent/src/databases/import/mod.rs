@@ -13,47 +13,30 @@ mod error;
 mod load;
 mod programs;
 mod replace;
+mod running;
 mod throwaway;
 
-use super::{Volume, Volumes};
+use crate::volumes::Volumes;
 use client::Client;
 use error::Error;
-use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
+use holdfast_agent_host::tenant::{Tenant, TenantPool};
 use holdfast_api::exec::{Frame, Receiver, Sender};
 use holdfast_dump::{Message, Report};
-use holdfast_types::{DurationMs, InstanceId, manifest::Database, plan::InstanceSpec};
-use programs::Instance;
+use holdfast_types::{DurationMs, InstanceId, plan::InstanceSpec};
+use programs::{IMPORT_TIMEOUT, Instance};
+use running::Import;
 use std::sync::Arc;
 use throwaway::Throwaway;
-use tokio::{
-    sync::OwnedMutexGuard,
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 /// The imports that an agent runs at once. Each has an instance with as much memory as its database.
 const IMPORTS: usize = 4;
 /// How long an import waits for an earlier one into the same database, which may still be cleaning up after its client.
 const TURN_TIMEOUT: DurationMs = DurationMs::from_secs(30);
-/// How long one import may take, with its upload.
-const IMPORT_TIMEOUT: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// The running imports of an agent.
-pub(super) struct Imports {
+pub(crate) struct Imports {
     slots: TenantPool,
-}
-
-/// The one import into a database, until it is dropped.
-struct Import<'a> {
-    volume: Arc<Volume>,
-    /// The instance of the serving database.
-    serving: Instance<'a>,
-    spec: &'a InstanceSpec,
-    database: &'a Database,
-    sender: &'a Sender,
-    deadline: Instant,
-    _slot: Slot,
-    /// It is released after the slot, which the next import needs.
-    _turn: OwnedMutexGuard<()>,
 }
 
 impl Default for Imports {
@@ -62,19 +45,20 @@ impl Default for Imports {
     }
 }
 
-impl Volumes {
+impl Imports {
     /// Runs an import into the database of a running instance, and returns the last frame of the session.
     ///
     /// It notices by itself that the client has left, and then cleans up. So do not cancel it for that.
-    pub(crate) async fn import(
+    pub(crate) async fn run(
         &self,
+        volumes: &Volumes,
         instance: InstanceId,
         spec: &InstanceSpec,
         sender: &Sender,
         receiver: &mut Receiver,
     ) -> Frame {
         let mut client = Client { sender, receiver };
-        let imported = match self.begin_import(instance, spec, sender).await {
+        let imported = match self.begin(volumes, instance, spec, sender).await {
             Ok(import) => import.run(&mut client).await,
             Err(error) => Err(error),
         };
@@ -88,22 +72,23 @@ impl Volumes {
         }
     }
 
-    async fn begin_import<'a>(
-        &'a self,
+    async fn begin<'a>(
+        &self,
+        volumes: &'a Volumes,
         instance: InstanceId,
         spec: &'a InstanceSpec,
         sender: &'a Sender,
     ) -> Result<Import<'a>, Error> {
-        let volume = spec.volumes.first().and_then(|mount| self.get(mount.volume));
+        let volume = spec.volumes.first().and_then(|mount| volumes.get(mount.volume));
         let (Some(database), Some(volume)) = (&spec.database, volume) else { return Err(Error::NoDatabase) };
 
         let turn = timeout(TURN_TIMEOUT.into(), Arc::clone(&volume.importing).lock_owned()).await;
         let turn = turn.map_err(|_| Error::AlreadyRunning)?;
-        let slot = self.imports.slots.try_take_nested(Tenant::of(spec).holders()).map_err(Error::NodeBusy)?;
+        let slot = self.slots.try_take_nested(Tenant::of(spec).holders()).map_err(Error::NodeBusy)?;
 
         Ok(Import {
             volume,
-            serving: Instance { runtime: &*self.context.runtime, id: instance },
+            serving: Instance { runtime: &*volumes.context.runtime, id: instance },
             spec,
             database,
             sender,
@@ -129,16 +114,5 @@ impl Import<'_> {
         let load = self.unless_interrupted(self.load(throwaway, client));
         let archive = throwaway.preempted().run_until_cancelled(load).await.ok_or(Error::Preempted)??;
         self.replace(throwaway, archive, client).await
-    }
-
-    /// Runs a step, unless the client leaves, the database stops, or the time is up.
-    async fn unless_interrupted<T>(&self, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        tokio::select! {
-            biased;
-            () = self.sender.closed() => Err(Error::ClientLeft),
-            () = self.serving.runtime.wait(self.serving.id) => Err(Error::DatabaseStopped),
-            () = sleep_until(self.deadline) => Err(Error::TimedOut { what: "the import", limit: IMPORT_TIMEOUT }),
-            result = step => result,
-        }
     }
 }

@@ -1,11 +1,11 @@
 //! Runs the programs of an import in an instance, with bounded output.
 
-use super::{IMPORT_TIMEOUT, error::Error};
+use super::error::Error;
 use crate::runtime::{Exec, Runtime, Streams, timed_command::run_step};
 use holdfast_api::exec::CHUNK_BYTES;
 use holdfast_dump::Refusal;
 use holdfast_rt::{OsRandom, Random as _};
-use holdfast_types::InstanceId;
+use holdfast_types::{DurationMs, InstanceId};
 use serde::de::DeserializeOwned;
 use std::{future::pending, io, os::fd::OwnedFd};
 use tokio::{
@@ -13,6 +13,8 @@ use tokio::{
     net::unix::pipe,
 };
 
+/// How long one import may take, with its upload.
+pub(super) const IMPORT_TIMEOUT: DurationMs = DurationMs::from_secs(24 * 3600);
 /// The most output of one program that is kept in memory. The table of contents of 100,000 objects fits.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 

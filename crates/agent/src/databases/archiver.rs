@@ -6,14 +6,13 @@
 //! the store in order, so that a lost host leaves no hole.
 
 use super::{
-    Failed, POLL,
     archive_gap::{Backlog, Loss},
-    archive_state::{self, Series},
-    backup::{Repository, WhenGone},
-    postgres_client::{Client, Sample},
-    snapshots_and_commands,
+    client::{Client, Sample},
 };
-use crate::volumes::Volume;
+use crate::{
+    volume_jobs::{Failed, POLL, Repository, WhenGone, snapshots_and_commands},
+    volumes::{Attachment, Volume, archive_state, job_record::Series},
+};
 use holdfast_restic::{SealedWal, WAL_CHUNK_BYTES_MAX, WalChunk};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
@@ -67,7 +66,7 @@ struct Upload {
 }
 
 /// Runs until it is cancelled. Returns at once for a volume without a database.
-pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
+pub(crate) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
     if volume.plan.borrow().database.is_none() {
         return;
     }
@@ -88,8 +87,15 @@ pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
         volume.update(move |record| archive_state::report_end(record, series.as_ref())).await;
 }
 
+/// Lets the store take the last WAL of an instance that is about to stop, if it is a database.
+pub(crate) async fn drain_instance(attachment: &Attachment) {
+    for volume in attachment.volumes() {
+        drain(volume).await;
+    }
+}
+
 /// Waits a moment until the store has all commits of a database that is about to stop or to sleep.
-pub(crate) async fn drain(volume: &Arc<Volume>) {
+pub(super) async fn drain(volume: &Arc<Volume>) {
     if archive_state::current(volume).is_none() || !volume.is_writer_ready() || volume.blocker().is_some() {
         return;
     }

@@ -4,11 +4,11 @@
 //! reads an earlier snapshot, or a backup that is restored for it. A copy in has the volume to itself.
 //! Both run in a microVM if a guest may have written the volume.
 
-use super::job_memory::Work;
-use super::{Volume, Volumes, jobs};
+use super::restore::{WantedBackup, restore_for_reading};
 use crate::{
     archive::{self, Owners},
     runtime::one_off::{OneOff, OneOffError, Piped, TOOL},
+    volumes::{Volume, Volumes, job_memory::Work},
 };
 use futures_util::StreamExt;
 use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
@@ -41,7 +41,7 @@ const VOLUME_COPIES: usize = 6;
 const GUEST_COPY_STALL: DurationMs = DurationMs::from_secs(600);
 
 /// The volumes that are being copied.
-pub(super) struct Copies {
+pub(crate) struct Copies {
     volumes: Arc<Mutex<BTreeSet<VolumeId>>>,
     slots: TenantPool,
 }
@@ -65,11 +65,11 @@ impl Drop for Running {
     }
 }
 
-impl Volumes {
+impl Copies {
     /// Runs a copy in a task of its own.
-    pub(crate) fn copy(&self, request: CopyAsk) {
-        let Some(client) = self.context.link.copies() else { return };
-        let running = self.begin_copy(request.volume);
+    pub(crate) fn start(&self, volumes: &Volumes, request: CopyAsk) {
+        let Some(client) = volumes.context.link.copies() else { return };
+        let running = self.begin(volumes, request.volume);
         tokio::spawn(async move {
             let answered = match (running, request.direction) {
                 (Ok(running), Direction::Out) => {
@@ -99,13 +99,13 @@ impl Volumes {
         });
     }
 
-    fn begin_copy(&self, id: VolumeId) -> Result<Running, String> {
-        let volume = self.get(id).ok_or("its node does not have the volume yet")?;
+    fn begin(&self, volumes: &Volumes, id: VolumeId) -> Result<Running, String> {
+        let volume = volumes.get(id).ok_or("its node does not have the volume yet")?;
         let tenant = Tenant::of_volume(&volume.plan.borrow());
-        let slot = self.copies.slots.try_take_nested(tenant.holders());
+        let slot = self.slots.try_take_nested(tenant.holders());
         let slot = slot.map_err(|over| format!("its node runs {over}; wait for one to finish"))?;
-        if self.copies.volumes.lock().insert(id) {
-            Ok(Running { all: Arc::clone(&self.copies.volumes), volume, _slot: slot })
+        if self.volumes.lock().insert(id) {
+            Ok(Running { all: Arc::clone(&self.volumes), volume, _slot: slot })
         } else {
             Err("another copy of the volume is running; wait for it".into())
         }
@@ -182,9 +182,9 @@ fn copy_out(
         }
         Some(CopySource::Snapshot(number)) => pool.mount_snapshot(volume.id, *number),
         Some(CopySource::Backup { repository, id }) => {
-            let wanted = jobs::WantedBackup { repository, id, cluster: None, replay: None };
-            let restored = jobs::restore(volume, Image::Copy(volume.id), wanted, cancel);
-            tasks.block_on(restored).map_err(io::Error::other)?;
+            let wanted = WantedBackup { repository, id, cluster: None, replay: None };
+            let restored = restore_for_reading(volume, wanted, cancel);
+            tasks.block_on(restored).map_err(|error| io::Error::other(error.text()))?;
             pool.mount_restored(volume.id)
         }
     };

@@ -1,7 +1,7 @@
 //! The second half of an import: the archive is restored into a new database, which then takes the place of the app's.
 
-use super::{Import, client::Client, error::Error, load::Archive, throwaway::Throwaway};
-use crate::runtime::database;
+use super::{client::Client, error::Error, load::Archive, running::Import, throwaway::Throwaway};
+use crate::databases::instance::prepare_database_command;
 use holdfast_dump::{
     Plan, Report, Table,
     staging::{self, Session},
@@ -100,7 +100,7 @@ impl Import<'_> {
 
     /// Gives the new database what a start would give it. `pg_cron` can exist only in the database of the name `app`.
     async fn prepare_database(&self) -> Result<(), Error> {
-        let command = database::prepare_database_command();
+        let command = prepare_database_command();
         self.serving.program("the preparation of the database", command).run(None, None).await
     }
 

@@ -1,0 +1,106 @@
+//! What PostgreSQL adds to the backups, verifications and restores of its volume.
+
+use super::tool::{Tool, adopt, find_target, with_wal};
+use crate::{
+    volume_jobs::{
+        DatabaseSteps, Failed, Repository, fill,
+        snapshots_and_commands::{command, writer},
+    },
+    volumes::{Volume, archive_state},
+};
+use async_trait::async_trait;
+use holdfast_types::{
+    Timestamp,
+    database::{Replay, WalBreak, WalEnd, WalStart},
+    volume::Backup,
+};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// The [`DatabaseSteps`] of PostgreSQL.
+pub(crate) struct Postgres;
+
+#[async_trait]
+impl DatabaseSteps for Postgres {
+    async fn before_snapshot(&self, volume: &Volume) {
+        checkpoint(volume).await;
+    }
+
+    /// Replays the archived WAL on the restored copy of a database, and checks the result. The WAL since the last proven backup
+    /// is read too: a proof usually follows its backup at once, and would see little of the archive.
+    async fn check_backup(
+        &self,
+        volume: &Arc<Volume>,
+        repository: &Repository,
+        backup: &Backup,
+        cancel: &CancellationToken,
+    ) -> Result<(), Failed> {
+        let tool = Tool { volume, like: volume, cancel };
+        let Some(base) = backup.wal else { return tool.replay("prove", repository, None).await };
+        let record = volume.record();
+        let open = archive_state::current(volume).filter(|series| series.id == base.series);
+        let known = open.map(|series| series.end).or(record.report.archive.ends.get(&base.series).copied());
+        let is_kept =
+            |other: &&Backup| other.proof.is_some() && Some(other.at) >= record.report.archive.kept_from;
+        let proven = record.report.backups.iter().rfind(is_kept).and_then(|it| it.wal);
+
+        let mut earlier = WalEnd { lsn: base.lsn, at: Timestamp::ZERO };
+        let checked = async {
+            if let Some(proven) = proven.filter(|it| it.series == base.series) {
+                earlier = read_between(repository, proven, base).await?;
+            }
+            let wal = find_target(repository, Some(base), Some(Replay::all(known))).await?;
+            tool.replay("prove", repository, wal).await
+        };
+
+        let checked = checked.await;
+        if let Err(Failed::Wal(intact, why)) = &checked {
+            // The WAL after the backup may be broken before its first commit.
+            let end = WalEnd { at: intact.at.max(earlier.at), ..*intact };
+            volume
+                .update(move |record| record.report.damage.add_break(WalBreak { series: base.series, end }))
+                .await?;
+            archive_state::close(volume, base.series, end, Some(why.clone())).await?;
+        }
+        checked
+    }
+
+    async fn restore(
+        &self,
+        volume: &Arc<Volume>,
+        repository: &Repository,
+        backup: &Backup,
+        replay: Option<Replay>,
+        cancel: &CancellationToken,
+    ) -> Result<(), Failed> {
+        let wal = find_target(repository, backup.wal, replay).await?;
+        fill(volume, repository, backup, holdfast_pool::Image::Aside(volume.id), "restoring").await?;
+        Tool { volume, like: volume, cancel }.replay("restore", repository, wal).await?;
+
+        // The old volume may go on archiving. A later restore must know where this history left that one.
+        let replayed = wal.map(|(_, target)| WalEnd { lsn: target.cut, at: target.complete_at });
+        volume.update(move |record| record.report.replayed = replayed).await?;
+        adopt(volume).await
+    }
+}
+
+/// Asks a running database for a checkpoint, so that the next snapshot needs little WAL. It is correct without one.
+pub(super) async fn checkpoint(volume: &Volume) {
+    let is_running = volume.plan.borrow().database.is_some() && volume.is_writer_ready();
+    let words = ["psql", "-Xw", "--dbname=postgres", "--command=checkpoint"].map(String::from);
+    if is_running
+        && let Some(writer) = writer(volume)
+        && let Err(error) = command(volume, writer, "before", &words).await
+    {
+        tracing::debug!(volume = %volume.id, %error, "no checkpoint before its snapshot");
+    }
+}
+
+/// Reads the WAL from one base backup to a later one, and returns its last commit.
+async fn read_between(repository: &Repository, from: WalStart, to: WalStart) -> Result<WalEnd, Failed> {
+    let read = with_wal(repository, from, move |mut wal| {
+        wal.send(to.lsn, std::io::sink(), |_, _| ())?;
+        Ok(wal.intact())
+    });
+    read.await
+}

@@ -1,0 +1,185 @@
+//! Decides when a volume is backed up and verified, and runs those jobs when it is their turn.
+
+use super::{
+    background::POLL,
+    backup,
+    database_steps::DatabaseSteps,
+    schedule::{Job, NOW, ScheduleInput, VOLUME_BACKUP_RETRY, VOLUME_BACKUP_WRITER_WAIT, remaining},
+    snapshots_and_commands,
+    store::{self, VOLUME_STORE_REFRESH},
+    tasks::open_tasks,
+    verify,
+};
+use crate::volumes::{RecordError, Volume, job_record::Schedule};
+use holdfast_agent_host::tenant::Tenant;
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    Timestamp,
+    volume::{RepositoryAccess, Task, VolumePlan},
+};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// How long other volumes wait for one backup or verification. With a low rate or a slow store it can take days.
+const JOB_SLOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Makes and verifies backups, as tasks and the schedule say.
+pub(crate) async fn run_backups(
+    volume: &Arc<Volume>,
+    database: &dyn DatabaseSteps,
+    cancel: &CancellationToken,
+) {
+    let mut plans = volume.plan.subscribe();
+    let mut planner = Planner::default();
+    while !cancel.is_cancelled() {
+        let plan = plans.borrow_and_update().clone();
+        let wait = match cancel.run_until_cancelled(planner.next(volume, &plan)).await {
+            None => return,
+            Some(Next::Wait(wait)) => wait,
+            Some(Next::Run(job, task)) => match run_job(volume, job, task, database, cancel).await {
+                Ok(()) => continue,
+                Err(error) => {
+                    tracing::error!(volume = %volume.id, ?job, %error, "cannot record a job; it will rerun");
+                    VOLUME_BACKUP_RETRY.0.into()
+                }
+            },
+        };
+        tokio::select! {
+            () = cancel.cancelled() => {}
+            _ = plans.changed() => {}
+            () = volume.jobs.series_begun.notified() => {}
+            () = sleep(wait) => {}
+        }
+    }
+}
+
+/// Runs a job when it is the turn of the volume, and records its result.
+pub(crate) async fn run_job(
+    volume: &Arc<Volume>,
+    job: Job,
+    task: Option<u64>,
+    database: &dyn DatabaseSteps,
+    cancel: &CancellationToken,
+) -> Result<(), RecordError> {
+    let Some(_running) = cancel.run_until_cancelled(volume.jobs.running.lock()).await else { return Ok(()) };
+    volume.set_activity(Some("waiting for the backup or verification of another volume".into()));
+    let tenant = Tenant::of_volume(&volume.plan.borrow());
+    let done = match (cancel.run_until_cancelled(volume.context.jobs.take_turn(&tenant)).await, job) {
+        (None, _) => Ok(()),
+        (Some(turn), Job::Backup) => in_turn(turn, backup::run(volume, task, database, cancel)).await,
+        (Some(turn), Job::Verify) => in_turn(turn, verify::run(volume, task, database, cancel)).await,
+    };
+    volume.set_activity(None);
+    done
+}
+
+/// Runs a job to its end, and gives up its turn after [`JOB_SLOT_TIMEOUT`].
+async fn in_turn<T>(turn: impl Sized, job: impl Future<Output = T>) -> T {
+    let mut job = std::pin::pin!(job);
+    if let Ok(done) = tokio::time::timeout(JOB_SLOT_TIMEOUT, &mut job).await {
+        return done;
+    }
+    drop(turn);
+    job.await
+}
+
+enum Next {
+    /// A job, and its task unless it is scheduled.
+    Run(Job, Option<u64>),
+    Wait(Duration),
+}
+
+/// Decides what the backups of a volume do next.
+#[derive(Default)]
+struct Planner {
+    store: Option<RepositoryAccess>,
+    refreshed: Option<Instant>,
+    /// Since when a backup waits for the writer to be ready.
+    deferred: Option<Instant>,
+}
+
+impl Planner {
+    async fn next(&mut self, volume: &Arc<Volume>, plan: &VolumePlan) -> Next {
+        let job = |task| match task {
+            Task::Backup => Some(Job::Backup),
+            Task::Verify => Some(Job::Verify),
+            Task::Snapshot | Task::DeleteSnapshot(_) => None,
+        };
+        let task = open_tasks(plan, &volume.record()).find_map(|(number, task)| Some((number, job(task)?)));
+        if let Some((number, job)) = task {
+            // The job may find another store.
+            self.refreshed = None;
+            return Next::Run(job, Some(number));
+        }
+        let refresh = Duration::from(VOLUME_STORE_REFRESH);
+        let Some(policy) = &plan.backup else { return Next::Wait(refresh) };
+        if self.refreshed.is_none_or(|at| at.elapsed() >= refresh) {
+            self.refresh(volume).await;
+        }
+        let record = volume.record();
+        let repository = self.store.as_ref().map(|store| store.repository.clone());
+        let facts = ScheduleInput {
+            policy,
+            report: &record.report,
+            repository: repository.as_deref(),
+            now: SystemClock.now(),
+        };
+        // After an upgrade, a proof would hold up the first base backup from which the new WAL can be replayed.
+        let awaits_archive =
+            plan.database.is_some()
+                && record.report.archive == <_>::default()
+                && record.report.backups.last().is_some_and(|it| {
+                    remaining(it.at.plus(it.took), VOLUME_BACKUP_WRITER_WAIT, facts.now) > NOW
+                });
+        match record.jobs.schedule.next(facts) {
+            None => Next::Wait(POLL * 4),
+            Some((Job::Verify, NOW)) if awaits_archive => Next::Wait(POLL),
+            Some((Job::Backup, NOW)) if self.waits_for_writer(volume, plan) => Next::Wait(POLL),
+            Some((job, NOW)) => {
+                self.refreshed = None;
+                self.deferred = None;
+                Next::Run(job, None)
+            }
+            Some((_, wait)) => Next::Wait(refresh.min(wait.into())),
+        }
+    }
+
+    /// Fetches the store, which also keeps its copy fresh. Failed jobs are due again if it has changed.
+    async fn refresh(&mut self, volume: &Arc<Volume>) {
+        let store = store::get(volume).await.ok().map(|it| RepositoryAccess {
+            recorded: Vec::new(),
+            earlier: Vec::new(),
+            ..it
+        });
+        if store.is_some() && store != self.store {
+            let retry = volume.update(|record| {
+                let Schedule { backup, verify, .. } = &mut record.jobs.schedule;
+                for (at, _) in [&mut backup.failed, &mut verify.failed].into_iter().flatten() {
+                    *at = Timestamp::ZERO;
+                }
+            });
+            if let Err(error) = retry.await {
+                tracing::warn!(volume = %volume.id, %error, "cannot reschedule failed backups");
+            }
+        }
+        self.store = store;
+        self.refreshed = Some(Instant::now());
+    }
+
+    /// An app that is starting cannot run its snapshot commands, and at its first start its files are incomplete.
+    fn waits_for_writer(&mut self, volume: &Volume, plan: &VolumePlan) -> bool {
+        let has_commands = !plan.snapshot.before.is_empty() || !plan.snapshot.after.is_empty();
+        let is_first = volume.record().report.backups.is_empty() && !volume.jobs.has_slept.load(Relaxed);
+        let is_starting = !volume.is_writer_ready()
+            && (snapshots_and_commands::writer(volume).is_some()
+                || is_first && (plan.writer.is_some() || !plan.sharers.is_empty()));
+        let limit = Duration::from(VOLUME_BACKUP_WRITER_WAIT);
+        (has_commands || is_first)
+            && is_starting
+            && self.deferred.get_or_insert_with(Instant::now).elapsed() < limit
+    }
+}

@@ -1,0 +1,288 @@
+//! All volumes of the node: it keeps their list in step with the plan, and measures them.
+
+use super::{
+    archive_state,
+    attachment::{Attachment, VOLUME_CHECK_INTERVAL},
+    record::{RecordError, RecordStore, error_text},
+    volume::{Context, Volume},
+};
+use crate::{metrics::NamedCount, runtime::StartError};
+use holdfast_agent_host::blocking::blocking;
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    ByteSize, DurationMs, InstanceId, VolumeId,
+    plan::{InstanceSpec, NodePlan, Reason},
+    volume::{Condition, NodeVolumes, Usage, VolumePlan, VolumeReport},
+};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc};
+use tokio::sync::Notify;
+
+/// How often the pool gives room that it does not need back to the host.
+const POOL_SHRINK_INTERVAL: DurationMs = DurationMs::from_secs(5);
+
+/// All volumes of an agent.
+pub(crate) struct Volumes {
+    pub(crate) context: Arc<Context>,
+    all: Mutex<BTreeMap<VolumeId, Arc<Volume>>>,
+    /// Why planned volumes are not in `all`.
+    unreadable: Mutex<BTreeMap<VolumeId, String>>,
+    /// Locked while a plan is applied.
+    applying: Mutex<()>,
+    /// Volumes that have no worker yet.
+    new: Mutex<Vec<Arc<Volume>>>,
+    applied: Notify,
+    measured: Mutex<NodeVolumes>,
+    /// Notified when a volume has got or given back its room.
+    pub(crate) room_changed: Notify,
+}
+
+impl Volumes {
+    /// Reads the records of the volumes in the stored plan. Blocks on the disk.
+    pub(crate) fn open(context: Context) -> Self {
+        let volumes = Self {
+            context: Arc::new(context),
+            all: Mutex::default(),
+            unreadable: Mutex::default(),
+            applying: Mutex::default(),
+            new: Mutex::default(),
+            applied: Notify::new(),
+            measured: Mutex::default(),
+            room_changed: Notify::new(),
+        };
+        volumes.apply(None);
+        volumes.measure();
+        volumes
+    }
+
+    /// Puts a stored plan in effect, or the current one again. Call it before instances follow that plan. Blocks on the
+    /// disk if the plan has new volumes.
+    pub(crate) fn apply(&self, plan: Option<&Arc<NodePlan>>) {
+        let _turn = self.applying.lock();
+        if let Some(plan) = plan {
+            self.context.plans.send_replace(Some(Arc::clone(plan)));
+        }
+        let Some(plan) = self.context.plans.borrow().clone() else { return };
+        for volume in self.list() {
+            let planned = plan.volumes.get(&volume.id);
+            let is_changed = planned.is_some_and(|planned| *volume.plan.borrow() != *planned);
+            if let (Some(planned), true) = (planned, is_changed) {
+                volume.plan.send_replace(planned.clone());
+            }
+            volume.state.send_if_modified(|state| {
+                std::mem::replace(&mut state.is_unplanned, planned.is_none()) != planned.is_none()
+                    || is_changed
+            });
+        }
+        let new = plan.volumes.iter().filter(|(id, _)| self.get(**id).is_none());
+        let unreadable =
+            new.filter_map(|(id, planned)| Some((*id, self.add(*id, planned).err()?.to_string())));
+        *self.unreadable.lock() = unreadable.collect();
+        self.applied.notify_one();
+        self.context.reports.notify_one();
+    }
+
+    fn add(&self, id: VolumeId, plan: &VolumePlan) -> Result<(), RecordError> {
+        let Context { disk, paths, .. } = &*self.context;
+        let record = RecordStore::open(Arc::clone(disk), Arc::new(SystemClock), &paths.volumes, id)
+            .inspect_err(
+                |error| tracing::error!(volume = %id, %error, "skipping the volume until this is fixed"),
+            )?;
+        let volume = Arc::new(Volume::new(id, Arc::clone(&self.context), plan.clone(), record));
+        self.all.lock().insert(id, Arc::clone(&volume));
+        self.new.lock().push(volume);
+        Ok(())
+    }
+
+    /// A volume that is or was in the plan.
+    pub(crate) fn get(&self, id: VolumeId) -> Option<Arc<Volume>> {
+        self.all.lock().get(&id).cloned()
+    }
+
+    fn list(&self) -> Vec<Arc<Volume>> {
+        self.all.lock().values().cloned().collect()
+    }
+
+    fn planned(&self) -> impl Iterator<Item = Arc<Volume>> {
+        self.list().into_iter().filter(|volume| !volume.state.borrow().is_unplanned)
+    }
+
+    /// The volumes for a new run of an instance, once they can be used. Until then `report` is told why not.
+    ///
+    /// # Errors
+    /// One of them is unknown.
+    pub(crate) async fn attach(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        report: impl Fn(StartError),
+    ) -> Result<Attachment, StartError> {
+        let find = |id: VolumeId| {
+            self.get(id).filter(|volume| !volume.state.borrow().is_unplanned).ok_or_else(|| {
+                let why = self.unreadable.lock().get(&id).cloned();
+                let why = why.unwrap_or_else(|| "it is not in the plan of this node".into());
+                StartError::new(Reason::VolumeUnavailable, &format!("volume {id}: {why}"))
+            })
+        };
+        let volumes: Vec<_> =
+            spec.volumes.iter().map(|mount| find(mount.volume)).collect::<Result<_, _>>()?;
+        Attachment::usable(&volumes, report).await;
+        Ok(Attachment::new(id, spec, &volumes))
+    }
+
+    /// The volumes of an instance that runs already. It is not stopped for one that is unknown.
+    pub(crate) fn adopt(&self, id: InstanceId, spec: &InstanceSpec) -> Attachment {
+        let known: Vec<_> = spec.volumes.iter().filter_map(|mount| self.get(mount.volume)).collect();
+        Attachment::new(id, spec, &known).adopted()
+    }
+
+    /// The durable reports of the planned volumes.
+    pub(crate) fn reports(&self) -> BTreeMap<VolumeId, VolumeReport> {
+        let all = self.planned().map(|volume| (volume.id, volume.record().report.clone()));
+        all.filter(|(_, report)| report.sequence > 0).collect()
+    }
+
+    /// Room and usage at the last measurement. Does not block.
+    pub(crate) fn measured(&self) -> NodeVolumes {
+        self.measured.lock().clone()
+    }
+
+    /// The conditions of the planned volumes.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        self.planned().map(|volume| volume.record().report.condition.clone()).collect()
+    }
+
+    /// The counters of backups and verifications, with name and help.
+    pub(crate) fn job_counters(&self) -> Vec<NamedCount> {
+        self.context.jobs.counters()
+    }
+
+    /// Takes the volumes that have no worker yet.
+    pub(crate) fn take_new(&self) -> Vec<Arc<Volume>> {
+        std::mem::take(&mut *self.new.lock())
+    }
+
+    /// Waits until a plan is applied.
+    pub(crate) async fn plan_applied(&self) {
+        self.applied.notified().await;
+    }
+
+    /// Whether the record of a planned volume could not be read.
+    pub(crate) fn has_unreadable(&self) -> bool {
+        !self.unreadable.lock().is_empty()
+    }
+
+    /// Forgets a deleted volume that has left the plan.
+    pub(crate) fn forget(&self, volume: &Volume) {
+        if let Err(error) = volume.record.remove(&*self.context.disk) {
+            tracing::warn!(volume = %volume.id, %error, "the record of a deleted volume cannot be removed");
+        }
+        self.all.lock().remove(&volume.id);
+        // A plan may have it again by now.
+        self.apply(None);
+    }
+
+    /// Measures the volumes regularly and looks for damage, apart from the workers, whose steps can take long.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        let measure = async {
+            loop {
+                holdfast_rt::next_tick(VOLUME_CHECK_INTERVAL.into()).await;
+                let own = Arc::clone(&self);
+                blocking(move || own.measure()).await;
+            }
+        };
+        tokio::select! {
+            () = measure => {}
+            () = self.shrink_pool() => {}
+        }
+    }
+
+    /// Returns the room of what was deleted to the host.
+    async fn shrink_pool(&self) {
+        loop {
+            let context = Arc::clone(&self.context);
+            let has_shrunk = blocking(move || context.pool.shrink()).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot shrink the pool of volumes");
+                false
+            });
+            if !has_shrunk {
+                tokio::time::sleep(POOL_SHRINK_INTERVAL.into()).await;
+            }
+        }
+    }
+
+    fn measure(&self) {
+        let pool = &self.context.pool;
+        // Before the room: a volume that is created in between is then counted twice, and never not at all.
+        let mut usage: BTreeMap<_, _> =
+            self.planned().filter_map(|volume| Some((volume.id, inspect(&volume)?))).collect();
+        // Servers show those that their log does not know.
+        let is_unplanned = |id: &VolumeId| self.get(*id).is_none_or(|it| it.state.borrow().is_unplanned);
+        for id in pool.volumes().into_iter().flatten().filter(is_unplanned) {
+            let (used, free) = pool.usage(id).map(|it| (it.used, it.free)).unwrap_or_default();
+            usage.insert(id, Usage { used, free, ..Usage::default() });
+        }
+        let (room, unsupported) = match pool.room() {
+            Ok(room) => (room, pool.unsupported()),
+            Err(error) => (ByteSize::default(), pool.unsupported().or_else(|| Some(error_text(&error)))),
+        };
+        let mut measured = self.measured.lock();
+        if !measured.usage.keys().eq(usage.keys()) {
+            self.room_changed.notify_one();
+        }
+        *measured = NodeVolumes { room, unsupported, usage };
+    }
+}
+
+/// Looks for errors of a volume, and measures it if it has its room. Blocks.
+fn inspect(volume: &Volume) -> Option<Usage> {
+    let pool = &volume.context.pool;
+    let record = volume.record();
+    let now = SystemClock.now();
+    let activity = volume.activity.lock().clone();
+    let memory_wait = volume.memory_wait.lock().map(|cause| cause.to_string());
+    match record.report.condition {
+        Condition::Deleted => return None,
+        Condition::Creating | Condition::Failed(_) => {
+            let free = volume.plan.borrow().size;
+            return activity.is_some().then(|| Usage { free, activity, memory_wait, ..Usage::default() });
+        }
+        Condition::Damaged(_) => {}
+        Condition::Ready => match pool.errors(volume.id) {
+            Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.note_damage(why),
+            Ok(fault) => {
+                let fault = fault.map(|fault| fault.to_string());
+                volume.state.send_if_modified(|state| {
+                    std::mem::replace(&mut state.pool_fault, fault.clone()) != fault
+                });
+            }
+            Err(error) => tracing::debug!(volume = %volume.id, %error, "its errors cannot be read"),
+        },
+    }
+    let is_marked = pool.is_marked(volume.id);
+    let holdfast_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
+        pool.usage(volume.id).ok()?;
+    if is_marked && let Some(space) = volume.context.runtime.volume_space(volume.id) {
+        [used, free] = [space.used, space.free].map(|bytes| ByteSize::from_bytes(bytes).min(size));
+        (inodes_used, inodes_free) = space.inodes.unwrap_or((inodes_used, inodes_free));
+        if space.errors > 0 {
+            volume
+                .note_damage(format!("the kernel of its microVM has found errors in it ({})", space.errors));
+        }
+    }
+    if record.samples.is_due(now)
+        && let Err(error) = volume.update_blocking(|record| record.samples.add(now, used))
+    {
+        tracing::debug!(volume = %volume.id, %error, "its usage cannot be stored");
+    }
+    Some(Usage {
+        used,
+        free,
+        inodes_used,
+        inodes_free,
+        growth_per_day: record.samples.per_day(now, used),
+        activity,
+        memory_wait,
+        database: archive_state::database_usage(volume),
+    })
+}

@@ -1,0 +1,179 @@
+//! Takes and records snapshots, as hand-overs and jobs need them. The app's commands are left to the jobs.
+//!
+//! Invariant: a number is recorded before its snapshot is taken, and is never used again.
+
+use super::{
+    record::{Record, RecordError, millis},
+    snapshot_record::Purpose,
+    volume::{FreezeError, Volume},
+};
+use holdfast_agent_host::blocking::blocking;
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    DurationMs, Timestamp,
+    volume::{Snapshot, TaskResult},
+};
+use std::sync::Arc;
+
+/// A snapshot cannot be taken or recorded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error(transparent)]
+    Freeze(#[from] FreezeError),
+    #[error(transparent)]
+    Pool(#[from] holdfast_pool::Error),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+/// A snapshot that the pool has taken.
+pub(crate) struct TakenSnapshot {
+    /// The snapshot holds all that was written before this time.
+    pub(crate) at: Timestamp,
+    pool: holdfast_pool::SnapshotStats,
+}
+
+/// Takes a snapshot before a release first gets the volume. No process has the volume, and the new one waits.
+pub(super) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) -> Result<(), SnapshotError> {
+    let lock = Arc::clone(&volume.jobs.snapshots).lock_owned().await;
+    let number = begin(volume, Purpose::BeforeRelease(release)).await?;
+    let taken = freeze(volume, holdfast_pool::Snapshot::Numbered(number)).await?;
+
+    let volume = Arc::clone(volume);
+    // The new instance does not wait for this write: after a crash the snapshot is found in the pool.
+    tokio::spawn(async move {
+        if let Err(error) = volume.update(move |record| add(record, number, &taken)).await {
+            tracing::warn!(volume = %volume.id, number, %error, "cannot record a snapshot yet");
+        }
+        drop(lock);
+        volume.jobs.snapshot_taken.notify_one();
+    });
+    Ok(())
+}
+
+/// Records the next number and its purpose.
+pub(crate) async fn begin(volume: &Arc<Volume>, purpose: Purpose) -> Result<u32, SnapshotError> {
+    // A hand-over can come before the recovery from a crash.
+    if volume.record().jobs.snapshots.unfinished.is_some() {
+        reconcile(volume).await?;
+    }
+    let next = volume.update(move |record| {
+        let state = &mut record.jobs.snapshots;
+        state.last += 1;
+        state.unfinished = Some(purpose);
+        state.last
+    });
+    Ok(next.await?)
+}
+
+/// Adds the snapshot that was begun last to the report.
+pub(crate) fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
+    let before_release = match record.jobs.snapshots.unfinished.take() {
+        Some(Purpose::BeforeRelease(release)) => Some(release),
+        _ => None,
+    };
+    let size = taken.pool.reserved;
+    let pause = millis(taken.pool.pause);
+    record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, size, pause });
+}
+
+/// Takes a snapshot in the pool, while a guest that has the volume is frozen.
+pub(crate) async fn freeze(
+    volume: &Arc<Volume>,
+    which: holdfast_pool::Snapshot,
+) -> Result<TakenSnapshot, SnapshotError> {
+    let own = Arc::clone(volume);
+    let at = SystemClock.now();
+    let frozen = volume.freeze_in_guest().await?;
+    let began = std::time::Instant::now();
+    let mut pool = blocking(move || own.context.pool.snapshot(own.id, which)).await?;
+    if frozen.is_some() {
+        pool.pause = began.elapsed();
+    }
+    Ok(TakenSnapshot { at, pool })
+}
+
+/// Makes the report list the snapshots that the pool has.
+pub(crate) async fn reconcile(volume: &Arc<Volume>) -> Result<(), SnapshotError> {
+    let own = Arc::clone(volume);
+    let work = move || {
+        let pool = &own.context.pool;
+        // The image of a snapshot was last written before it was taken.
+        let written = |number| {
+            let path = pool.snapshot_path(own.id, holdfast_pool::Snapshot::Numbered(number));
+            let age = std::fs::metadata(path).and_then(|found| found.modified()).ok()?.elapsed().ok()?;
+            Some(SystemClock.now().minus(millis(age)))
+        };
+        let found = pool.snapshots(own.id)?.into_iter();
+        let found: Vec<_> =
+            found.map(|number| (number, written(number).unwrap_or(SystemClock.now()))).collect();
+        Ok(own.update_blocking(|record| adopt(record, &found))?)
+    };
+    blocking(work).await
+}
+
+/// Adds the snapshots that the record does not know, with the result of their task, and drops those that are gone.
+fn adopt(record: &mut Record, found: &[(u32, Timestamp)]) {
+    let report = &mut record.report;
+    let state = &mut record.jobs.snapshots;
+    let unfinished = state.unfinished.take();
+    report.snapshots.retain(|snapshot| found.iter().any(|(number, _)| *number == snapshot.number));
+    for &(number, at) in found {
+        if report.snapshots.iter().any(|snapshot| snapshot.number == number) {
+            continue;
+        }
+        let mut before_release = None;
+        match unfinished.filter(|_| number == state.last) {
+            Some(Purpose::Task(task)) => drop(report.results.insert(task, TaskResult::Snapshot(number))),
+            Some(Purpose::BeforeRelease(release)) => before_release = Some(release),
+            None => {}
+        }
+        report.snapshots.push(Snapshot {
+            number,
+            at,
+            before_release,
+            size: report.size,
+            pause: DurationMs::default(),
+        });
+    }
+    report.snapshots.sort_by_key(|snapshot| snapshot.number);
+    state.last = found.iter().map(|(number, _)| *number).fold(state.last, u32::max);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::snapshot_record::State, *};
+
+    /// The record after a crash during snapshot 3, if the pool has these.
+    fn recovered(purpose: Purpose, numbers: &[u32]) -> Record {
+        let mut record = Record::default();
+        adopt(&mut record, &[(1, Timestamp::ZERO), (2, Timestamp::ZERO)]);
+        record.jobs.snapshots = State { last: 3, unfinished: Some(purpose), ..State::default() };
+        adopt(&mut record, &numbers.iter().map(|number| (*number, Timestamp::ZERO)).collect::<Vec<_>>());
+        record
+    }
+
+    fn listed(record: &Record) -> Vec<(u32, Option<u32>)> {
+        record.report.snapshots.iter().map(|snapshot| (snapshot.number, snapshot.before_release)).collect()
+    }
+
+    #[test]
+    fn a_snapshot_that_was_taken_before_a_crash_is_not_taken_again() {
+        let record = recovered(Purpose::Task(7), &[2, 3]);
+        assert_eq!(listed(&record), [(2, None), (3, None)]);
+        assert_eq!(record.report.results, [(7, TaskResult::Snapshot(3))].into());
+        assert_eq!(listed(&recovered(Purpose::BeforeRelease(9), &[3])), [(3, Some(9))]);
+    }
+
+    #[test]
+    fn untaken_snapshot_leaves_task_open_and_number_used() {
+        let record = recovered(Purpose::Task(7), &[1, 2]);
+        assert!(record.report.results.is_empty());
+        assert_eq!(record.jobs.snapshots, State { last: 3, ..State::default() });
+        assert_eq!(
+            recovered(Purpose::Task(7), &[8]).jobs.snapshots.last,
+            8,
+            "the record is older than the pool"
+        );
+    }
+}
