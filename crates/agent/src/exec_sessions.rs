@@ -124,9 +124,12 @@ async fn start(shared: &Subsystems, grant: &Grant, spec: &InstanceSpec) -> io::R
     let started = async {
         let _turn = shared.starts.take(tenant.holders()).await;
         if grant.action == Action::Attach {
-            let terminal = grant.terminal.as_ref().filter(|_| spec.attached() == Some(Attached::Terminal));
-            return shared.runtime.attach(grant.instance, terminal.map(|it| it.size)).await;
+            let has_terminal = spec.attached() == Some(Attached::Terminal);
+            let terminal = if has_terminal { grant.terminal.as_ref() } else { None };
+            return shared.runtime.attach(grant.instance, terminal.map(|terminal| terminal.size)).await;
         }
+
+        // The next shell is tried only if the image cannot run this one.
         let mut started = Err(io::ErrorKind::NotFound.into());
         for command in &commands {
             let name = format!("exec-{:x}", OsRandom.u128());
@@ -202,7 +205,9 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     let output = async {
         send_output(output, Frame::Data, sender, &exited).await;
         // Writes to a terminal that no process has open would spin.
-        resize.iter().for_each(|_| hung_up.cancel());
+        if resize.is_some() {
+            hung_up.cancel();
+        }
     };
     let errors = OptionFuture::from(errors.map(|errors| send_output(errors, Frame::Stderr, sender, &exited)));
     let feed = async {
@@ -271,18 +276,18 @@ async fn forward(
     port: u16,
     (sender, receiver): (&Sender, &mut Receiver),
 ) -> io::Result<Frame> {
-    let failed = |error: io::Error| {
-        io::Error::other(format!("port {port} of {} {}: {error}", grant.process, grant.instance))
-    };
     let connected = timeout(CONNECT_TIMEOUT.into(), connect(shared, grant, spec, port)).await;
     let mut stream = match connected.unwrap_or_else(|late| Err(late.into())) {
+        Ok(stream) => stream,
         Err(_) if !shared.runtime.has_processes(grant.instance) => return Ok(not_running(grant)),
-        connected => connected.map_err(failed)?,
+        Err(error) => return Err(port_error(grant, port, &error)),
     };
     stream.set_nodelay(true)?;
-    // A reset, unless all has gone well: a stream that was cut must not look complete.
+
+    // Until all has gone well, closing the socket sends a reset: a stream that was cut must not look complete.
     rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
     sender.send(Frame::Started).await;
+
     let (from_app, mut to_app) = stream.split();
     let output = async {
         sender.copy(from_app, Frame::Data).await?;
@@ -301,9 +306,14 @@ async fn forward(
         let _app_has_closed = to_app.shutdown().await;
         Ok(())
     };
-    tokio::try_join!(output, input).map_err(failed)?;
+    tokio::try_join!(output, input).map_err(|error| port_error(grant, port, &error))?;
+
     rustix::net::sockopt::set_socket_linger(&stream, None)?;
     Ok(Frame::Exit(0))
+}
+
+fn port_error(grant: &Grant, port: u16, error: &io::Error) -> io::Error {
+    io::Error::other(format!("port {port} of {} {}: {error}", grant.process, grant.instance))
 }
 
 /// Connects to the first address of the instance that has a listener on this port.
@@ -313,14 +323,21 @@ async fn connect(
     spec: &InstanceSpec,
     port: u16,
 ) -> io::Result<TcpStream> {
-    let ipv4 = shared.network.addresses.of(grant.instance).map(|endpoint| endpoint.address.into());
-    let others = [IpAddr::from(Ipv6Addr::LOCALHOST), spec.address.into()].into_iter().chain(ipv4);
+    let mut other_addresses = vec![IpAddr::from(Ipv6Addr::LOCALHOST), spec.address.into()];
+    if let Some(endpoint) = shared.network.addresses.of(grant.instance) {
+        other_addresses.push(endpoint.address.into());
+    }
+
+    // If all addresses fail, the error of the first one is returned.
     let mut connected = shared.runtime.connect(grant.instance, (Ipv4Addr::LOCALHOST, port).into()).await;
-    for address in others {
-        if connected.is_err() {
-            connected = shared.runtime.connect(grant.instance, (address, port).into()).await.or(connected);
+    for address in other_addresses {
+        if connected.is_err()
+            && let Ok(stream) = shared.runtime.connect(grant.instance, (address, port).into()).await
+        {
+            connected = Ok(stream);
         }
     }
+
     if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         // The container's first process leaves the namespace before the others have ended, and QEMU takes a while.
         shared.runtime.wait(grant.instance).await;

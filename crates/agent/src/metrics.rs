@@ -90,26 +90,13 @@ pub(crate) fn render(
     let help = "0 while the IPv4 addresses of instances overlap with another network of the host, or differ \
         from the configured range.";
     page.gauge("addresses_sound", help, u8::from(gauges.addresses_valid));
-    let mut count = |name, help, counter: &AtomicU64| page.counter(name, help, counter.load(Relaxed));
-    count("starts_total", "Instances started.", &counts.starts);
-    count("start_failures_total", "Starts that failed.", &counts.start_failures);
-    count("crashes_total", "Instances that exited unexpectedly.", &counts.crashes);
-    count("oom_kills_total", "Instances killed at their memory cap.", &counts.oom_kills);
-    let help = "Processes OOM-killed in instances that kept running.";
-    count("worker_oom_kills_total", help, &counts.worker_oom_kills);
-    count("adoptions_total", "Running instances adopted at agent startup.", &counts.adoptions);
-    count("reports_total", "Reports confirmed by the server.", &counts.reports);
-    count("link_errors_total", "Failed control plane requests.", &counts.link_errors);
-    count("plans_refused_total", "Plans rejected.", &counts.plans_refused);
-    count("restarts_total", "Restarts of instances that exited unexpectedly.", &counts.restarts);
-    let help = "Failed probes, including those of starting instances.";
-    count("probe_failures_total", help, &counts.probe_failures);
-    let help = "Instance starts that failed because the image was unavailable.";
-    count("image_failures_total", help, &counts.image_failures);
+
+    counters(&mut page, counts);
     page.counter("pulls_total", "Image pulls attempted.", gauges.pulls.started);
     page.counter("pull_failures_total", "Image pulls that failed.", gauges.pulls.failed);
-    let resolves = gauges.resolver.report.is_some() && gauges.resolver.error.is_none();
-    page.gauge("resolver_up", "1 while the DNS resolver for instances is healthy.", u8::from(resolves));
+
+    let is_resolver_up = gauges.resolver.report.is_some() && gauges.resolver.error.is_none();
+    page.gauge("resolver_up", "1 while the DNS resolver for instances is healthy.", u8::from(is_resolver_up));
     if let Some(report) = &gauges.resolver.report {
         let help = "DNS queries from instances since the resolver started.";
         page.counter("resolver_questions_total", help, report.queries);
@@ -119,12 +106,14 @@ pub(crate) fn render(
     }
     let help = "Restarts of the DNS resolver after it exited.";
     page.counter("resolver_restarts_total", help, gauges.resolver_restarts);
+
     if let Some(Space { free, total }) = gauges.space {
         page.gauge("disk_free_bytes", "Free space of the data directory's file system.", free);
         page.gauge("disk_size_bytes", "Size of the data directory's file system.", total);
     }
     let help = "Seconds since the last control plane response, or since startup if there was none.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
+
     host(&mut page, gauges.host);
     let instances: &[RunningInstance] = match audience {
         Audience::Operator => &gauges.usage,
@@ -137,46 +126,88 @@ pub(crate) fn render(
     page.into_text()
 }
 
+/// What the agent has counted since its start.
+fn counters(page: &mut Page, counts: &Counts) {
+    page.counter("starts_total", "Instances started.", counts.starts.load(Relaxed));
+    page.counter("start_failures_total", "Starts that failed.", counts.start_failures.load(Relaxed));
+    page.counter("crashes_total", "Instances that exited unexpectedly.", counts.crashes.load(Relaxed));
+    page.counter("oom_kills_total", "Instances killed at their memory cap.", counts.oom_kills.load(Relaxed));
+    let help = "Processes OOM-killed in instances that kept running.";
+    page.counter("worker_oom_kills_total", help, counts.worker_oom_kills.load(Relaxed));
+    let help = "Running instances adopted at agent startup.";
+    page.counter("adoptions_total", help, counts.adoptions.load(Relaxed));
+
+    page.counter("reports_total", "Reports confirmed by the server.", counts.reports.load(Relaxed));
+    page.counter("link_errors_total", "Failed control plane requests.", counts.link_errors.load(Relaxed));
+    page.counter("plans_refused_total", "Plans rejected.", counts.plans_refused.load(Relaxed));
+
+    let help = "Restarts of instances that exited unexpectedly.";
+    page.counter("restarts_total", help, counts.restarts.load(Relaxed));
+    let help = "Failed probes, including those of starting instances.";
+    page.counter("probe_failures_total", help, counts.probe_failures.load(Relaxed));
+    let help = "Instance starts that failed because the image was unavailable.";
+    page.counter("image_failures_total", help, counts.image_failures.load(Relaxed));
+}
+
 /// What all programs of the host use, once it is measured.
 fn host(page: &mut Page, usage: Option<HostUsage>) {
-    let mut add = |name: &str, help: &str, value: fn(&HostUsage) -> f64| {
-        page.head(name, "gauge", help);
-        if let Some(usage) = &usage {
-            page.line(name, &[], value(usage));
-        }
-    };
-    add("host_memory_used_bytes", "Memory of the host that is not available.", |of| of.memory_bytes as f64);
-    add("host_memory_size_bytes", "All memory of the host.", |of| of.memory_size_bytes as f64);
-    add("host_cpu_used_cores", "Busy cores of the host.", |of| of.cpu_millicores as f64 / 1000.0);
-    add("host_cpu_cores", "All cores of the host.", |of| of.cores as f64);
+    let help = "Memory of the host that is not available.";
+    optional_gauge(page, "host_memory_used_bytes", help, usage.map(|host| host.memory_bytes as f64));
+    let help = "All memory of the host.";
+    optional_gauge(page, "host_memory_size_bytes", help, usage.map(|host| host.memory_size_bytes as f64));
+    let help = "Busy cores of the host.";
+    optional_gauge(page, "host_cpu_used_cores", help, usage.map(|host| host.cpu_millicores as f64 / 1000.0));
+    optional_gauge(page, "host_cpu_cores", "All cores of the host.", usage.map(|host| host.cores as f64));
+}
+
+/// Describes a gauge, also while it has no value.
+fn optional_gauge(page: &mut Page, name: &str, help: &str, value: Option<f64>) {
+    page.head(name, "gauge", help);
+    if let Some(value) = value {
+        page.line(name, &[], value);
+    }
 }
 
 /// The metrics of each running instance. Prometheus itself sets the label `instance`.
 fn usage(page: &mut Page, instances: &[RunningInstance]) {
-    let mut add = |name: &str, help, value: fn(&InstanceUsage) -> f64| {
-        page.head(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
-        for RunningInstance { id, names, usage } in instances {
-            let [org, app, env, process] = names.each_ref().map(Name::as_str);
-            let id = id.to_string();
-            let labels = [("org", org), ("app", app), ("env", env), ("process", process), ("id", &id)];
-            page.line(name, &labels, value(usage));
-        }
-    };
-    add("instance_memory_bytes", "Memory of an instance, without inactive cache.", |of| {
-        of.memory_bytes as f64
+    let help = "Memory of an instance, without inactive cache.";
+    per_instance(page, instances, "instance_memory_bytes", help, |usage| usage.memory_bytes as f64);
+    let help = "Its memory limit.";
+    per_instance(page, instances, "instance_memory_limit_bytes", help, |usage| {
+        usage.memory_limit_bytes as f64
     });
-    add("instance_memory_limit_bytes", "Its memory limit.", |of| of.memory_limit_bytes as f64);
-    add("instance_cpu_seconds_total", "Its CPU time.", |of| of.cpu_ms as f64 / 1000.0);
-    add("instance_received_bytes_total", "What it has received.", |of| of.received_bytes as f64);
-    add("instance_sent_bytes_total", "What it has sent.", |of| of.sent_bytes as f64);
-    add("instance_scratch_bytes", "What it has written over its image.", |of| of.scratch_bytes as f64);
+    let help = "Its CPU time.";
+    per_instance(page, instances, "instance_cpu_seconds_total", help, |usage| usage.cpu_ms as f64 / 1000.0);
+    let help = "What it has received.";
+    per_instance(page, instances, "instance_received_bytes_total", help, |usage| usage.received_bytes as f64);
+    let help = "What it has sent.";
+    per_instance(page, instances, "instance_sent_bytes_total", help, |usage| usage.sent_bytes as f64);
+    let help = "What it has written over its image.";
+    per_instance(page, instances, "instance_scratch_bytes", help, |usage| usage.scratch_bytes as f64);
+}
+
+fn per_instance(
+    page: &mut Page,
+    instances: &[RunningInstance],
+    name: &str,
+    help: &str,
+    value: fn(&InstanceUsage) -> f64,
+) {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    page.head(name, kind, help);
+    for RunningInstance { id, names, usage } in instances {
+        let [org, app, env, process] = names.each_ref().map(Name::as_str);
+        let id = id.to_string();
+        let labels = [("org", org), ("app", app), ("env", env), ("process", process), ("id", &id)];
+        page.line(name, &labels, value(usage));
+    }
 }
 
 fn sleep(page: &mut Page, SleepGauges { counts, pool, is_asleep }: &SleepGauges, audience: Audience) {
     page.gauge(
         "environments_asleep",
         "Environments that are asleep.",
-        is_asleep.values().filter(|it| **it).count(),
+        is_asleep.values().filter(|is_asleep| **is_asleep).count(),
     );
     page.counter("wakes_total", "Times that an environment has woken.", counts.wakes);
     page.counter(
@@ -186,29 +217,32 @@ fn sleep(page: &mut Page, SleepGauges { counts, pool, is_asleep }: &SleepGauges,
     );
     page.gauge("sleep_pool_size_bytes", "Memory in which sleeping environments may wake.", pool.bytes());
     page.gauge("sleep_pool_used_bytes", "Memory caps of those that are awake.", counts.used.bytes());
+
     page.head(
         "environment_asleep",
         "gauge",
         "1 while an environment with sleep_after is asleep, 0 while it is awake.",
     );
-    for (names, is_asleep) in is_asleep.iter().filter(|_| matches!(audience, Audience::Operator)) {
-        let [org, app, env] = names.each_ref().map(Name::as_str);
-        page.line("environment_asleep", &[("org", org), ("app", app), ("env", env)], u8::from(*is_asleep));
+    if matches!(audience, Audience::Operator) {
+        for (names, is_asleep) in is_asleep {
+            let [org, app, env] = names.each_ref().map(Name::as_str);
+            page.line(
+                "environment_asleep",
+                &[("org", org), ("app", app), ("env", env)],
+                u8::from(*is_asleep),
+            );
+        }
     }
 }
 
 /// The metrics of volumes. Servers have those of each single one.
 fn volumes(page: &mut Page, gauges: &Gauges) {
-    let name = |condition: &Condition| match condition {
-        Condition::Creating => "creating",
-        Condition::Failed(_) => "failed",
-        Condition::Ready => "ready",
-        Condition::Damaged(_) => "damaged",
-        Condition::Deleted => "deleted",
-    };
-    let count = |wanted| (wanted, gauges.volumes.iter().filter(|found| name(found) == wanted).count());
-    let help = "Volumes of the plan, by their condition.";
-    page.by("volumes", "gauge", help, "condition", ["creating", "failed", "ready", "damaged"].map(count));
+    let counts = ["creating", "failed", "ready", "damaged"].map(|label| {
+        let count = gauges.volumes.iter().filter(|condition| condition_label(condition) == label).count();
+        (label, count)
+    });
+    page.by("volumes", "gauge", "Volumes of the plan, by their condition.", "condition", counts);
+
     let help = "Space available for new volumes.";
     page.gauge("volume_room_bytes", help, gauges.volume_room.bytes());
     for NamedCount { name, help, count } in &gauges.volume_jobs {
@@ -216,22 +250,38 @@ fn volumes(page: &mut Page, gauges: &Gauges) {
     }
 }
 
+fn condition_label(condition: &Condition) -> &'static str {
+    match condition {
+        Condition::Creating => "creating",
+        Condition::Failed(_) => "failed",
+        Condition::Ready => "ready",
+        Condition::Damaged(_) => "damaged",
+        Condition::Deleted => "deleted",
+    }
+}
+
 /// The metrics of log deliveries.
 fn logs(page: &mut Page, deliveries: &[Arc<Delivery>]) {
-    let mut add = |name, kind, help, value: fn(&Delivery) -> u64| {
-        page.by(name, kind, help, "to", deliveries.iter().map(|of| (of.to.address(), value(of))));
-    };
-    let help = "Log lines delivered to a receiver.";
-    add("log_lines_delivered_total", "counter", help, |of| of.lines.load(Relaxed));
+    let lines = deliveries.iter().map(|delivery| (delivery.to.address(), delivery.lines.load(Relaxed)));
+    page.by("log_lines_delivered_total", "counter", "Log lines delivered to a receiver.", "to", lines);
+
+    let refused = deliveries.iter().map(|delivery| (delivery.to.address(), delivery.refused.load(Relaxed)));
     let help = "Log lines permanently rejected by a receiver.";
-    add("log_lines_refused_total", "counter", help, |of| of.refused.load(Relaxed));
-    let help = "Gaps where log lines were removed before delivery.";
-    add("log_gaps_total", "counter", help, |of| of.gaps.load(Relaxed));
+    page.by("log_lines_refused_total", "counter", help, "to", refused);
+
+    let gaps = deliveries.iter().map(|delivery| (delivery.to.address(), delivery.gaps.load(Relaxed)));
+    page.by("log_gaps_total", "counter", "Gaps where log lines were removed before delivery.", "to", gaps);
+
+    let stalls = deliveries.iter().map(|delivery| (delivery.to.address(), stalled_seconds(delivery)));
     let help = "Seconds that delivery of pending lines to a receiver has been stalled.";
-    add("log_stalled_seconds", "gauge", help, |of| match of.stalled.load(Relaxed) {
+    page.by("log_stalled_seconds", "gauge", help, "to", stalls);
+}
+
+fn stalled_seconds(delivery: &Delivery) -> u64 {
+    match delivery.stalled.load(Relaxed) {
         0 => 0,
         since => SystemClock.now().since(Timestamp::from_ms(since)).as_ms() / 1000,
-    });
+    }
 }
 
 /// The port for metrics: bound, or waited for. Instances never wait for it.

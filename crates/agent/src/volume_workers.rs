@@ -88,21 +88,26 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
     let mut backoff = Backoff::restart();
     let mut retry_at = Instant::now();
     let mut running: Option<Jobs> = None;
+
     loop {
         let is_planned = !changes.borrow_and_update().is_unplanned;
         if !is_planned && volume.record().report.condition == Condition::Deleted {
             return;
         }
+
         if let Some(ended) = running.as_mut().and_then(|jobs| jobs.task.try_join_next()) {
             tracing::error!(volume = %volume.id, ?ended, "volume jobs exited; restarting them");
             running = None;
         }
         let is_writable = is_planned && volume.blocker().is_none();
-        if let Some(jobs) = running.take_if(|_| !is_writable) {
+        if !is_writable && let Some(jobs) = running.take() {
             jobs.stop().await;
         }
+
+        // A new plan is followed at once, also while a failed step waits for its retry.
         let is_due = plans.borrow_and_update().has_changed() || Instant::now() >= retry_at;
-        match step(&volume, volumes, (is_planned && is_due).then_some(&mut running)).await {
+        let jobs = if is_planned && is_due { Some(&mut running) } else { None };
+        match step(&volume, volumes, jobs).await {
             Ok(()) if is_due => backoff.reset(),
             Ok(()) => {}
             Err(error) if is_due => {
@@ -111,15 +116,14 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
             }
             Err(_logged_when_due) => {}
         }
+
         if running.is_none() && is_planned && volume.blocker().is_none() {
             running = Some(Jobs::start(&volume));
         }
+
         let is_settled = is_writable && backoff.is_new() && volume.is_asleep();
-        let _ = timeout(
-            if is_settled { AGENT_RECONCILE } else { VOLUME_CHECK_INTERVAL }.into(),
-            changes.changed(),
-        )
-        .await;
+        let interval = if is_settled { AGENT_RECONCILE } else { VOLUME_CHECK_INTERVAL };
+        let _ = timeout(interval.into(), changes.changed()).await;
     }
 }
 
@@ -136,41 +140,54 @@ async fn step(
             tracing::debug!(volume = %volume.id, %error, "cannot record volume damage; retrying");
         }
     }
+
     let advanced = match jobs {
         Some(jobs) => advance(volume, volumes, jobs).await,
         None => Ok(()),
     };
-    advanced.and(volume.on_thread(Volume::unmount_if_unused).await.map_err(StepError::from))
+    let unmounted = volume.on_thread(Volume::unmount_if_unused).await;
+    advanced?;
+    Ok(unmounted?)
 }
 
 async fn advance(volume: &Arc<Volume>, volumes: &Volumes, jobs: &mut Option<Jobs>) -> Result<(), StepError> {
-    let is_deleted = volume.plan.borrow().desired == DesiredVolume::Deleted;
-    if is_deleted && volume.record().report.condition != Condition::Deleted {
+    let desired = volume.plan.borrow().desired;
+    if desired == DesiredVolume::Deleted && volume.record().report.condition != Condition::Deleted {
         if let Some(jobs) = jobs.take() {
             jobs.stop().await;
         }
         volume_jobs::forget(volume).await;
     }
-    let once = move |volume: &Volume| {
-        volume.operate(|life| {
-            // The plan may have changed since: then the jobs still run.
-            let is_early = life.plan.desired == DesiredVolume::Deleted && !is_deleted;
-            // Finding the load reads the directories of all instances, and only these two steps depend on it.
-            let needs_load = is_deleted || volume.record().report.size < life.plan.size;
-            life.advance(if is_early || !needs_load { Load::InUse } else { volume.load() })
-        })
-    };
-    if volume.on_thread(once).await? == Next::Restore {
-        match Box::pin(restore(volume, volumes)).await {
-            Some(Ok(())) => volume.on_thread(once).await?,
-            Some(Err(error)) => {
-                let why = error.text();
-                volume.on_thread(|volume| volume.operate(|life| life.failed(StepError::Restore(why)))).await?
-            }
-            None => Next::Nothing,
-        };
+
+    let next = volume.on_thread(move |volume| advance_lifecycle(volume, desired)).await?;
+    if next != Next::Restore {
+        return Ok(());
+    }
+
+    match Box::pin(restore(volume, volumes)).await {
+        Some(Ok(())) => {
+            volume.on_thread(move |volume| advance_lifecycle(volume, desired)).await?;
+        }
+        Some(Err(error)) => {
+            let error = StepError::Restore(error.text());
+            volume.on_thread(|volume| volume.operate(|life| life.failed(error))).await?;
+        }
+        None => {}
     }
     Ok(())
+}
+
+/// Does the next step of the lifecycle. `desired` is what the plan said when the worker decided about the jobs. Blocks.
+fn advance_lifecycle(volume: &Volume, desired: DesiredVolume) -> Result<Next, StepError> {
+    let is_deleted = desired == DesiredVolume::Deleted;
+    volume.operate(|life| {
+        // The plan may have changed since: then the jobs still run.
+        let is_early = life.plan.desired == DesiredVolume::Deleted && !is_deleted;
+        // Finding the load reads the directories of all instances, and only these two steps depend on it.
+        let needs_load = is_deleted || volume.record().report.size < life.plan.size;
+        let load = if needs_load && !is_early { volume.load() } else { Load::InUse };
+        life.advance(load)
+    })
 }
 
 /// Fills the volume from its origin. `None` if the plan does not want that any more.
@@ -178,39 +195,52 @@ async fn restore(volume: &Arc<Volume>, volumes: &Volumes) -> Option<Result<(), F
     let origin = volume.plan.borrow().origin.clone();
     let cancel = CancellationToken::new();
     let _when_the_agent_ends = cancel.clone().drop_guard();
-    let unwanted = async {
+
+    let cancel_when_unwanted = async {
         let mut changes = volume.state.subscribe();
-        let is_wanted = || {
-            let is_planned = !volume.state.borrow().is_unplanned;
-            let plan = volume.plan.borrow();
-            is_planned && plan.desired == DesiredVolume::Active && plan.origin == origin
-        };
-        while is_wanted() {
+        while is_restore_wanted(volume, &origin) {
             changes.changed().await.expect("the sender lives in the volume");
         }
         cancel.cancel();
         std::future::pending().await
     };
-    let source =
-        |id: &VolumeId| volumes.get(*id).ok_or_else(|| format!("its source {id} is not on this node"));
-    let fill = async {
-        match &origin {
-            Some(Origin::Backup { repository, id, cluster, replay }) => {
-                let wanted = WantedBackup { repository, id, cluster: cluster.as_deref(), replay: *replay };
-                volume_jobs::restore(volume, wanted, &Postgres, &cancel).await
-            }
-            Some(Origin::Copy { volume: id }) => {
-                databases::origins::copy(volume, &source(id)?, &cancel).await
-            }
-            Some(Origin::Upgrade { volume: id }) => {
-                databases::origins::upgrade(volume, &source(id)?, &cancel).await
-            }
-            None | Some(Origin::Empty | Origin::Snapshot { .. }) => Ok(()),
-        }
-    };
     let restored = tokio::select! {
-        restored = fill => restored,
-        never = unwanted => never,
+        restored = fill_from_origin(volume, volumes, origin.as_ref(), &cancel) => restored,
+        never = cancel_when_unwanted => never,
     };
-    (!cancel.is_cancelled()).then_some(restored)
+
+    if cancel.is_cancelled() { None } else { Some(restored) }
+}
+
+fn is_restore_wanted(volume: &Volume, origin: &Option<Origin>) -> bool {
+    let is_planned = !volume.state.borrow().is_unplanned;
+    let plan = volume.plan.borrow();
+    is_planned && plan.desired == DesiredVolume::Active && plan.origin == *origin
+}
+
+async fn fill_from_origin(
+    volume: &Arc<Volume>,
+    volumes: &Volumes,
+    origin: Option<&Origin>,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    match origin {
+        Some(Origin::Backup { repository, id, cluster, replay }) => {
+            let wanted = WantedBackup { repository, id, cluster: cluster.as_deref(), replay: *replay };
+            volume_jobs::restore(volume, wanted, &Postgres, cancel).await
+        }
+        Some(Origin::Copy { volume: id }) => {
+            let source = find_source(volumes, *id)?;
+            databases::origins::copy(volume, &source, cancel).await
+        }
+        Some(Origin::Upgrade { volume: id }) => {
+            let source = find_source(volumes, *id)?;
+            databases::origins::upgrade(volume, &source, cancel).await
+        }
+        None | Some(Origin::Empty | Origin::Snapshot { .. }) => Ok(()),
+    }
+}
+
+fn find_source(volumes: &Volumes, id: VolumeId) -> Result<Arc<Volume>, Failed> {
+    volumes.get(id).ok_or_else(|| Failed::Other(format!("its source {id} is not on this node")))
 }

@@ -2,10 +2,10 @@
 
 use super::AgentState;
 use crate::{exec_sessions::Sessions, metrics::add_one, state::plan_store::Refusal};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_agent_host::tenant::TenantPool;
 use holdfast_agent_logs as logs;
-use holdfast_api::{LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
+use holdfast_api::{ClientError, LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
 use holdfast_rt::{Clock, SystemClock, jittered, plan_store::Refused};
 use holdfast_types::{
     Backoff, DurationMs, VolumeId, limits,
@@ -27,100 +27,140 @@ const IMAGE_REPORT_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// comes up after the agent, or one server that does not answer.
 const BOOT_PLAN_WAIT: DurationMs = DurationMs::from_secs(10);
 
+/// Why the agent stops reading a plan stream.
+#[derive(PartialEq, Eq)]
+enum StreamEnd {
+    /// The stream has ended or failed, or its plan could not be stored. The next one is opened after a pause.
+    Closed,
+    /// A new stream is wanted at once.
+    Reopen,
+}
+
 impl AgentState {
     /// Keeps the plan stream open and handles its messages.
     pub(super) async fn follow_plans(self: Arc<Self>) {
         let mut backoff = Backoff::link();
         let readers = TenantPool::new("log readers on this node", LOG_READERS);
         let sessions = Sessions::default();
-        'open: loop {
+
+        loop {
             let opened = tokio::select! {
                 opened = self.link.stream(self.held()) => opened,
                 () = self.reopen_stream.notified() => continue,
             };
             match opened {
                 Err(error) => self.link_failed("plan stream", &error),
-                Ok(mut messages) => {
-                    while let Some(message) = tokio::select! {
-                        message = messages.next() => message,
-                        () = self.reopen_stream.notified() => continue 'open,
-                    } {
-                        match message {
-                            Ok(NodeMessage::Plan(plan)) => {
-                                backoff.reset();
-                                if !self.accept(*plan).await {
-                                    break;
-                                }
-                            }
-                            Ok(NodeMessage::Logs(request)) => self.answer_logs(request, None, &readers),
-                            Ok(NodeMessage::RemoteLogs(RemoteLogsAsk { request, server })) => {
-                                self.answer_logs(request, Some(server), &readers);
-                            }
-                            Ok(NodeMessage::Copy(request)) => {
-                                self.shared.copies.start(&self.shared.volumes, request)
-                            }
-                            Ok(NodeMessage::Exec(ask)) => self.answer_exec(ask, &sessions),
-                            Err(error) => {
-                                self.link_failed("plan stream", &error);
-                                // A stream without a new plan has worked too, so earlier failures no longer count.
-                                if matches!(error, holdfast_api::ClientError::Unknown { .. }) {
-                                    backoff.reset();
-                                }
-                                break;
-                            }
-                        }
+                Ok(messages) => {
+                    let end = self.handle_messages(messages, &mut backoff, &readers, &sessions).await;
+                    if end == StreamEnd::Reopen {
+                        continue;
                     }
                 }
             }
-            let _notified_or_due =
-                timeout(jittered(backoff.next_wait()), self.reopen_stream.notified()).await;
+
+            let pause = jittered(backoff.next_wait());
+            let _notified_or_due = timeout(pause, self.reopen_stream.notified()).await;
+        }
+    }
+
+    async fn handle_messages(
+        self: &Arc<Self>,
+        mut messages: BoxStream<'static, Result<NodeMessage, ClientError>>,
+        backoff: &mut Backoff,
+        readers: &TenantPool,
+        sessions: &Sessions,
+    ) -> StreamEnd {
+        loop {
+            let next = tokio::select! {
+                next = messages.next() => next,
+                () = self.reopen_stream.notified() => return StreamEnd::Reopen,
+            };
+            let message = match next {
+                Some(Ok(message)) => message,
+                Some(Err(error)) => {
+                    self.link_failed("plan stream", &error);
+                    // A stream without a new plan has worked too, so earlier failures no longer count.
+                    if matches!(error, ClientError::Unknown { .. }) {
+                        backoff.reset();
+                    }
+                    return StreamEnd::Closed;
+                }
+                None => return StreamEnd::Closed,
+            };
+
+            match message {
+                NodeMessage::Plan(plan) => {
+                    backoff.reset();
+                    if !self.accept(*plan).await {
+                        return StreamEnd::Closed;
+                    }
+                }
+                NodeMessage::Logs(request) => self.answer_logs(request, None, readers),
+                NodeMessage::RemoteLogs(RemoteLogsAsk { request, server }) => {
+                    self.answer_logs(request, Some(server), readers);
+                }
+                NodeMessage::Copy(request) => self.shared.copies.start(&self.shared.volumes, request),
+                NodeMessage::Exec(ask) => self.answer_exec(ask, sessions),
+            }
         }
     }
 
     /// After a boot, waits a short time for the current plan: other hosts may have replaced the instances of the stored
     /// one. Errors do not end the wait, because the network often comes up after the agent.
     pub(super) async fn await_current_plan(&self) {
-        let has_peers = |plan: &Arc<NodePlan>| !(plan.remote.ipv4.is_empty() && plan.remote.envs.is_empty());
-        if !self.plan.borrow().as_ref().is_some_and(has_peers) {
+        let has_other_hosts = match self.plan.borrow().as_ref() {
+            Some(plan) => !plan.remote.ipv4.is_empty() || !plan.remote.envs.is_empty(),
+            None => false,
+        };
+        if !has_other_hosts {
             return;
         }
-        let current = async {
-            let mut plans = self.plan.subscribe();
-            let mut newest = None;
-            loop {
-                match self.link.renew(&self.lease(None), None).await {
-                    Ok(answer) if newest.is_none() => {
-                        newest = Some(answer.generation);
-                        if self.generation() < answer.generation {
-                            self.reopen_stream.notify_one();
-                        }
-                    }
-                    // The node stays online while its plan is on the way.
-                    Ok(_) => {}
-                    Err(error) => self.link_failed("lease", &error),
-                }
-                let is_current = plans.wait_for(|plan| {
-                    plan.as_ref().zip(newest).is_some_and(|(plan, newest)| plan.generation >= newest)
-                });
-                if timeout(jittered(Duration::from(limits::LEASE_RENEW) / 2), is_current).await.is_ok() {
-                    return;
-                }
-            }
-        };
-        if timeout(BOOT_PLAN_WAIT.into(), current).await.is_err() {
+
+        if timeout(BOOT_PLAN_WAIT.into(), self.renew_until_current()).await.is_err() {
             tracing::warn!(waited = %BOOT_PLAN_WAIT, "no plan from a server; starting the stored one");
+        }
+    }
+
+    /// Renews the lease until the stored plan has the generation that a server has named in its first answer.
+    async fn renew_until_current(&self) {
+        let mut plans = self.plan.subscribe();
+        let mut newest = None;
+        loop {
+            match self.link.renew(&self.lease(None), None).await {
+                Ok(answer) if newest.is_none() => {
+                    newest = Some(answer.generation);
+                    if self.generation() < answer.generation {
+                        self.reopen_stream.notify_one();
+                    }
+                }
+                // Later renewals only keep the node online while its plan is on the way.
+                Ok(_) => {}
+                Err(error) => self.link_failed("lease", &error),
+            }
+
+            let current_plan = plans.wait_for(|plan| match (plan, newest) {
+                (Some(plan), Some(newest)) => plan.generation >= newest,
+                _ => false,
+            });
+            let pause = jittered(Duration::from(limits::LEASE_RENEW) / 2);
+            if timeout(pause, current_plan).await.is_ok() {
+                return;
+            }
         }
     }
 
     /// Stores a plan and puts it in effect. False: it could not be stored and must be requested again.
     async fn accept(self: &Arc<Self>, plan: NodePlan) -> bool {
         let own = Arc::clone(self);
-        let accepted = tokio::task::spawn_blocking(move || {
+        let storing = tokio::task::spawn_blocking(move || {
             let accepted = own.plan_store.lock().accept(plan);
-            accepted.inspect(|plan| own.shared.volumes.apply(plan.as_ref()))
+            if let Ok(plan) = &accepted {
+                own.shared.volumes.apply(plan.as_ref());
+            }
+            accepted
         });
-        let accepted = accepted.await;
-        match accepted.expect("storing a plan does not panic") {
+
+        match storing.await.expect("storing a plan does not panic") {
             Ok(None) => {}
             Ok(Some(plan)) => {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
@@ -179,33 +219,40 @@ impl AgentState {
     pub(super) async fn renew_leases(self: Arc<Self>) {
         let mut reconciled = self.is_reconciled.subscribe();
         reconciled.wait_for(|done| *done).await.expect("the sender lives in self");
-        let mut sent: Option<(StoredImages, Instant)> = None;
+
+        let mut last_image_report: Option<(StoredImages, Instant)> = None;
         let mut backoff = Backoff::link();
         loop {
+            // A lease lists the images only if they have changed, or were last reported a while ago.
             let images = self.shared.images.stored();
-            let is_known = |(known, at): &(StoredImages, Instant)| {
-                *known == images && at.elapsed() < Duration::from(IMAGE_REPORT_INTERVAL)
-            };
-            let new_images = (!sent.as_ref().is_some_and(is_known)).then_some(images);
+            let is_reported = last_image_report.as_ref().is_some_and(|(reported, reported_at)| {
+                *reported == images && reported_at.elapsed() < Duration::from(IMAGE_REPORT_INTERVAL)
+            });
+            let new_images = if is_reported { None } else { Some(images) };
+
             let lease = self.lease(new_images.clone());
             let host = *self.host_usage.lock();
             let pause = match self.link.renew(&lease, host).await {
                 Ok(answer) => {
-                    // After a cut the stream waits for timeouts, while instances may run that were replaced.
+                    // After a network outage the old stream would end only by a timeout, and replaced instances would
+                    // run until then.
                     if !backoff.is_new() {
                         self.reopen_stream.notify_one();
                     }
                     backoff.reset();
                     *self.last_answer.lock() = Instant::now();
-                    sent = new_images.map(|images| (images, Instant::now())).or(sent);
+                    if let Some(images) = new_images {
+                        last_image_report = Some((images, Instant::now()));
+                    }
                     answer.pause()
                 }
                 Err(error) => {
                     self.link_failed("lease", &error);
-                    // Soon at first: a switch to another server has to fit into the lease.
+                    // The first retries come soon, because a switch to another server has to fit into the lease.
                     jittered(backoff.next_wait().min(limits::LEASE_RENEW.into()))
                 }
             };
+
             tokio::select! {
                 () = sleep(pause) => {}
                 () = self.renew_lease.notified() => {}
@@ -240,7 +287,7 @@ impl AgentState {
             volumes: Some(self.shared.volumes.measured()),
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
             no_user_namespaces: self.user_namespaces.missing(),
-            builds: self.shared.builds.limits().filter(|_| self.user_namespaces.missing().is_none()),
+            builds: if self.user_namespaces.missing().is_none() { self.shared.builds.limits() } else { None },
             instance_sources_digest: None,
         }
     }
@@ -254,7 +301,10 @@ impl AgentState {
                 let shared = Arc::clone(&self.shared);
                 let stored = tokio::task::spawn_blocking(move || shared.journal.store()).await;
                 match stored.expect("storing reports does not panic") {
-                    Ok(()) => break backoff.reset(),
+                    Ok(()) => {
+                        backoff.reset();
+                        break;
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot store reports; sending is paused")
                     }
@@ -270,29 +320,39 @@ impl AgentState {
         let mut backoff = Backoff::link();
         let mut sent = BTreeMap::<VolumeId, u64>::new();
         let mut sent_to = None;
+
         loop {
-            let log =
+            let current_log =
                 volumes.context.plans.borrow().as_ref().map(|plan| {
                     (plan.cluster.clone(), plan.adoption.as_ref().map(|adoption| adoption.since))
                 });
             let reports = volumes.reports();
-            sent.retain(|id, _| sent_to == log && reports.contains_key(id));
-            sent_to = log;
+
+            // A log that has adopted this node knows none of the reports that were sent before.
+            if sent_to != current_log {
+                sent.clear();
+                sent_to = current_log;
+            }
+            sent.retain(|id, _| reports.contains_key(id));
+
+            // Each report gets its own request: it can be large, and one that is refused must not hold up the others.
             let mut is_done = true;
-            // One in a request: a report can be large, and one that is refused must not hold up the others.
             for (id, report) in reports {
                 let sequence = report.sequence;
                 if sent.get(&id) == Some(&sequence) {
                     continue;
                 }
                 match self.link.report_volumes(&[(id, report)].into()).await {
-                    Ok(()) => sent.extend([(id, sequence)]),
+                    Ok(()) => {
+                        sent.insert(id, sequence);
+                    }
                     Err(error) => {
                         self.link_failed("volume report", &error);
                         is_done = false;
                     }
                 }
             }
+
             if is_done {
                 backoff.reset();
                 volumes.context.reports.notified().await;

@@ -40,10 +40,15 @@ impl AgentState {
             plans.mark_unchanged();
             self.update_dns_table();
             network.update().await;
-            if std::mem::replace(&mut draining, network.draining()) != draining {
+
+            // The lease names the instances that still drain, so a change is sent at once.
+            let now_draining = network.draining();
+            if now_draining != draining {
+                draining = now_draining;
                 self.renew_lease.notify_one();
                 pause = DRAIN_CHECK_INTERVAL;
             }
+
             pause = if draining.is_empty() {
                 AGENT_RECONCILE.into()
             } else {
@@ -61,11 +66,11 @@ impl AgentState {
     /// Writes the services and instances of the plan, and their readiness, to the table of the resolver.
     pub(super) fn update_dns_table(&self) {
         let shared = &self.shared;
-        let table = || {
+        let updated = shared.dns.update(|| {
             shared.network.observe(|id| shared.journal.last(id), self.silent_hosts.borrow().clone());
             shared.network.table()
-        };
-        if let Err(error) = shared.dns.update(table) {
+        });
+        if let Err(error) = updated {
             tracing::error!(%error, "cannot update the DNS resolver; retrying");
         }
     }
@@ -76,6 +81,7 @@ impl AgentState {
         if let Err(error) = &monitor {
             tracing::warn!(%error, every = %AGENT_RECONCILE, "cannot watch firewall rules; polling instead");
         }
+
         let mut is_untouched = false;
         loop {
             self.shared.network.enforce_firewall(self.link.servers(), is_untouched).await;
@@ -86,8 +92,8 @@ impl AgentState {
                     Err(_) => std::future::pending().await,
                 }
             };
-            is_untouched =
-                timeout(Duration::from(AGENT_RECONCILE), changed).await.is_err() && monitor.is_ok();
+            let has_timed_out = timeout(Duration::from(AGENT_RECONCILE), changed).await.is_err();
+            is_untouched = has_timed_out && monitor.is_ok();
         }
     }
 
@@ -109,26 +115,31 @@ impl AgentState {
             let host = meter.measure();
             *self.host_usage.lock() = host;
             next_tick(USAGE_INTERVAL.into()).await;
+
             let own = Arc::clone(&self);
-            let measure = move || {
-                let plan = own.plan.borrow().clone();
-                for (id, planned) in plan.iter().flat_map(|plan| &plan.instances) {
-                    let status = own.supervised.lock().get(id).map(|one| Arc::clone(&one.status));
-                    let Some(status) = status else { continue };
-                    // Locked meanwhile, so that the figures of one run never reach the status of the next.
-                    let mut status = status.lock();
-                    let cpu_time = || own.shared.runtime.cpu_time(*id);
-                    if status.is_running && !status.is_usage_current(cpu_time, Instant::now()) {
-                        let usage = own.shared.runtime.usage(*id);
-                        let kills = status.update_oom_kills(usage.oom_kills);
-                        own.shared.counts.worker_oom_kills.fetch_add(kills, Relaxed);
-                        status.update_usage(usage, planned.spec.memory, Instant::now());
-                    }
-                }
-            };
-            if let Err(error) = tokio::task::spawn_blocking(measure).await {
+            if let Err(error) = tokio::task::spawn_blocking(move || own.measure_instances()).await {
                 tracing::error!(%error, "measuring the usage of instances failed");
             }
+        }
+    }
+
+    /// Updates the usage in the status of each running instance. Blocks.
+    fn measure_instances(&self) {
+        let Some(plan) = self.plan.borrow().clone() else { return };
+        let runtime = &self.shared.runtime;
+        for (&id, planned) in &plan.instances {
+            let status = self.supervised.lock().get(&id).map(|instance| Arc::clone(&instance.status));
+            let Some(status) = status else { continue };
+
+            // The status stays locked, so that the figures of one run never reach the status of the next.
+            let mut status = status.lock();
+            if !status.is_running || status.is_usage_current(|| runtime.cpu_time(id), Instant::now()) {
+                continue;
+            }
+            let usage = runtime.usage(id);
+            let kills = status.update_oom_kills(usage.oom_kills);
+            self.shared.counts.worker_oom_kills.fetch_add(kills, Relaxed);
+            status.update_usage(usage, planned.spec.memory, Instant::now());
         }
     }
 
@@ -136,12 +147,12 @@ impl AgentState {
     pub(super) async fn watch_addresses(self: Arc<Self>) {
         // Regular renewals have the addresses too.
         let Ok(monitor) = AddressMonitor::listen() else { return std::future::pending().await };
-        let mut known = holdfast_rt::host_addresses();
+        let mut last_addresses = holdfast_rt::host_addresses();
         loop {
             monitor.changed().await;
             let addresses = holdfast_rt::host_addresses();
-            if addresses != known {
-                known = addresses;
+            if addresses != last_addresses {
+                last_addresses = addresses;
                 self.renew_lease.notify_one();
             }
         }
@@ -168,9 +179,10 @@ impl AgentState {
     pub(super) async fn check_scratch(self: Arc<Self>) {
         loop {
             sleep(Duration::from(SCRATCH_SCAN_INTERVAL)).await;
-            let all: Vec<_> =
-                self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
-            for (id, status) in all.into_iter().filter(|(_, status)| status.lock().is_running) {
+            for (id, status) in self.statuses() {
+                if !status.lock().is_running {
+                    continue;
+                }
                 let runtime = Arc::clone(&self.shared.runtime);
                 match tokio::task::spawn_blocking(move || runtime.lost_at_restart(id)).await {
                     Ok(lost) => status.lock().lost_at_restart = lost,
@@ -183,32 +195,37 @@ impl AgentState {
     /// Watches the free disk space. When it is low, unused images and old logs go first; if that is not enough, the
     /// host takes nothing new until there is space again. Volumes are never touched.
     pub(super) async fn watch_disk(self: Arc<Self>) {
-        let mut cleaned = Instant::now();
+        let dir = &self.config.data_dir;
+        let mut last_cleanup = Instant::now();
         loop {
-            let dir = &self.config.data_dir;
             let before = *self.pressure.borrow();
-            let mut found = disk_pressure::evaluate(before, disk_pressure::space(dir));
-            if found.is_some() || cleaned.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {
-                cleaned = Instant::now();
-                self.shared.builds.evict(found).await;
+            let mut pressure = disk_pressure::evaluate(before, disk_pressure::space(dir));
+
+            // Caches and images can be made again, so they go before logs.
+            if pressure.is_some() || last_cleanup.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {
+                last_cleanup = Instant::now();
+                self.shared.builds.evict(pressure).await;
                 self.evict_images(Evict::AsNeeded).await;
-                found = disk_pressure::evaluate(before, disk_pressure::space(dir));
+                pressure = disk_pressure::evaluate(before, disk_pressure::space(dir));
             }
-            if found.is_some() {
+            if pressure.is_some() {
                 self.evict_logs().await;
-                found = disk_pressure::evaluate(before, disk_pressure::space(dir));
+                pressure = disk_pressure::evaluate(before, disk_pressure::space(dir));
             }
-            if found.is_none()
+
+            if pressure.is_none()
                 && let Err(error) = self.reserve.refill()
             {
                 tracing::debug!(%error, "cannot reserve disk space for the agent's records; retrying");
             }
-            if found != before {
-                tracing::warn!(pressure = ?found, "free space of {}", dir.display());
-                self.pressure.send_replace(found);
-                self.shared.sleepers.set_pressure(found);
+
+            if pressure != before {
+                tracing::warn!(?pressure, "free space of {}", dir.display());
+                self.pressure.send_replace(pressure);
+                self.shared.sleepers.set_pressure(pressure);
                 self.renew_lease.notify_one();
             }
+
             tokio::select! {
                 () = self.shared.image_too_large.notified() => self.evict_images(Evict::Everything).await,
                 () = next_tick(Duration::from(limits::LEASE_RENEW)) => {}
@@ -233,6 +250,7 @@ impl AgentState {
         let supervised: Vec<InstanceId> = self.supervised.lock().keys().copied().collect();
         let started = supervised.into_iter().filter_map(|id| self.shared.started_with(id));
         in_use.extend(started.flat_map(|run| run.spec.image_digests()));
+
         let images = self.shared.images.clone();
         match tokio::task::spawn_blocking(move || images.evict_unused(&in_use, extent)).await {
             Ok(Ok(freed)) if freed.bytes() == 0 => {}

@@ -56,7 +56,7 @@ use holdfast_rt::{
 };
 use holdfast_types::{
     Backoff, Generation, HostPattern, InstanceId, InstanceNote, InstanceUsage, limits,
-    plan::{Change, NodePlan, Reason},
+    plan::{Change, InstanceSpec, NodePlan, Reason},
     plan_lineage::PlanVersion,
 };
 use parking_lot::Mutex;
@@ -163,11 +163,14 @@ impl Agent {
         link: Arc<dyn ControlLink>,
     ) -> Result<Self, StartError> {
         config.data_dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir);
-        // Checked before anything is created: a user who is not root gets only that error.
+
+        // The machine is checked before anything is created, so a user who is not root gets only that error.
         let tools = preflight::check(&config.data_dir)?;
+
         // Containers and the resolver are other users, and must reach their control groups and files. What is private has
         // a mode of its own.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+
         let paths = AgentPaths::new(&config.data_dir);
         let user_namespaces = Arc::new(UserNamespaces::new(&paths, config.without_user_namespaces));
         let containers = Containers::new(
@@ -176,33 +179,43 @@ impl Agent {
             Arc::clone(&user_namespaces),
             databases::INSTANCE_SETUP,
         )?;
+
         let reserve = Reserve::new(&config.data_dir);
         let disk = reserve.back(disk);
         let lock = lock_data_dir(disk.as_ref(), &config, &paths)?;
         let registries = config.registries.clone().with_cluster(Arc::new(Servers(link.copies())));
         let images = ImageStore::open(&paths.images, registries)?;
         make_dirs(disk.as_ref(), &paths)?;
-        let plans = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
-        let plan = plans.current().cloned();
+
+        let plan_store = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
+        let plan = plan_store.current().cloned();
         let secrets = Arc::new(Secrets::open(&disk, &paths, config.node, link.clone())?);
         let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
-        plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
+        if let Some(plan) = &plan {
+            journal.report_to(plan, SystemClock.now());
+        }
         let metrics = bind_metrics(&config, Arc::clone(&disk)).await?;
-        let pressure = watch::Sender::new(None);
+
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
         network.observe(|id| journal.last(id), BTreeSet::new());
         network.enforce_firewall(link.servers(), false).await;
         network.update().await;
+
         let runtimes =
             MicroVms::open(containers, config.microvms.clone(), images.clone(), job_reserve(&config)).await;
         let deps = VolumeDeps { runtimes: runtimes.clone(), images: &images, secrets: &secrets };
         let volumes = open_volumes(&config, disk, Arc::clone(&link), deps, plan.clone()).await;
-        let helper =
-            |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
+
+        let resolver = config.program.clone().map(|program| Helper {
+            role: "resolver",
+            directory: paths.helper("resolver"),
+            program,
+        });
+        let pressure = watch::Sender::new(None);
         let plan = watch::Sender::new(plan);
         let shared = Subsystems {
             plans: plan.subscribe(),
-            dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
+            dns: ResolverSupervisor::new(resolver, network.addresses.gateway()),
             builds: Builds::open(
                 &config.data_dir,
                 config.builds.clone(),
@@ -230,13 +243,14 @@ impl Agent {
             counts: Counts::default(),
             unclean_stops: UncleanStops::default(),
         };
+
         let inner = AgentState {
             deliveries: config.logs_to.iter().cloned().map(Delivery::new).collect(),
             plan,
             config,
             shared: Arc::new(shared),
             link,
-            plan_store: Mutex::new(plans),
+            plan_store: Mutex::new(plan_store),
             supervised: Mutex::default(),
             is_reconciled: watch::Sender::new(false),
             pressure,
@@ -271,6 +285,8 @@ impl Agent {
         let inner = self.inner;
         let shared = Arc::clone(&inner.shared);
         let mut tasks = JoinSet::new();
+
+        // These tasks watch the host and what its instances use.
         tasks.spawn(Arc::clone(&inner).watch_disk().boxed());
         tasks.spawn(Arc::clone(&inner).enforce_firewall().boxed());
         tasks.spawn(Arc::clone(&inner).watch_addresses().boxed());
@@ -280,6 +296,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).check_scratch().boxed());
         tasks.spawn(Arc::clone(&inner).measure_usage().boxed());
         tasks.spawn(Arc::clone(&inner).balance_shares().boxed());
+
         let logs = &shared.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)).boxed());
         tasks.spawn(logs::compress_and_evict(Arc::clone(logs)).boxed());
@@ -289,10 +306,14 @@ impl Agent {
         for delivery in &inner.deliveries {
             tasks.spawn(logs::deliver(Arc::clone(logs), offsets.clone(), Arc::clone(delivery)).boxed());
         }
+
+        // The resolver gets its table before it starts.
         tasks.spawn(Arc::clone(&inner).update_services().boxed());
-        let helpers = Arc::clone(&shared);
         inner.update_dns_table();
-        tasks.spawn(async move { helpers.dns.run().await });
+        let for_resolver = Arc::clone(&shared);
+        tasks.spawn(async move { for_resolver.dns.run().await });
+
+        // These tasks follow the plan and report to the control plane.
         tasks.spawn(Arc::clone(&inner).store_reports().boxed());
         tasks.spawn(Arc::clone(&inner).send_reports().boxed());
         tasks.spawn(volume_workers::run(Arc::clone(&shared.volumes)).boxed());
@@ -304,27 +325,33 @@ impl Agent {
         tasks.spawn(Arc::clone(&shared.sleepers).run().boxed());
         tasks.spawn(Arc::clone(&inner).take_holds().boxed());
         tasks.spawn(Arc::clone(&inner).report_sleep().boxed());
+
         let plans = inner.plan.subscribe();
-        let files = Arc::clone(&shared);
-        tasks.spawn(async move { files.config_files.run(plans, &files.paths).await });
+        let for_config = Arc::clone(&shared);
+        tasks.spawn(async move { for_config.config_files.run(plans, &for_config.paths).await });
         if let Some(metrics) = self.metrics {
-            let shown = Arc::clone(&inner);
-            tasks.spawn(metrics.serve(move |audience| shown.metrics(audience)).boxed());
+            let agent = Arc::clone(&inner);
+            tasks.spawn(metrics.serve(move |audience| agent.metrics(audience)).boxed());
         }
+
         tokio::select! {
             () = shutdown.cancelled() => {}
             // These tasks end only if they panic. The process must not continue without one of them: the service
             // manager restarts it, and instances keep running.
             ended = tasks.join_next() => panic!("a task of the agent ended: {ended:?}"),
         }
+
         tasks.shutdown().await;
         shared.volumes.context.one_offs.remove_all().await;
         shared.runtime.clean_up();
+
+        // Instances that keep running need the network and the resolver.
         if shared.paths.on_disk().is_ok_and(|instances| instances.is_empty()) {
             shared.network.remove().await;
             shared.dns.stop();
         }
-        // The next agent sends these.
+
+        // The next agent sends the reports that are left.
         if let Err(error) = shared.journal.store() {
             tracing::warn!(%error, "the last reports cannot be stored");
         }
@@ -373,7 +400,8 @@ async fn open_volumes(
     let images = deps.images.clone();
     let node = config.node;
     let paths = AgentPaths::new(&config.data_dir);
-    let open = move || {
+
+    let volumes = blocking(move || {
         Volumes::open(volumes::Context {
             pool: holdfast_pool::Pool::open(&paths.pool),
             node,
@@ -388,8 +416,8 @@ async fn open_volumes(
             reports: Notify::new(),
             jobs: Default::default(),
         })
-    };
-    Arc::new(blocking(open).await)
+    });
+    Arc::new(volumes.await)
 }
 
 /// The memory for the proofs, restores and imports of this host.
@@ -406,14 +434,19 @@ async fn open_network(
     config: &Config,
     plan: Option<Arc<NodePlan>>,
 ) -> Result<Network, RangeError> {
-    let env = |id| Some((id, Started::read(&paths.instance(id))?.spec.env_id));
-    let known: Vec<_> = paths.on_disk().unwrap_or_default().into_iter().filter_map(env).collect();
+    let mut existing = Vec::new();
+    for id in paths.on_disk().unwrap_or_default() {
+        if let Some(started) = Started::read(&paths.instance(id)) {
+            existing.push((id, started.spec.env_id));
+        }
+    }
+
     let config = NetworkConfig {
         instance_range: config.instance_range,
         edges: config.edges.clone(),
         services: config.services.clone(),
     };
-    Network::open(tools, paths, &config, &known, plan).await
+    Network::open(tools, paths, &config, &existing, plan).await
 }
 
 /// Creates the directories of the agent, accessible to their owner only. Instances can
@@ -433,51 +466,78 @@ fn make_dirs(disk: &dyn Disk, paths: &AgentPaths) -> Result<(), StartError> {
 impl AgentState {
     fn running(&self) -> Vec<InstanceId> {
         let all = self.supervised.lock();
-        all.iter().filter(|(_, one)| one.status.lock().is_running).map(|(id, _)| *id).collect()
+        all.iter().filter(|(_, instance)| instance.status.lock().is_running).map(|(id, _)| *id).collect()
     }
 
     fn usage(&self) -> BTreeMap<InstanceId, InstanceUsage> {
-        let all = self.supervised.lock();
-        all.iter().filter_map(|(id, one)| Some((*id, one.status.lock().usage?.0))).collect()
+        let mut by_instance = BTreeMap::new();
+        for (id, instance) in self.supervised.lock().iter() {
+            if let Some((usage, _measured_at)) = instance.status.lock().usage {
+                by_instance.insert(*id, usage);
+            }
+        }
+        by_instance
     }
 
     /// Other hosts that the certificates of instances are for.
     fn certified(&self) -> BTreeSet<(InstanceId, HostPattern)> {
-        let all = self.supervised.lock();
-        let names = all
-            .iter()
-            .flat_map(|(id, one)| one.status.lock().certified.clone().into_iter().map(|name| (*id, name)));
-        names.take(limits::NODE_CERTIFICATE_NAMES).collect()
+        let mut names = BTreeSet::new();
+        for (id, instance) in self.supervised.lock().iter() {
+            let room = limits::NODE_CERTIFICATE_NAMES - names.len();
+            let status = instance.status.lock();
+            names.extend(status.certified.iter().take(room).map(|name| (*id, name.clone())));
+        }
+        names
+    }
+
+    /// The status of each supervised instance, to be read without the lock of the list.
+    fn statuses(&self) -> Vec<(InstanceId, Arc<Mutex<InstanceStatus>>)> {
+        self.supervised.lock().iter().map(|(id, instance)| (*id, Arc::clone(&instance.status))).collect()
     }
 
     /// Notes for users about instances that run or are starting.
     fn notes(&self) -> BTreeMap<InstanceId, Vec<InstanceNote>> {
-        let supervised: Vec<_> =
-            self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
+        let statuses = self.statuses();
         let shared = &self.shared;
         let plan = self.plan.borrow().clone();
         let dns = shared.dns.status();
         let table = OnceCell::new();
-        let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
-            let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
-            // A refused connection may be why it does not run.
+
+        let mut by_instance = BTreeMap::new();
+        for (id, status) in statuses {
+            let spec = plan.as_ref().and_then(|plan| plan.instances.get(&id)).map(|planned| &planned.spec);
+
+            // An instance that does not run gets these too, because a refused connection may be the reason.
             let mut notes = shared.network.notes(id, &table);
-            if !status.lock().is_running {
-                notes.extend(spec.and_then(|spec| {
-                    let digest = &spec.image.digest;
-                    shared.images.pull_progress(digest).or_else(|| {
-                        shared.images.pull_wait(digest, &Tenant::of(spec)).map(InstanceNote::info)
-                    })
-                }));
-                notes.extend(spec.and_then(|spec| self.pool_note(id, spec)));
-                return (!notes.is_empty()).then_some((id, notes));
+            let is_running = status.lock().is_running;
+            if is_running {
+                notes.extend(shared.runtime.limit_notes(id));
+                notes.extend(status.lock().notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
+                if let Some(error) = &dns.error {
+                    notes.push(InstanceNote::info(error.clone()));
+                } else if let Some(spec) = spec {
+                    notes.extend(dns.note(&Tenant::of(spec)).map(InstanceNote::info));
+                }
+            } else if let Some(spec) = spec {
+                notes.extend(self.pull_note(spec));
+                notes.extend(self.pool_note(id, spec));
             }
-            notes.extend(shared.runtime.limit_notes(id));
-            notes.extend(status.lock().notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
-            notes.extend(dns.error.clone().or_else(|| dns.note(&Tenant::of(spec?))).map(InstanceNote::info));
-            (!notes.is_empty()).then_some((id, notes))
-        };
-        supervised.into_iter().filter_map(note).collect()
+
+            if !notes.is_empty() {
+                by_instance.insert(id, notes);
+            }
+        }
+        by_instance
+    }
+
+    /// How far the pull of an instance's image has got, or what that pull waits for.
+    fn pull_note(&self, spec: &InstanceSpec) -> Option<InstanceNote> {
+        let images = &self.shared.images;
+        let digest = &spec.image.digest;
+        if let Some(progress) = images.pull_progress(digest) {
+            return Some(progress);
+        }
+        images.pull_wait(digest, &Tenant::of(spec)).map(InstanceNote::info)
     }
 
     fn generation(&self) -> Generation {
@@ -486,21 +546,30 @@ impl AgentState {
 
     /// The name of the stored plan.
     fn held(&self) -> PlanVersion {
-        let none = || PlanVersion { cluster: self.config.cluster.clone(), ..PlanVersion::default() };
-        self.plan.borrow().as_ref().map_or_else(none, |plan| plan.name())
+        match self.plan.borrow().as_ref() {
+            Some(plan) => plan.name(),
+            None => PlanVersion { cluster: self.config.cluster.clone(), ..PlanVersion::default() },
+        }
     }
 
     fn metrics(&self, audience: Audience) -> String {
         let shared = &self.shared;
         let network = &self.shared.network;
         let plan = self.plan.borrow().clone();
-        let named = |(id, usage)| {
-            let spec = &plan.as_ref()?.instances.get(&id)?.spec;
-            let names = [&spec.org, &spec.app, &spec.env, &spec.process].map(Clone::clone);
-            Some(metrics::RunningInstance { id, names, usage })
-        };
+
+        let mut instances = Vec::new();
+        for (id, usage) in self.usage() {
+            if let Some(plan) = &plan
+                && let Some(planned) = plan.instances.get(&id)
+            {
+                let spec = &planned.spec;
+                let names = [&spec.org, &spec.app, &spec.env, &spec.process].map(Clone::clone);
+                instances.push(metrics::RunningInstance { id, names, usage });
+            }
+        }
+
         let gauges = metrics::Gauges {
-            usage: self.usage().into_iter().filter_map(named).collect(),
+            usage: instances,
             host: *self.host_usage.lock(),
             sleep: self.sleep_gauges(),
             running: self.running().len(),
@@ -527,10 +596,13 @@ impl AgentState {
         let mut plans = self.plan.subscribe();
         let mut tasks: JoinSet<()> = JoinSet::new();
         let mut owners: HashMap<Id, InstanceId> = HashMap::new();
+
+        // If no instance runs, the host may have booted, and the stored plan may be out of date.
         let mut listed = self.list_instances().await;
         if !listed.values().any(|is_running| *is_running) {
             self.await_current_plan().await;
         }
+
         loop {
             let desired = plans.borrow_and_update().clone();
             match self.observe(&listed) {
@@ -538,25 +610,24 @@ impl AgentState {
                     tracing::error!(%error, "cannot list instance directories; making no changes")
                 }
                 Ok(observed) => {
-                    // Before any instance starts: its programs must find the others.
+                    // The table is written before any instance starts, because its programs must find the others.
                     self.update_dns_table();
-                    desired.iter().for_each(|plan| self.follow_sleep_plan(plan, &listed));
+                    if let Some(plan) = &desired {
+                        self.follow_sleep_plan(plan, &listed);
+                    }
                     for step in reconciler::plan(desired.as_deref(), &observed) {
                         self.execute(step, &mut tasks, &mut owners);
                     }
                     self.is_reconciled.send_replace(true);
                 }
             }
+
             // From now on the supervisors know which instances run.
             listed.clear();
             if let Some(plan) = &desired {
-                let supervised = self.supervised.lock();
-                let kept: BTreeSet<InstanceId> =
-                    plan.instances.keys().chain(supervised.keys()).copied().collect();
-                drop(supervised);
-                self.shared.journal.retain(|id| kept.contains(&id));
-                self.shared.secrets.retain(plan);
+                self.forget_unplanned(plan);
             }
+
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
                 ended = tasks.join_next_with_id(), if !tasks.is_empty() => {
@@ -567,13 +638,24 @@ impl AgentState {
         }
     }
 
+    /// Drops the reports and the secrets of instances that are gone from the plan.
+    fn forget_unplanned(&self, plan: &NodePlan) {
+        let mut in_use: BTreeSet<InstanceId> = plan.instances.keys().copied().collect();
+        in_use.extend(self.supervised.lock().keys());
+        self.shared.journal.retain(|id| in_use.contains(&id));
+        self.shared.secrets.retain(plan);
+    }
+
     /// Removes an ended supervisor. If it panicked, its instance may still run: then all instances are listed again.
     async fn supervisor_ended(
         &self,
         ended: Result<(Id, ()), tokio::task::JoinError>,
         owners: &mut HashMap<Id, InstanceId>,
     ) -> BTreeMap<InstanceId, bool> {
-        let task = ended.as_ref().map_or_else(tokio::task::JoinError::id, |(task, ())| *task);
+        let task = match &ended {
+            Ok((task, ())) => *task,
+            Err(error) => error.id(),
+        };
         if let Some(id) = owners.remove(&task) {
             self.supervised.lock().remove(&id);
             if let Err(error) = ended {
@@ -588,7 +670,7 @@ impl AgentState {
         let mut backoff = Backoff::restart();
         loop {
             match self.shared.runtime.list().await {
-                Ok(found) => return found,
+                Ok(instances) => return instances,
                 Err(error) => {
                     tracing::error!(%error, "cannot list instances; making no changes")
                 }
@@ -604,25 +686,27 @@ impl AgentState {
         let planned = plan.iter().flat_map(|plan| plan.instances.keys());
         let ids: BTreeSet<InstanceId> =
             supervised.keys().chain(listed.keys()).chain(&files).chain(planned).copied().collect();
-        let state = |id: InstanceId| {
+
+        let mut observed = Observed::new();
+        for id in ids {
             let presence = match listed.get(&id) {
                 Some(true) => Presence::Running,
                 Some(false) => Presence::Remains,
                 None if files.contains(&id) => Presence::Remains,
                 None => Presence::Absent,
             };
-            let goal = supervised.get(&id).map(|one| one.goal.borrow().clone());
+            let goal = supervised.get(&id).map(|instance| instance.goal.borrow().clone());
             let collected = self.shared.journal.last(id) == Some(Change::Collected);
-            (id, InstanceState { presence, goal, collected })
-        };
-        Ok(ids.into_iter().map(state).collect())
+            observed.insert(id, InstanceState { presence, goal, collected });
+        }
+        Ok(observed)
     }
 
     fn execute(&self, step: Step, tasks: &mut JoinSet<()>, owners: &mut HashMap<Id, InstanceId>) {
         match step {
             Step::Update { id, goal } => {
-                if let Some(one) = self.supervised.lock().get(&id) {
-                    one.goal.send_replace(goal);
+                if let Some(instance) = self.supervised.lock().get(&id) {
+                    instance.goal.send_replace(goal);
                 }
             }
             Step::Supervise { id, presence, goal } => {
@@ -636,7 +720,8 @@ impl AgentState {
                     status: Arc::clone(&status),
                     sleeper: self.shared.sleepers.sleeper(id),
                 };
-                owners.insert(tasks.spawn(supervisor.run(presence)).id(), id);
+                let task = tasks.spawn(supervisor.run(presence));
+                owners.insert(task.id(), id);
                 self.supervised.lock().insert(id, Supervised { goal: sender, status });
             }
         }

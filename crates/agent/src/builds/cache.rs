@@ -93,11 +93,11 @@ impl Caches {
     pub(super) fn open(dir: PathBuf) -> Arc<Self> {
         // If this fails, so does the first build, which says why.
         let _made = fs::DirBuilder::new().mode(0o700).recursive(true).create(dir.join("idle"));
-        fs::read_dir(dir.join("open"))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .for_each(|entry| discard(&entry.path()));
+        if let Ok(entries) = fs::read_dir(dir.join("open")) {
+            for entry in entries.flatten() {
+                discard(&entry.path());
+            }
+        }
         Arc::new(Self { dir, turns: Mutex::default(), room: Mutex::default() })
     }
 
@@ -122,6 +122,7 @@ impl Caches {
             Arc::clone(turns.entry(env).or_default())
         };
         let turn = Some(turn.lock_owned().await);
+
         let caches = Arc::clone(self);
         let spec = spec.clone();
         blocking(move || match caches.make_open(&spec, limit.bytes()) {
@@ -139,22 +140,30 @@ impl Caches {
         let image = dir.join("cache");
         let _room = self.room.lock();
         fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir)?;
+
         let old = fs::rename(self.idle_image(spec.env_id), &image).and_then(|()| image.metadata()).ok();
         let space = disk_pressure::space(&dir).ok_or("the free space of its host is not known")?;
         let room = space.free.saturating_sub(space.low()) + old.as_ref().map_or(0, allocated);
-        // Half is left for the image that the build makes, and for everything else.
+        // Half of the room is left for the image that the build makes, and for everything else.
         let size = limit.min(room / 2);
-        let fits = |old: Metadata| (size * 2 / 3..=limit.min(room * 3 / 4)).contains(&old.len());
-        if !old.is_some_and(fits) || holdfast_pool::is_marked(&image) != spec.microvm.is_some() {
+
+        // The old disk is used again if its size is near enough, and it was written by the same kind of runtime.
+        let usable_sizes = size * 2 / 3..=limit.min(room * 3 / 4);
+        let is_for_guest = spec.microvm.is_some();
+        let has_usable_size = old.is_some_and(|old| usable_sizes.contains(&old.len()));
+        if !has_usable_size || holdfast_pool::is_marked(&image) != is_for_guest {
             let _there_was_none = fs::remove_file(&image);
             if size < SIZE_MIN.bytes() {
                 return Err("the disk of its host is nearly full".into());
             }
             let file = cache_disk::create(&image, size, &dir)?;
-            spec.microvm.map_or(Ok(()), |_| holdfast_pool::mark(&file))?;
+            if is_for_guest {
+                holdfast_pool::mark(&file)?;
+            }
         }
+
         cache_disk::reserve(&image)?;
-        Ok(if spec.microvm.is_some() { image } else { cache_disk::mount(&image, &dir.join("mount"))? })
+        if is_for_guest { Ok(image) } else { Ok(cache_disk::mount(&image, &dir.join("mount"))?) }
     }
 
     fn make_idle(&self, env: EnvId) -> Result<(), Box<dyn Error>> {
@@ -167,16 +176,23 @@ impl Caches {
     pub(super) fn evict(&self, pressure: Option<Reason>) {
         let _room = self.room.lock();
         let Some(Space { total, .. }) = disk_pressure::space(&self.dir) else { return };
-        let mut left = if pressure.is_some() { 0 } else { total / DISK_PARTS };
-        let entries = fs::read_dir(self.dir.join("idle")).into_iter().flatten().flatten();
-        let mut idle: Vec<_> =
-            entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?))).collect();
-        idle.sort_by_key(|(_, file)| std::cmp::Reverse(file.mtime()));
-        for (path, file) in idle {
-            let is_old = file.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age > IDLE_MAX));
-            match left.checked_sub(allocated(&file)).filter(|_| !is_old) {
-                Some(rest) => left = rest,
-                None => drop(fs::remove_file(path)),
+        let Ok(entries) = fs::read_dir(self.dir.join("idle")) else { return };
+        let mut idle = Vec::new();
+        for entry in entries.flatten() {
+            if let Ok(metadata) = entry.metadata() {
+                idle.push((entry.path(), metadata));
+            }
+        }
+        idle.sort_by_key(|(_, metadata)| std::cmp::Reverse(metadata.mtime()));
+
+        let mut budget = if pressure.is_some() { 0 } else { total / DISK_PARTS };
+        for (path, metadata) in idle {
+            let is_old = metadata.modified().is_ok_and(|used| used.elapsed().is_ok_and(|age| age > IDLE_MAX));
+            let size = allocated(&metadata);
+            if is_old || size > budget {
+                let _ = fs::remove_file(path);
+            } else {
+                budget -= size;
             }
         }
     }

@@ -34,21 +34,23 @@ impl BuilderImage {
         if let Some(image) = &*made {
             return Ok(Arc::clone(image));
         }
+
         let root = self.dir.join("root");
         let mut image = UnpackedImage::of_directory(root.clone());
         let files = source.starts_with('/').then(|| source.to_owned());
         if files.is_none() {
             let access = RegistryAccess { registries, trust: Trust::Trusted, login: Login::Machine };
-            let found = holdfast_oci::resolve(source, None, &Platform::host(), access).await;
-            let pinned = found.map_err(|error| error.to_string())?.pinned;
+            let resolved = holdfast_oci::resolve(source, None, &Platform::host(), access).await;
+            let pinned = resolved.map_err(|error| error.to_string())?.pinned;
             let base = images.ensure_as(&pinned, Access::MACHINE, std::future::ready(None)).await;
             let base = base.map_err(|error| error.to_string())?;
             image.layers.splice(..0, base.layers.iter().cloned());
             image.pinned_layers.clone_from(&base.pinned_layers);
             image.config.env.clone_from(&base.config.env);
         }
+
+        // The thread takes the lock with it, because the copy goes on if the build is stopped.
         let dir = self.dir.clone();
-        // The lock goes along, because the copy goes on if the build is stopped.
         blocking(move || {
             make_layer(&dir, &root, files.as_deref()).map_err(|error| error.to_string())?;
             Ok(Arc::clone(made.insert(Arc::new(image))))
@@ -62,14 +64,22 @@ impl BuilderImage {
 fn make_layer(dir: &Path, root: &Path, files: Option<&str>) -> Result<(), Box<dyn Error>> {
     remove_tree(dir)?;
     fs::create_dir_all(root)?;
-    let copy = |how: &str, from: &str, to: &str| {
-        command::run_blocking("cp".as_ref(), &[how, "--link", from, to])
-            .or_else(|_| command::run_blocking("cp".as_ref(), &[how, "--remove-destination", from, to]))
-    };
+
     let root = root.to_string_lossy();
     if let Some(files) = files {
-        copy("--archive", &format!("{files}/."), &root)?;
+        link_or_copy("--archive", &format!("{files}/."), &root)?;
     }
-    copy("--dereference", &format!("/proc/{}/exe", std::process::id()), &format!("{root}{}", COMMAND[0]))?;
+    link_or_copy(
+        "--dereference",
+        &format!("/proc/{}/exe", std::process::id()),
+        &format!("{root}{}", COMMAND[0]),
+    )
+}
+
+/// Runs `cp` with an option. It copies only if it cannot make hard links.
+fn link_or_copy(option: &str, from: &str, to: &str) -> Result<(), Box<dyn Error>> {
+    if command::run_blocking("cp".as_ref(), &[option, "--link", from, to]).is_err() {
+        command::run_blocking("cp".as_ref(), &[option, "--remove-destination", from, to])?;
+    }
     Ok(())
 }

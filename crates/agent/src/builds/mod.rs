@@ -5,6 +5,7 @@ mod image;
 mod session;
 
 pub(crate) use cache::Cache;
+pub(crate) use session::ServeError;
 
 use crate::runtime::{Runtime, StartError};
 use holdfast_agent_host::blocking::blocking;
@@ -59,8 +60,13 @@ impl Builds {
 
     /// What this host gives to a build; none if it may not build, or lacks loop devices or the package with the builder.
     pub(crate) fn limits(&self) -> Option<BuildLimits> {
-        let config = self.config.as_ref().filter(|_| holdfast_pool::cache_disk::is_supported())?;
-        (!config.image.starts_with('/') || Path::new(&config.image).exists()).then_some(config.limits)
+        let config = self.config.as_ref()?;
+        if !holdfast_pool::cache_disk::is_supported() {
+            return None;
+        }
+
+        let is_package_missing = config.image.starts_with('/') && !Path::new(&config.image).exists();
+        if is_package_missing { None } else { Some(config.limits) }
     }
 
     /// The image and the cache for a build.
@@ -69,17 +75,16 @@ impl Builds {
         spec: &InstanceSpec,
         images: &ImageStore,
     ) -> Result<(Arc<UnpackedImage>, Cache), StartError> {
-        // Both reasons are final: a user waits for the build.
-        let config = self
-            .config
-            .as_ref()
-            .ok_or_else(|| StartError::new(Reason::ImageNotFound, &"its host builds no more"))?;
-        let failed =
-            |what: &str, error: String| StartError::new(Reason::ImageInvalid, &format!("{what}: {error}"));
+        // All errors here have final reasons, because a user waits for the build.
+        let Some(config) = &self.config else {
+            return Err(StartError::new(Reason::ImageNotFound, &"its host builds no more"));
+        };
+
         let image = self.image.get(&config.image, &self.registries, images).await;
-        let image = image.map_err(|error| failed("the builder's image cannot be used", error))?;
+        let image = image.map_err(|error| cannot_build("the builder's image cannot be used", &error))?;
         let cache = self.caches.take(spec, config.cache).await;
-        Ok((image, cache.map_err(|error| failed("the build has no room for its files", error))?))
+        let cache = cache.map_err(|error| cannot_build("the build has no room for its files", &error))?;
+        Ok((image, cache))
     }
 
     /// Serves a builder until it has left, and returns why it has failed if it said so.
@@ -90,11 +95,11 @@ impl Builds {
         &self,
         id: InstanceId,
         runtime: &dyn Runtime,
-    ) -> Result<Option<String>, String> {
-        let (registries, of_registries) = self.registries.for_buildah();
-        let authorities =
-            tokio::fs::read_to_string(HOST_AUTHORITIES).await.unwrap_or_default() + &of_registries;
-        let client = self.client.as_ref().ok_or("its agent has no server")?;
+    ) -> Result<Option<String>, ServeError> {
+        let (registries, registry_authorities) = self.registries.for_buildah();
+        let host_authorities = tokio::fs::read_to_string(HOST_AUTHORITIES).await.unwrap_or_default();
+        let authorities = host_authorities + &registry_authorities;
+        let client = self.client.as_ref().ok_or(ServeError::NoServer)?;
         session::serve(id, runtime, client, HostSettings { authorities, registries }).await
     }
 
@@ -103,4 +108,8 @@ impl Builds {
         let caches = Arc::clone(&self.caches);
         blocking(move || caches.evict(pressure)).await;
     }
+}
+
+fn cannot_build(what: &str, error: &str) -> StartError {
+    StartError::new(Reason::ImageInvalid, &format!("{what}: {error}"))
 }

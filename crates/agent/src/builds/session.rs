@@ -28,6 +28,15 @@ const CALLS_MAX: usize = 5000;
 /// The bytes of a blob that are passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// The agent cannot serve a builder.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServeError {
+    #[error("its agent has no server")]
+    NoServer,
+    #[error("the builder does not answer: {0}")]
+    Unreachable(std::io::Error),
+}
+
 struct Session<'a> {
     id: InstanceId,
     client: &'a NodeClient,
@@ -45,17 +54,18 @@ pub(super) async fn serve(
     runtime: &dyn Runtime,
     client: &NodeClient,
     settings: HostSettings,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, ServeError> {
     let deadline = Instant::now() + LISTEN_TIMEOUT;
     let builder = loop {
         match runtime.connect(id, (Ipv4Addr::LOCALHOST, AGENT_PORT).into()).await {
             Ok(builder) => break builder,
             Err(error) if Instant::now() > deadline => {
-                return Err(format!("the builder does not answer: {error}"));
+                return Err(ServeError::Unreachable(error));
             }
             Err(_) => sleep(LISTEN_POLL_INTERVAL).await,
         }
     };
+
     let mut session =
         Session { id, client, builder, settings, has_begun: false, request: None, failure: None };
     for _ in 0..CALLS_MAX {
@@ -130,10 +140,13 @@ async fn repeated<T, F: Future<Output = Result<T, ClientError>>>(call: impl Fn()
     let deadline = Instant::now() + SERVER_WAIT;
     let mut backoff = Backoff::link();
     loop {
-        match call().await {
-            Err(error)
-                if error.code().is_none_or(|code| PASSING.contains(&code)) && Instant::now() < deadline => {}
-            answer => return answer.map_err(|error| reason(&error)),
+        let error = match call().await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let may_pass = error.code().is_none_or(|code| PASSING.contains(&code));
+        if !may_pass || Instant::now() >= deadline {
+            return Err(reason(&error));
         }
         sleep(backoff.next_wait()).await;
     }

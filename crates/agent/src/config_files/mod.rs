@@ -14,7 +14,7 @@ use crate::{control_link::ControlLink, runtime::StartError};
 use holdfast_agent_host::{
     cleanup::remove_tree, paths::AgentPaths, start_and_reconcile_limits::AGENT_RECONCILE, started::Started,
 };
-use holdfast_client::{Client, Config, Platform, Settings, Source};
+use holdfast_client::{Client, Config, Document, Platform, Settings, Source};
 use holdfast_types::{
     Name, NamespacePath, NodeId, limits,
     plan::{InstanceSpec, NodePlan, Reason},
@@ -35,7 +35,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// The directory that is mounted into an instance, if it uses configuration.
 pub(crate) fn mount_source(dir: &Path, spec: &InstanceSpec) -> Option<PathBuf> {
-    (!spec.config.is_empty()).then(|| set_dir(dir, spec))
+    if spec.config.is_empty() { None } else { Some(set_dir(dir, spec)) }
 }
 
 fn set_dir(dir: &Path, spec: &InstanceSpec) -> PathBuf {
@@ -97,8 +97,8 @@ impl ConfigFiles {
                 timeout(limits::CONFIG_RESPONSE_TIMEOUT.into(), is_written.wait_for(|written| *written))
                     .await;
             if !matches!(written, Ok(Ok(_))) {
-                let known = config.snapshot();
-                let why = match (&known.trouble, known.source) {
+                let snapshot = config.snapshot();
+                let why = match (&snapshot.trouble, snapshot.source) {
                     (Some(trouble), Source::Nothing) => trouble.to_string(),
                     (None, Source::Nothing) => "no server has sent it yet".to_owned(),
                     _ => "its files cannot be written; see the agent's log".to_owned(),
@@ -138,25 +138,23 @@ impl ConfigFiles {
         for spec in &used {
             drop(self.follow_set(&mut state, spec).await);
         }
-        let paths = paths.clone();
-        let existing = holdfast_rt::blocking(move || {
-            let ids = paths.on_disk().ok()?;
-            Some(
-                ids.iter()
-                    .filter_map(|id| Some(Started::read(&paths.instance(*id))?.spec))
-                    .collect::<Vec<_>>(),
-            )
-        });
+
         // Without a list of existing instances nothing is removed.
-        let Ok(Some(existing)) = existing.await else { return };
+        let paths = paths.clone();
+        let Ok(Some(existing)) = holdfast_rt::blocking(move || existing_specs(&paths)).await else { return };
         used.extend(existing.into_iter().filter(|spec| !spec.config.is_empty()));
-        let keys = |spec: &InstanceSpec| {
-            spec.config.iter().map(|path| (spec.org.clone(), path.clone())).collect::<Vec<_>>()
-        };
-        let clients: BTreeSet<(Name, NamespacePath)> = used.iter().flat_map(keys).collect();
-        let sets: BTreeSet<PathBuf> = used.iter().map(|spec| set_dir(&self.dir, spec)).collect();
+
+        let mut clients = BTreeSet::new();
+        let mut sets = BTreeSet::new();
+        for spec in &used {
+            for namespace in &spec.config {
+                clients.insert((spec.org.clone(), namespace.clone()));
+            }
+            sets.insert(set_dir(&self.dir, spec));
+        }
         state.sets.retain(|dir, _| sets.contains(dir));
         state.clients.retain(|client, _| clients.contains(client));
+
         let mounts = self.dir.join("mounts");
         if let Ok(Err(error)) = holdfast_rt::blocking(move || remove_others(&mounts, &sets)).await {
             tracing::warn!(%error, "unused configuration files cannot be removed; retrying with the next plan");
@@ -169,6 +167,7 @@ impl ConfigFiles {
         if let Some(set) = state.sets.get(&dir) {
             return set.namespaces.clone();
         }
+
         let end = CancellationToken::new();
         let mut namespaces = Vec::new();
         for path in &spec.config {
@@ -188,6 +187,7 @@ impl ConfigFiles {
         if let Some(followed) = state.clients.get(&key) {
             return Some(followed.config.clone());
         }
+
         let settings = Settings {
             cache: Some(self.dir.join("copies")),
             client: self.node.to_string().parse().ok(),
@@ -197,11 +197,19 @@ impl ConfigFiles {
         let opened =
             holdfast_rt::blocking(move || Client::open(settings, servers, Platform::default())).await;
         let (client, config) = opened.ok()?.expect("only a bootstrap file can be invalid, and there is none");
+
         let end = CancellationToken::new();
         state.tasks.spawn(client.run(end.clone()));
         state.clients.insert(key, FollowedNamespace { config: config.clone(), _end: end.drop_guard() });
         Some(config)
     }
+}
+
+/// What the instances on this machine were started with; `None` if they cannot be listed. Blocks.
+fn existing_specs(paths: &AgentPaths) -> Option<Vec<InstanceSpec>> {
+    let ids = paths.on_disk().ok()?;
+    let started = ids.iter().filter_map(|id| Started::read(&paths.instance(*id)));
+    Some(started.map(|started| started.spec).collect())
 }
 
 /// A problem that was reported to the servers. Dropping this withdraws it. Sets that share a namespace share its client:
@@ -221,33 +229,26 @@ async fn write_updates(
     config: Config,
     is_written: watch::Sender<bool>,
 ) {
-    let mut written = None;
+    let mut last_written = None;
     let mut problem = None;
     loop {
-        let is_new = |known: &holdfast_client::Snapshot| {
-            let same = written.as_ref().is_some_and(|old| Arc::ptr_eq(old, &known.document));
-            known.source != Source::Nothing && !same
-        };
-        let Some(known) = config.wait_until(is_new).await else { return };
-        let to = dir.clone();
-        let of = namespace.clone();
-        let document = known.document.clone();
-        let is_live = known.source == Source::Live;
-        let began = Instant::now();
-        let done = holdfast_rt::blocking(move || {
-            // The files can be newer than the cached document if the agent ended between writing both.
-            if !is_live && tree::written_event(&to, &of).is_some_and(|event| event > document.event) {
-                return Ok(());
-            }
-            fs::create_dir_all(to.parent().expect("a set is in a directory"))?;
-            tree::write(&to, &of, &document)
+        let new_version = config.wait_until(|snapshot: &holdfast_client::Snapshot| {
+            let is_written = last_written.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot.document));
+            snapshot.source != Source::Nothing && !is_written
         });
-        match done.await {
+        let Some(snapshot) = new_version.await else { return };
+
+        let set = dir.clone();
+        let path = namespace.clone();
+        let document = snapshot.document.clone();
+        let source = snapshot.source;
+        let began = Instant::now();
+        match holdfast_rt::blocking(move || write_document(&set, &path, &document, source)).await {
             Ok(Ok(())) => {
-                written = Some(known.document);
+                last_written = Some(snapshot.document);
                 problem = None;
                 is_written.send_replace(true);
-                // Frequent changes use the disk at most half of the time.
+                // With this pause, frequent changes use the disk at most half of the time.
                 sleep(began.elapsed()).await;
             }
             Ok(Err(error)) => {
@@ -261,13 +262,31 @@ async fn write_updates(
     }
 }
 
+/// Writes one version of a namespace into the directory of a set. Blocks.
+fn write_document(
+    dir: &Path,
+    namespace: &NamespacePath,
+    document: &Document,
+    source: Source,
+) -> std::io::Result<()> {
+    // The files can be newer than the cached document if the agent ended between writing both.
+    if source != Source::Live
+        && tree::written_event(dir, namespace).is_some_and(|event| event > document.event)
+    {
+        return Ok(());
+    }
+    fs::create_dir_all(dir.parent().expect("a set is in a directory"))?;
+    tree::write(dir, namespace, document)
+}
+
 /// Removes the directories of unused sets.
 fn remove_others(dir: &Path, used: &BTreeSet<PathBuf>) -> std::io::Result<()> {
-    let found = match fs::read_dir(dir) {
+    let entries = match fs::read_dir(dir) {
+        Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        found => found?,
+        Err(error) => return Err(error),
     };
-    for entry in found {
+    for entry in entries {
         let path = entry?.path();
         if !used.contains(&path) {
             remove_tree(&path)?;

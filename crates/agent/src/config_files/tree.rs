@@ -49,9 +49,9 @@ pub(crate) fn write(dir: &Path, namespace: &NamespacePath, document: &Document) 
     if present.is_some() && fs::read_to_string(link.join("values.json")).is_ok_and(|text| text == whole) {
         return Ok(());
     }
+
     make_dir(dir)?;
-    let fresh = |number: &u32| fs::symlink_metadata(dir.join(version(&name, document, *number))).is_err();
-    let new = version(&name, document, (0..).find(fresh).expect("a directory has fewer entries"));
+    let new = unused_version(dir, &name, document);
     let written = write_version(&dir.join(&new), document, &whole);
     let swapped = written.and_then(|()| swap(dir, &name, &new));
     if let Err(error) = swapped {
@@ -59,18 +59,25 @@ pub(crate) fn write(dir: &Path, namespace: &NamespacePath, document: &Document) 
         let _best_effort = remove_tree(&dir.join(&new));
         return Err(error);
     }
+
     let keep = [Some(PathBuf::from(new)), present];
     forget_others(dir, &name, &keep)
 }
 
-fn version(name: &str, document: &Document, number: u32) -> String {
-    format!(".{name}@{}.{number}", document.event)
+/// A name for the directory of a new version that `dir` does not have yet.
+fn unused_version(dir: &Path, name: &str, document: &Document) -> String {
+    let mut versions = (0_u32..).map(|number| format!(".{name}@{}.{number}", document.event));
+    versions
+        .find(|version| fs::symlink_metadata(dir.join(version)).is_err())
+        .expect("a directory has fewer entries")
 }
 
 /// The event of the current version of a namespace.
 pub(crate) fn written_event(dir: &Path, namespace: &NamespacePath) -> Option<EventId> {
     let version = fs::read_link(dir.join(namespace.as_str().replace('/', "."))).ok()?;
-    version.to_str()?.split_once('@')?.1.split_once('.')?.0.parse().ok()
+    let (_name, event_and_number) = version.to_str()?.split_once('@')?;
+    let (event, _number) = event_and_number.split_once('.')?;
+    event.parse().ok()
 }
 
 fn write_version(dir: &Path, document: &Document, whole: &str) -> io::Result<()> {
@@ -124,12 +131,12 @@ fn swap(dir: &Path, name: &str, to: &str) -> io::Result<()> {
 }
 
 fn forget_others(dir: &Path, name: &str, keep: &[Option<PathBuf>]) -> io::Result<()> {
-    let begins = format!(".{name}@");
+    let prefix = format!(".{name}@");
     for entry in fs::read_dir(dir)? {
-        let found = entry?.file_name();
-        let is_kept = keep.iter().flatten().any(|kept| kept.as_os_str() == found);
-        if !is_kept && found.to_string_lossy().starts_with(&begins) {
-            remove_tree(&dir.join(found))?;
+        let file_name = entry?.file_name();
+        let is_kept = keep.iter().flatten().any(|version| version.as_os_str() == file_name);
+        if !is_kept && file_name.to_string_lossy().starts_with(&prefix) {
+            remove_tree(&dir.join(file_name))?;
         }
     }
     Ok(())

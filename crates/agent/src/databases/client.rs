@@ -56,14 +56,14 @@ pub(super) struct Sample {
 impl Row {
     fn bytes(&self, column: usize) -> Option<&[u8]> {
         let mut rest = self.0.get(2..)?;
-        let next = || {
+        let mut value = &rest[..0];
+        for _ in 0..=column {
             let (length, after) = rest.split_first_chunk()?;
-            let value;
             // NULL has the length -1.
-            (value, rest) = after.split_at_checked(i32::from_be_bytes(*length).max(0) as usize)?;
-            Some(value)
-        };
-        std::iter::from_fn(next).nth(column)
+            let length = i32::from_be_bytes(*length).max(0) as usize;
+            (value, rest) = after.split_at_checked(length)?;
+        }
+        Some(value)
     }
 
     fn number(&self, column: usize) -> Result<u64, Failed> {
@@ -104,29 +104,45 @@ async fn read_answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Row> {
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, Failed>>) -> Result<T, Failed> {
-    let late = |_| format!("the database has not answered within {QUERY_TIMEOUT}");
-    timeout(QUERY_TIMEOUT.into(), work).await.map_err(late)?
+    match timeout(QUERY_TIMEOUT.into(), work).await {
+        Ok(result) => result,
+        Err(_) => Err(format!("the database has not answered within {QUERY_TIMEOUT}").into()),
+    }
+}
+
+fn connect_failed(error: io::Error) -> Failed {
+    Failed::Other(format!("cannot connect to the database: {error}"))
+}
+
+fn exchange_failed(error: io::Error) -> Failed {
+    Failed::Other(format!("the database cannot be read: {error}"))
 }
 
 impl Client {
     /// Connects as the role `holdfast`, which first gets a new password that is stored nowhere else.
     pub(super) async fn connect(volume: &Volume, instance: InstanceId) -> Result<Self, Failed> {
-        let failed = |error: io::Error| format!("cannot connect to the database: {error}");
         let runtime = &volume.context.runtime;
         let password = format!("{:032x}", OsRandom.u128());
-        let (input, mut writer) = io::pipe().map_err(failed)?;
-        writeln!(writer, "{password}").map_err(failed)?;
+        let (input, mut writer) = io::pipe().map_err(connect_failed)?;
+        writeln!(writer, "{password}").map_err(connect_failed)?;
         drop(writer);
+
         let command = script(&["set-password", "holdfast"]);
-        let start = |streams: Streams| {
-            let streams = streams.redirected(Some(input.into()), None);
-            runtime.exec(instance, Exec { name: "archiver", command: &command, streams })
-        };
-        run_command("the login to the database", start, QUERY_TIMEOUT).await?;
-        let stream = in_time(async {
-            Ok(runtime.connect(instance, (Ipv4Addr::LOCALHOST, PORT).into()).await.map_err(failed)?)
-        });
-        let mut client = Self(Some(BufReader::new(stream.await?)));
+        let set_password = run_command(
+            "the login to the database",
+            |streams: Streams| {
+                let streams = streams.redirected(Some(input.into()), None);
+                runtime.exec(instance, Exec { name: "archiver", command: &command, streams })
+            },
+            QUERY_TIMEOUT,
+        );
+        set_password.await.map_err(|error| error.to_string())?;
+
+        let address = (Ipv4Addr::LOCALHOST, PORT).into();
+        let stream =
+            in_time(async { runtime.connect(instance, address).await.map_err(connect_failed) }).await?;
+        let mut client = Self(Some(BufReader::new(stream)));
+
         let startup = message(
             "",
             &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{SESSION_OPTIONS}\0\0"),
@@ -142,12 +158,15 @@ impl Client {
 
     async fn exchange(&mut self, messages: &[Vec<u8>]) -> Result<Row, Failed> {
         let mut stream = self.0.take().ok_or("the connection to the database is closed")?;
-        let failed = |error: io::Error| format!("the database cannot be read: {error}");
-        let row = in_time(async {
-            stream.write_all(&messages.concat()).await.map_err(failed)?;
-            Ok(read_answer(&mut stream).await.map_err(failed)?)
+        let answer = in_time(async {
+            stream.write_all(&messages.concat()).await.map_err(exchange_failed)?;
+            read_answer(&mut stream).await.map_err(exchange_failed)
         });
-        row.await.inspect(|_| self.0 = Some(stream))
+        let row = answer.await?;
+
+        // After an error the stream may be amid a message, so it is kept only here.
+        self.0 = Some(stream);
+        Ok(row)
     }
 
     async fn row(&mut self, query: &str) -> Result<Row, Failed> {
@@ -169,14 +188,13 @@ impl Client {
                 (select count(*) from pg_replication_slots where slot_name = '{slot}')"
         );
         let row = self.row(&query).await?;
-        let number = |index| row.number(index);
         Ok(Sample {
-            flushed: Lsn(number(0)?),
-            timeline: number(1)? as u32,
-            held_from: number(2).ok().map(Lsn),
-            has_slot: number(6)? > 0,
-            has_old_slots: number(3)? > 0,
-            connections: (number(4)? as u32, number(5)? as u32),
+            flushed: Lsn(row.number(0)?),
+            timeline: row.number(1)? as u32,
+            held_from: row.number(2).ok().map(Lsn),
+            has_slot: row.number(6)? > 0,
+            has_old_slots: row.number(3)? > 0,
+            connections: (row.number(4)? as u32, row.number(5)? as u32),
         })
     }
 

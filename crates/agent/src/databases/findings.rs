@@ -21,7 +21,7 @@ const DAMAGE_AT_START: [&str; 6] = [
 
 /// What a run of the script says about the copy that it has worked on.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Integrity {
     /// No check has failed, as far as the script got.
     Sound,
     /// The data is corrupt. The text has the first sign of that.
@@ -56,17 +56,17 @@ struct Finding<'a> {
 }
 
 /// Judges the output of a proof, a restore or an upgrade.
-pub(crate) fn verdict(output: &str) -> Verdict {
-    let mut verdict = Verdict::Sound;
+pub(crate) fn verdict(output: &str) -> Integrity {
+    let mut verdict = Integrity::Sound;
     for line in output.lines() {
         let reason = match Finding::parse(line) {
-            Some(finding) if finding.is_damage() => return Verdict::Damaged(finding.text.to_owned()),
+            Some(finding) if finding.is_damage() => return Integrity::Damaged(finding.text.to_owned()),
             Some(finding) if finding.is_fault_of_function() => continue,
             Some(finding) => finding.text,
             None => line,
         };
-        if verdict == Verdict::Sound {
-            verdict = Verdict::Unchecked(reason.to_owned());
+        if verdict == Integrity::Sound {
+            verdict = Integrity::Unchecked(reason.to_owned());
         }
     }
     verdict
@@ -140,8 +140,8 @@ mod tests {
 
     #[test]
     fn function_that_needs_the_search_path_is_no_damage() {
-        assert_eq!(verdict(""), Verdict::Sound);
-        assert_eq!(verdict("expression 42883 function unaccent(text) does not exist\n"), Verdict::Sound);
+        assert_eq!(verdict(""), Integrity::Sound);
+        assert_eq!(verdict("expression 42883 function unaccent(text) does not exist\n"), Integrity::Sound);
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
             "image 00000 This image has PostgreSQL 17",
             "XX001",
         ] {
-            assert!(matches!(verdict(line), Verdict::Unchecked(_)), "{line}");
+            assert!(matches!(verdict(line), Integrity::Unchecked(_)), "{line}");
         }
     }
 
@@ -170,7 +170,7 @@ mod tests {
             "data 00000 The volume has no database",
         ] {
             let output = format!("index 53200 out of memory\n{line}\n");
-            assert!(matches!(verdict(&output), Verdict::Damaged(text) if line.ends_with(&text)), "{line}");
+            assert!(matches!(verdict(&output), Integrity::Damaged(text) if line.ends_with(&text)), "{line}");
         }
     }
 

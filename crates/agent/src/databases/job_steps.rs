@@ -37,19 +37,28 @@ impl DatabaseSteps for Postgres {
     ) -> Result<(), Failed> {
         let tool = Tool { volume, like: volume, cancel };
         let Some(base) = backup.wal else { return tool.replay("prove", repository, None).await };
+
         let record = volume.record();
-        let open = archive_state::current(volume).filter(|series| series.id == base.series);
-        let known = open.map(|series| series.end).or(record.report.archive.ends.get(&base.series).copied());
-        let is_kept =
-            |other: &&Backup| other.proof.is_some() && Some(other.at) >= record.report.archive.kept_from;
-        let proven = record.report.backups.iter().rfind(is_kept).and_then(|it| it.wal);
+        let archive = &record.report.archive;
+        let known_end = match archive_state::current(volume) {
+            Some(open) if open.id == base.series => Some(open.end),
+            _ => archive.ends.get(&base.series).copied(),
+        };
+        let last_proven = record
+            .report
+            .backups
+            .iter()
+            .rfind(|other| other.proof.is_some() && Some(other.at) >= archive.kept_from);
+        let proven_start = last_proven.and_then(|proven| proven.wal);
 
         let mut earlier = WalEnd { lsn: base.lsn, at: Timestamp::ZERO };
         let checked = async {
-            if let Some(proven) = proven.filter(|it| it.series == base.series) {
+            if let Some(proven) = proven_start
+                && proven.series == base.series
+            {
                 earlier = read_between(repository, proven, base).await?;
             }
-            let wal = find_target(repository, Some(base), Some(Replay::all(known))).await?;
+            let wal = find_target(repository, Some(base), Some(Replay::all(known_end))).await?;
             tool.replay("prove", repository, wal).await
         };
 
@@ -57,9 +66,8 @@ impl DatabaseSteps for Postgres {
         if let Err(Failed::Wal(intact, why)) = &checked {
             // The WAL after the backup may be broken before its first commit.
             let end = WalEnd { at: intact.at.max(earlier.at), ..*intact };
-            volume
-                .update(move |record| record.report.damage.add_break(WalBreak { series: base.series, end }))
-                .await?;
+            let wal_break = WalBreak { series: base.series, end };
+            volume.update(move |record| record.report.damage.add_break(wal_break)).await?;
             archive_state::close(volume, base.series, end, Some(why.clone())).await?;
         }
         checked

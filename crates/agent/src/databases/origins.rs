@@ -42,37 +42,59 @@ pub(crate) async fn upgrade(
     source: &Arc<Volume>,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
-    let show = |step: &str| volume.set_activity(Some(format!("upgrading, {step}")));
-    let upgrade_copy = async |name, stage| {
-        copy_aside(volume, source).await?;
-        Tool { volume, like: source, cancel }.run(name, &["pack", stage], None).await?;
-        Tool { volume, like: volume, cancel }.run(name, &["upgrade", stage], None).await
-    };
-    let upgraded = async {
-        // An earlier agent may have got further.
-        if source.record().held_for != Some(volume.id) {
-            show("backing up the old version");
-            back_up(source, cancel).await?;
-            show("rehearsing on a copy");
-            upgrade_copy("the rehearsal", "rehearsal").await?;
-            archiver::drain(source).await;
-            hold(source, Some(volume.id)).await?;
-        }
-        show("stopping the old version");
-        while source.state.borrow().holder.is_some() || source.has_processes() {
-            cancel.run_until_cancelled(tokio::time::sleep(POLL)).await.ok_or("cancelled")?;
-        }
-        show("running pg_upgrade");
-        upgrade_copy("pg_upgrade", "final").await?;
-        adopt(volume).await?;
-        back_up(volume, cancel).await
-    };
-    let upgraded = remove_if_failed(volume, upgraded.await).await;
-    // While the new volume exists, it will replace the old one, which must not get writes that it lacks.
+    let upgraded = run_upgrade(volume, source, cancel).await;
+    let upgraded = remove_if_failed(volume, upgraded).await;
+
+    // A new volume that still exists will replace the source, so the source must not take further writes.
     if upgraded.is_err() && !volume.context.pool.image_path(volume.id).exists() {
         hold(source, None).await?;
     }
     upgraded
+}
+
+async fn run_upgrade(
+    volume: &Arc<Volume>,
+    source: &Arc<Volume>,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    // If the source is held already, an earlier agent has done these steps.
+    if source.record().held_for != Some(volume.id) {
+        show_step(volume, "backing up the old version");
+        back_up(source, cancel).await?;
+
+        show_step(volume, "rehearsing on a copy");
+        upgrade_copy(volume, source, "the rehearsal", "rehearsal", cancel).await?;
+
+        archiver::drain(source).await;
+        hold(source, Some(volume.id)).await?;
+    }
+
+    show_step(volume, "stopping the old version");
+    while source.state.borrow().holder.is_some() || source.has_processes() {
+        cancel.run_until_cancelled(tokio::time::sleep(POLL)).await.ok_or("cancelled")?;
+    }
+
+    show_step(volume, "running pg_upgrade");
+    upgrade_copy(volume, source, "pg_upgrade", "final", cancel).await?;
+    adopt(volume).await?;
+    back_up(volume, cancel).await
+}
+
+fn show_step(volume: &Volume, step: &str) {
+    volume.set_activity(Some(format!("upgrading, {step}")));
+}
+
+/// Copies the source aside, and runs the script on the copy: first with the old image, then with the new one.
+async fn upgrade_copy(
+    volume: &Arc<Volume>,
+    source: &Arc<Volume>,
+    name: &'static str,
+    stage: &str,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    copy_aside(volume, source).await?;
+    Tool { volume, like: source, cancel }.run(name, &["pack", stage], None).await?;
+    Tool { volume, like: volume, cancel }.run(name, &["upgrade", stage], None).await
 }
 
 /// Durably keeps all instances from a volume while `upgrade` is planned, or lets them have it again.
@@ -87,14 +109,23 @@ async fn back_up(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<(),
     if volume.plan.borrow().backup.is_none() {
         return Ok(());
     }
-    let newest = || volume.record().report.backups.last().map(|backup| backup.id.clone());
-    let before = newest();
+
+    // The job records its result and does not return it.
+    let previous = newest_backup(volume);
     run_job(volume, Job::Backup, None, &Postgres, cancel).await?;
-    if newest() != before {
+    if newest_backup(volume) != previous {
         return Ok(());
     }
-    let why = volume.record().report.backup_failure.clone().map_or("it was cancelled".into(), |it| it.error);
+
+    let why = match &volume.record().report.backup_failure {
+        Some(failure) => failure.error.clone(),
+        None => "it was cancelled".into(),
+    };
     Err(format!("the backup failed: {why}").into())
+}
+
+fn newest_backup(volume: &Volume) -> Option<String> {
+    volume.record().report.backups.last().map(|backup| backup.id.clone())
 }
 
 async fn copy_aside(volume: &Arc<Volume>, source: &Arc<Volume>) -> Result<(), Failed> {

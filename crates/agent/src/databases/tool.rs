@@ -1,7 +1,7 @@
 //! Runs PostgreSQL on the temporary copy of a volume, in an instance that has no network.
 
 use super::{
-    findings::{self, Verdict},
+    findings::{self, Integrity},
     instance::without_memory_settings,
     script_run::{ScriptRun, run_script},
     wal_reader::{Target, WalError, WalReader},
@@ -19,7 +19,7 @@ use holdfast_types::{
     plan::InstanceSpec,
     volume::Mount,
 };
-use std::{os::fd::OwnedFd, sync::Arc};
+use std::{os::fd::OwnedFd, path::PathBuf, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
 /// The script of a database, with one image, on the [`Image::Aside`] of a volume.
@@ -69,6 +69,7 @@ impl Tool<'_> {
         let aside = Image::Aside(volume.id);
         let server = like.plan.borrow().database.clone().ok_or("the volume holds no database")?;
         let DatabaseServer { database, image, restricted_pull, memory, runtime } = *server;
+
         let is_guest = runtime == Runtime::Microvm
             || context.pool.is_marked(aside)
             || volume.plan.borrow().microvm.is_some();
@@ -80,33 +81,33 @@ impl Tool<'_> {
             user: Some("postgres".to_owned()),
             database: Some(Box::new(database)),
             volumes: vec![Mount::new(volume.id, VOLUME_PATH)],
-            microvm: tool.spec.microvm.filter(|_| is_guest),
+            microvm: if is_guest { tool.spec.microvm } else { None },
             ..tool.spec.clone()
         };
+
         let images = context.images.for_tenant(Tenant::of(&spec));
         let access = holdfast_agent_images::Access::of(&spec);
-        let image = images.ensure_as(&spec.image, access, context.secrets.login(tool.id, &spec));
-        let image =
-            cancel.run_until_cancelled(image).await.ok_or("cancelled")?.map_err(|error| error.to_string())?;
-        let own = Arc::clone(volume);
-        let data = background(move || {
-            let pool = &own.context.pool;
-            // The volume may have grown since its backup, and the WAL may need that room.
-            let size = own.plan.borrow().size;
-            match pool.unmount(aside).and_then(|()| pool.grow(aside, size)) {
-                Ok(()) | Err(holdfast_pool::Error::Shrink { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
-            Ok(if is_guest {
-                pool.give_to_guest(aside).map(|()| pool.image_path(aside))
-            } else {
-                pool.mount(aside)
-            }?)
-        });
-        let limit = volume.plan.borrow().backup.as_ref().and_then(|it| it.verify_timeout);
+        let pull = images.ensure_as(&spec.image, access, context.secrets.login(tool.id, &spec));
+        let pulled = cancel.run_until_cancelled(pull).await.ok_or("cancelled")?;
+        let image = pulled.map_err(|error| error.to_string())?;
+
+        let verify_timeout = volume.plan.borrow().backup.as_ref().and_then(|policy| policy.verify_timeout);
         let is_proof = arguments[0] == "prove";
-        let limit = if is_proof { limit.unwrap_or(tool.limit) } else { tool.limit };
-        let mut one_off = OneOff { spec, image, data: data.await?, limit, ..tool };
+        let limit = if is_proof { verify_timeout.unwrap_or(tool.limit) } else { tool.limit };
+
+        let own = Arc::clone(volume);
+        let data = background(move || -> Result<PathBuf, Failed> {
+            let pool = &own.context.pool;
+            grow_aside(&own)?;
+            if is_guest {
+                pool.give_to_guest(aside)?;
+                Ok(pool.image_path(aside))
+            } else {
+                Ok(pool.mount(aside)?)
+            }
+        });
+        let data = data.await?;
+        let mut one_off = OneOff { spec, image, data, limit, ..tool };
 
         let work = if is_proof { Work::Proof } else { Work::Preparation };
         let run = match volume.reserve(&one_off.spec, work, cancel).await {
@@ -136,6 +137,7 @@ impl Tool<'_> {
     ) -> Result<(), Failed> {
         const NAME: &str = "the recovery of PostgreSQL";
         let Some((base, target)) = wal else { return self.run(NAME, &[verb, "0/0"], None).await };
+
         let (input, output) = std::io::pipe().map_err(|error| error.to_string())?;
         let own = Arc::clone(self.volume);
         let send = with_wal(repository, base, move |mut wal| {
@@ -147,12 +149,23 @@ impl Tool<'_> {
     }
 }
 
+/// Grows the copy to the planned size: the volume may have grown since its backup, and the WAL may need that room.
+fn grow_aside(volume: &Volume) -> Result<(), holdfast_pool::Error> {
+    let pool = &volume.context.pool;
+    let aside = Image::Aside(volume.id);
+    let size = volume.plan.borrow().size;
+    match pool.unmount(aside).and_then(|()| pool.grow(aside, size)) {
+        Err(holdfast_pool::Error::Shrink { .. }) => Ok(()),
+        grown => grown,
+    }
+}
+
 /// Tells damage from a run that says nothing about the data.
 fn judge(name: &str, run: ScriptRun) -> Result<(), Failed> {
     match (findings::verdict(&run.findings), run.ended) {
-        (Verdict::Sound, Ok(())) => Ok(()),
-        (Verdict::Damaged(what), _) => Err(Failed::Content(format!("{name} has found damage: {what}"))),
-        (Verdict::Unchecked(why), Ok(())) => Err(Failed::Other(format!("{name} could not check {why}"))),
+        (Integrity::Sound, Ok(())) => Ok(()),
+        (Integrity::Damaged(what), _) => Err(Failed::Content(format!("{name} has found damage: {what}"))),
+        (Integrity::Unchecked(why), Ok(())) => Err(Failed::Other(format!("{name} could not check {why}"))),
         (_, Err(OneOffError::NotRun(why))) => Err(Failed::Other(format!("{name} could not run: {why}"))),
         (_, Err(OneOffError::Failed(why))) => Err(Failed::Other(why)),
     }
@@ -169,8 +182,10 @@ pub(super) async fn find_target(
     if until.is_some_and(|until| base.is_none_or(|base| until < base.finished)) {
         return Err("that time is not after the base backup".into());
     }
-    let Some((base, replay)) = base.zip(replay) else { return Ok(None) };
-    Ok(Some((base, with_wal(repository, base, move |mut wal| wal.target(replay)).await?)))
+
+    let (Some(base), Some(replay)) = (base, replay) else { return Ok(None) };
+    let target = with_wal(repository, base, move |mut wal| wal.target(replay)).await?;
+    Ok(Some((base, target)))
 }
 
 /// Makes the copy into the volume.

@@ -182,7 +182,9 @@ impl<'a> WalReader<'a> {
             }
             let mut records = Vec::new();
             parser.read(start, &bytes, |record| records.push(record));
-            if let Some((lsn, at)) = records.iter().rev().find_map(|it| Some((it.end, it.commit?))) {
+            if let Some((lsn, at)) =
+                records.iter().rev().find_map(|record| Some((record.end, record.commit?)))
+            {
                 self.good = WalEnd { lsn, at: Timestamp::from_ms(at / 1000).max(self.good.at) };
             }
             if !visit(start, &bytes, &records) {
@@ -208,13 +210,17 @@ impl<'a> WalReader<'a> {
                     chunks.iter().map(|chunk| scope.spawn(|| repository.read_wal(*chunk))).collect();
                 threads.into_iter().map(|thread| thread.join().expect("no reader panics")).collect()
             });
+
             for (chunk, fetched) in chunks.iter().zip(fetched) {
-                let known = (start.0 + bytes.len() as u64 - chunk.start.0) as usize;
+                let already_read = (start.0 + bytes.len() as u64 - chunk.start.0) as usize;
                 match fetched {
+                    Ok(fetched) => bytes.extend_from_slice(&fetched[already_read..]),
                     Err(error) if error.is_damage() => break,
-                    fetched => bytes.extend_from_slice(&fetched?[known..]),
+                    Err(error) => return Err(error.into()),
                 }
             }
+
+            // The archiver may have replaced the next chunk since it was listed.
             if bytes.len() == before {
                 if listings == LISTINGS_MAX {
                     break;
@@ -229,11 +235,20 @@ impl<'a> WalReader<'a> {
 
     /// The next chunks that follow one another from a position.
     fn chunks_from(&self, from: Lsn, end: Lsn) -> Vec<WalChunk> {
-        let in_segment = &self.chunks[self.chunks.partition_point(|it| it.start < from.segment_start())..];
-        let longest_at = |at: Lsn| {
-            let begun = in_segment.iter().take_while(|chunk| chunk.start <= at);
-            begun.max_by_key(|chunk| chunk.end).copied().filter(|chunk| chunk.end > at && at < end)
-        };
-        std::iter::successors(longest_at(from), |chunk| longest_at(chunk.end)).take(PARALLEL_READS).collect()
+        let first = self.chunks.partition_point(|chunk| chunk.start < from.segment_start());
+        let in_segment = &self.chunks[first..];
+
+        let mut chunks = Vec::new();
+        let mut position = from;
+        while position < end && chunks.len() < PARALLEL_READS {
+            let begun = in_segment.iter().take_while(|chunk| chunk.start <= position);
+            let Some(longest) = begun.max_by_key(|chunk| chunk.end) else { break };
+            if longest.end <= position {
+                break;
+            }
+            chunks.push(*longest);
+            position = longest.end;
+        }
+        chunks
     }
 }

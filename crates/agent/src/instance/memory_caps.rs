@@ -65,16 +65,23 @@ impl MemoryCaps {
         let mut caps = self.0.lock();
         // The plan is read under the lock. Otherwise an older plan could raise a limit that was just acknowledged.
         let Some(plan) = plans.borrow().clone() else { return };
-        let allowed = |(id, cap): (InstanceId, ByteSize)| {
-            let before = caps.planned.get(&id).copied();
-            let has_room = before >= Some(cap) || sleepers.may_grow(&plan, id);
-            Some((id, if has_room { cap } else { before? }))
-        };
-        let mut due: Sizes = caps_of(&plan).filter_map(allowed).collect();
+
+        let mut due = Sizes::new();
+        for (id, cap) in caps_of(&plan) {
+            let previous = caps.planned.get(&id).copied();
+            let has_room = previous.is_some_and(|previous| previous >= cap) || sleepers.may_grow(&plan, id);
+            if has_room {
+                due.insert(id, cap);
+            } else if let Some(previous) = previous {
+                due.insert(id, previous);
+            }
+        }
+
         caps.planned.clone_from(&due);
         caps.applied.retain(|id, cap| due.get(id) == Some(cap));
         due.retain(|id, _| !caps.applied.contains_key(id) && !caps.creating.contains(id));
         drop(caps);
+
         for (id, cap) in due {
             match set_limit(id, cap) {
                 Ok(()) => {
@@ -103,8 +110,8 @@ impl Drop for Creation<'_> {
 
 /// The cap of a microVM never changes.
 fn caps_of(plan: &NodePlan) -> impl Iterator<Item = (InstanceId, ByteSize)> {
-    let containers = plan.instances.iter().filter(|(_, it)| it.spec.microvm.is_none());
-    containers.map(|(id, it)| (*id, it.spec.memory))
+    let containers = plan.instances.iter().filter(|(_, planned)| planned.spec.microvm.is_none());
+    containers.map(|(id, planned)| (*id, planned.spec.memory))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::{
     instance::{status::InstanceStatus, subsystems::Subsystems},
     metrics::add_one,
     probe::{
-        HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict,
+        HealthTracker, PROBE_NOT_READY_REPORT_DELAY, ProbeEffect,
         http::{self, Request},
         protocol::{self, Protocol},
         tls,
@@ -73,6 +73,22 @@ impl Translated {
     }
 }
 
+/// A route whose port has not shown yet that it speaks the route's protocol.
+struct UnprovenRoute<'a> {
+    host: &'a str,
+    port: u16,
+    routed: &'a RoutedPort,
+    protocol: Protocol,
+}
+
+/// What the sockets of an instance need at one moment.
+struct OpenPorts {
+    /// The ports that need a translation.
+    ipv4_only: BTreeSet<u16>,
+    /// Whether all declared and routed ports are open.
+    has_all_ports: bool,
+}
+
 /// The moment from which an instance is probed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Since {
@@ -111,23 +127,24 @@ impl<'a> Prober<'a> {
 
     /// Probes until the instance has to be killed, and returns the reason. Once it is ready its routes are checked too.
     pub(crate) async fn run(&self, since: &Since, report: impl Fn(Change)) -> Exit {
-        let is_ready = Notify::new();
-        let report = |change: Change| {
+        let ready = Notify::new();
+        if *since == Since::Ready {
+            ready.notify_one();
+        }
+
+        let probes = self.probe(since, |change| {
             if change == Change::Ready {
-                is_ready.notify_one();
+                ready.notify_one();
             }
             report(change);
-        };
-        if *since == Since::Ready {
-            is_ready.notify_one();
-        }
+        });
         let routes = async {
-            is_ready.notified().await;
+            ready.notified().await;
             self.check_routes().await;
             std::future::pending().await
         };
         tokio::select! {
-            exit = self.probe(since, report) => exit,
+            exit = probes => exit,
             never = routes => never,
         }
     }
@@ -135,42 +152,66 @@ impl<'a> Prober<'a> {
     /// Checks whether the ports of routes speak what the routes need, until all do. Otherwise the status has a note,
     /// because such an app can be healthy while its clients get no answer.
     async fn check_routes(&self) {
-        let mut unproven = Vec::new();
-        for (name, routed) in &self.spec.routed {
-            let Some(port) = self.port(name) else { continue };
-            unproven.extend(routed.host.as_ref().map(|host| (host.as_str(), port, routed, Protocol::Tls)));
-            let is_probed = self.probed_port().is_some_and(|(health, probed)| {
-                (health.kind, health.scheme, probed) == (HealthKind::Http, Scheme::Http, port)
-            });
-            let http = routed.http.as_ref().filter(|_| !is_probed);
-            unproven
-                .extend(http.map(|(host, version)| (host.as_str(), port, routed, Protocol::Http(*version))));
-        }
-        // The app may not have opened a port yet at the first check. Later ones get rare: the app may log each.
+        let mut unproven = self.routes_to_prove();
+
+        // Later checks get rare, because the app may log each.
         let mut backoff = Backoff::new(ROUTE_CHECK_INTERVAL, ROUTE_CHECK_INTERVAL_MAX);
-        let pauses = std::iter::repeat_with(move || backoff.next_wait());
-        for (round, pause) in std::iter::once(PROBE_NOT_READY_REPORT_DELAY.into()).chain(pauses).enumerate() {
+        let mut is_first_check = true;
+        loop {
             let mut notes: Vec<InstanceNote> =
                 self.spec.routed.iter().filter_map(|(name, routed)| self.closed_port(name, routed)).collect();
-            for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
-                let tried = needed.candidates(port);
-                let found =
-                    self.protocol_of(port, routed, if round == 0 { &tried[..1] } else { tried }).await;
-                if found != Some(needed) {
-                    let text = detail(&protocol::mismatch(host, port, needed, found));
+            for route in std::mem::take(&mut unproven) {
+                let UnprovenRoute { host, port, routed, protocol: needed } = route;
+                let candidates = needed.candidates(port);
+                let to_try = if is_first_check { &candidates[..1] } else { candidates };
+                let spoken = self.protocol_of(port, routed, to_try).await;
+                if spoken != Some(needed) {
+                    let text = detail(&protocol::mismatch(host, port, needed, spoken));
                     notes.push(InstanceNote::new(NoteKind::WrongProtocol { host: host.to_owned() }, text));
                     unproven.push(route);
                 }
             }
+
+            // The app may not have opened a port yet at the first check, so the notes of that one are not shown.
             let is_proven = notes.is_empty();
-            if round > 0 {
+            if !is_first_check {
                 self.status.lock().wrong_routes = notes;
             }
             if is_proven {
                 return;
             }
+
+            let pause =
+                if is_first_check { PROBE_NOT_READY_REPORT_DELAY.into() } else { backoff.next_wait() };
+            is_first_check = false;
             sleep(pause).await;
         }
+    }
+
+    /// The TLS and HTTP routes of the instance, without those whose protocol the health probe proves anyway.
+    fn routes_to_prove(&self) -> Vec<UnprovenRoute<'a>> {
+        let mut routes = Vec::new();
+        for (name, routed) in &self.spec.routed {
+            let Some(port) = self.port(name) else { continue };
+            if let Some(host) = &routed.host {
+                routes.push(UnprovenRoute { host: host.as_str(), port, routed, protocol: Protocol::Tls });
+            }
+
+            let has_http_probe = self.probed_port().is_some_and(|(health, probed)| {
+                health.kind == HealthKind::Http && health.scheme == Scheme::Http && probed == port
+            });
+            if let Some((host, version)) = &routed.http
+                && !has_http_probe
+            {
+                routes.push(UnprovenRoute {
+                    host: host.as_str(),
+                    port,
+                    routed,
+                    protocol: Protocol::Http(*version),
+                });
+            }
+        }
+        routes
     }
 
     /// The note for a TCP or UDP route to a port that is not open.
@@ -189,9 +230,10 @@ impl<'a> Prober<'a> {
 
     /// The first of these protocols that a port speaks.
     async fn protocol_of(&self, port: u16, routed: &RoutedPort, tried: &[Protocol]) -> Option<Protocol> {
-        for one in tried {
-            if timeout(ROUTE_CHECK_TIMEOUT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true)) {
-                return Some(one.of_route());
+        for protocol in tried {
+            let answer = timeout(ROUTE_CHECK_TIMEOUT.into(), self.speaks(port, routed, *protocol)).await;
+            if answer == Ok(Some(true)) {
+                return Some(protocol.of_route());
             }
         }
         None
@@ -212,11 +254,13 @@ impl<'a> Prober<'a> {
             }
             Protocol::PostgresTls | Protocol::Tls => {}
         }
+
         let mut stream = match tls::handshake(stream, &host).await {
             Ok(stream) => stream,
             // The app may use TLS, but refuse this client.
             Err(error) => return Some(matches!(error, tls::TlsError::Refused(_))),
         };
+
         // Only browsers use a connection for other hosts.
         if tried == Protocol::Tls {
             let others = tls::certified_names(&stream).into_iter().filter(|name| name.as_str() != host);
@@ -232,103 +276,130 @@ impl<'a> Prober<'a> {
         if let Since::Wake { ports_before } = since {
             self.wake(ports_before.as_ref(), &mut translated).await;
         }
-        let has_ports = !self.spec.ports.is_empty();
-        if self.spec.health.is_none() && !has_ports {
-            if let (Some(stable), Since::Start) = (self.spec.stable, since) {
-                sleep(stable.into()).await;
-            }
-            let mut result = self.translate(&mut translated).await;
-            report(Change::Ready);
-            // Readiness does not wait for a port that only a route names.
-            while result == Ok(false) {
-                sleep(LATE_PORT_INTERVAL.into()).await;
-                result = self.translate(&mut translated).await;
-            }
-            if let Err(why) = result {
-                tracing::warn!(instance = %self.id, "{why}");
-            }
-            while let Some(due) = translated.next_check() {
-                sleep_until(due).await;
-                self.check_translations(&mut translated).await;
-            }
+
+        if self.spec.health.is_none() && self.spec.ports.is_empty() {
+            self.watch_without_probe(since, &mut translated, report).await;
             return std::future::pending().await;
         }
+
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
         if matches!(since, Since::Wake { .. }) {
             tracker.hurry();
         }
-        let mut next = Instant::now();
+
+        let mut next_probe = Instant::now();
         let mut has_all_ports = false;
-        // The address at which the last probe succeeded.
-        let mut answered = None;
+        let mut last_good_address = None;
         loop {
             if has_all_ports {
-                next = self.on_tick(next);
-                while let Some(due) =
-                    translated.next_check().map(|due| self.on_tick(due)).filter(|due| *due < next)
-                {
-                    sleep_until(due).await;
-                    self.check_translations(&mut translated).await;
-                }
-                sleep_until(next).await
+                self.check_translations_until(self.on_tick(next_probe), &mut translated).await;
             } else {
-                self.wait(next).await
+                self.wait_for_probe(next_probe).await;
             }
-            let result = match self.probe_once(&mut answered).await {
-                Ok(()) if !has_all_ports => self.translate(&mut translated).await.or_else(|why| {
-                    tracing::warn!(instance = %self.id, "{why}");
-                    // An instance that was ready before it was adopted stays ready.
-                    if was_ready { Ok(true) } else { Err(why) }
-                }),
-                // The check may call the name of its own process over IPv6.
-                Err(why) if translated.ports.is_none() && self.has_opened_ports() => {
-                    let _ = self.translate(&mut translated).await;
+
+            // A success also says whether all ports are open. Until they are, each success translates the new ones.
+            let result = match self.probe_once(&mut last_good_address).await {
+                Ok(()) if has_all_ports => Ok(true),
+                Ok(()) => match self.translate(&mut translated).await {
+                    Ok(are_all_open) => Ok(are_all_open),
+                    Err(why) => {
+                        tracing::warn!(instance = %self.id, "{why}");
+                        // An instance that was ready before it was adopted stays ready.
+                        if was_ready { Ok(true) } else { Err(why) }
+                    }
+                },
+                Err(why) => {
+                    // The probe may call its own process by name, over IPv6, and then fails until the ports are translated.
+                    if translated.ports.is_none() && self.has_opened_ports() {
+                        let _ = self.translate(&mut translated).await;
+                    }
                     Err(why)
                 }
-                result => result.map(|()| true),
             };
             has_all_ports = result == Ok(true);
-            let result = result.map(drop);
             if result.is_err() {
                 add_one(&self.shared.counts.probe_failures);
             }
-            match tracker.record(result.map_err(|why| detail(&why)), Instant::now()) {
-                Verdict::Same => {}
-                Verdict::Report(change) => report(change),
-                Verdict::Kill(exit) => return exit,
+
+            let health = result.map(drop).map_err(|why| detail(&why));
+            match tracker.record(health, Instant::now()) {
+                ProbeEffect::Same => {}
+                ProbeEffect::Report(change) => report(change),
+                ProbeEffect::Kill(exit) => return exit,
             }
             let now = Instant::now();
-            next = now + tracker.pause(now);
+            next_probe = now + tracker.pause(now);
         }
     }
 
-    /// Waits until then, or until the app opens the ports of the probe.
-    async fn wait(&self, until: Instant) {
-        let is_open = || match self.probed_port() {
-            Some((_, port)) => self.tcp_ports().is_ok_and(|ports| ports.address_of(port).is_ok()),
-            None => self.spec.health.is_some() || self.listens().is_ok(),
-        };
+    /// Reports an instance with neither a probe nor declared ports as ready, and keeps its translations up to date.
+    async fn watch_without_probe(&self, since: &Since, translated: &mut Translated, report: impl Fn(Change)) {
+        if *since == Since::Start
+            && let Some(stable) = self.spec.stable
+        {
+            sleep(stable.into()).await;
+        }
+        let mut has_all_ports = self.translate(translated).await;
+        report(Change::Ready);
+
+        // Readiness does not wait for a port that only a route names.
+        while has_all_ports == Ok(false) {
+            sleep(LATE_PORT_INTERVAL.into()).await;
+            has_all_ports = self.translate(translated).await;
+        }
+        if let Err(why) = has_all_ports {
+            tracing::warn!(instance = %self.id, "{why}");
+        }
+
+        while let Some(due) = translated.next_check() {
+            sleep_until(due).await;
+            self.check_translations(translated).await;
+        }
+    }
+
+    /// Sleeps until `end`, and does the checks of translations that are due before.
+    async fn check_translations_until(&self, end: Instant, translated: &mut Translated) {
+        while let Some(next_check) = translated.next_check() {
+            let due = self.on_tick(next_check);
+            if due >= end {
+                break;
+            }
+            sleep_until(due).await;
+            self.check_translations(translated).await;
+        }
+        sleep_until(end).await;
+    }
+
+    /// Waits until the next probe is due. Returns early at the moment when the app opens the ports of the probe.
+    async fn wait_for_probe(&self, until: Instant) {
         while Instant::now() < until {
-            if is_open() {
+            if self.is_probe_port_open() {
                 return sleep_until(until).await;
             }
             let pause = (self.started.elapsed() / 100).max(PROBE_LISTEN_MIN_INTERVAL.into());
             sleep_until(until.min(Instant::now() + pause)).await;
-            if is_open() {
+            if self.is_probe_port_open() {
                 return;
             }
+        }
+    }
+
+    fn is_probe_port_open(&self) -> bool {
+        match self.probed_port() {
+            Some((_, port)) => self.tcp_ports().is_ok_and(|ports| ports.address_of(port).is_ok()),
+            None => self.spec.health.is_some() || self.listens().is_ok(),
         }
     }
 
     /// Moves a regular probe forward to a tick, so that one wake of the agent serves many instances. Later probes then
     /// keep their interval. Commands are not moved, because they cost too much to run many at once.
     fn on_tick(&self, due: Instant) -> Instant {
-        let fits = |health: &Health| {
+        let may_move = self.spec.health.as_ref().is_none_or(|health| {
             health.kind != HealthKind::Exec && health.interval.as_ms().is_multiple_of(PROBE_TICK.as_ms())
-        };
+        });
         let tick = holdfast_rt::tick_before(due, PROBE_TICK.into());
         let is_far = tick > Instant::now() + PROBE_TICK.into();
-        if is_far && self.spec.health.as_ref().is_none_or(fits) { tick } else { due }
+        if is_far && may_move { tick } else { due }
     }
 
     /// A port by its name. One that only the image exposes is named by its number.
@@ -338,7 +409,8 @@ impl<'a> Prober<'a> {
 
     fn probed_port(&self) -> Option<(&Health, u16)> {
         let health = self.spec.health.as_ref()?;
-        Some((health, *self.spec.ports.get(health.port.as_ref()?)?))
+        let port = self.spec.ports.get(health.port.as_ref()?)?;
+        Some((health, *port))
     }
 
     fn tcp_ports(&self) -> Result<Ports, String> {
@@ -360,27 +432,34 @@ impl<'a> Prober<'a> {
 
     /// Checks that all declared ports are open.
     fn listens(&self) -> Result<(), String> {
-        let check = |transport| {
-            let ports = self.ports(transport)?;
-            self.spec.ports.values().try_for_each(|port| ports.address_of(*port).map(drop))
-        };
         // Listing UDP sockets costs more, and few apps have any.
-        check(Transport::Tcp).or_else(|_| check(Transport::TcpAndUdp))
+        self.listens_on(Transport::Tcp).or_else(|_| self.listens_on(Transport::TcpAndUdp))
+    }
+
+    fn listens_on(&self, transport: Transport) -> Result<(), String> {
+        let ports = self.ports(transport)?;
+        for port in self.spec.ports.values() {
+            ports.address_of(*port)?;
+        }
+        Ok(())
     }
 
     /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether
     /// all declared and routed ports are open.
     async fn translate(&self, translated: &mut Translated) -> Result<bool, String> {
-        let mut found = self.ipv4_only_ports()?;
-        let is_new = |port: &u16| translated.ports.as_ref().is_none_or(|ports| !ports.contains(port));
-        if found.0.iter().any(is_new) {
+        let mut open = self.open_ports()?;
+        let has_new_port = match &translated.ports {
+            Some(current) => !open.ipv4_only.is_subset(current),
+            None => !open.ipv4_only.is_empty(),
+        };
+        if has_new_port {
             // Many servers open one socket for each family, one right after the other.
             sleep(SECOND_SOCKET_WAIT.into()).await;
-            found = self.ipv4_only_ports()?;
+            open = self.open_ports()?;
         }
-        let (wanted, has_all_ports) = found;
-        self.set_translated(translated, wanted).await?;
-        Ok(has_all_ports)
+
+        self.set_translated(translated, open.ipv4_only).await?;
+        Ok(open.has_all_ports)
     }
 
     /// Ends the translation of ports at which the app has opened an IPv6 socket since. Otherwise the moment of the first
@@ -413,20 +492,16 @@ impl<'a> Prober<'a> {
     }
 
     /// The ports that need a translation now, and whether all declared and routed ports are open.
-    fn ipv4_only_ports(&self) -> Result<(BTreeSet<u16>, bool), String> {
+    fn open_ports(&self) -> Result<OpenPorts, String> {
         let routed = self.spec.routed.keys().filter_map(|name| self.port(name));
         let ports = self.ports(Transport::TcpAndUdp)?;
         let declared = self.spec.ports.values().copied().chain(routed);
         let others = ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT).take(UNDECLARED_PORTS_MAX);
         let mut wanted = ports.by_ipv4_only(declared.clone().chain(others));
+
         // One number may be open for TCP and UDP in different families, and at different times.
-        let udp: Vec<u16> = self
-            .spec
-            .routed
-            .iter()
-            .filter(|(_, it)| it.udp)
-            .filter_map(|(name, _)| self.port(name))
-            .collect();
+        let udp_routes = self.spec.routed.iter().filter(|(_, routed)| routed.udp);
+        let udp: Vec<u16> = udp_routes.filter_map(|(name, _)| self.port(name)).collect();
         let mut has_udp = true;
         if !udp.is_empty() {
             let datagrams = self.ports(Transport::Udp)?;
@@ -434,52 +509,67 @@ impl<'a> Prober<'a> {
             wanted.extend(datagrams.by_ipv4_only(udp.iter().copied()));
             wanted.extend(self.tcp_ports()?.by_ipv4_only(udp));
         }
+
         let has_all_ports = has_udp && declared.into_iter().all(|port| ports.address_of(port).is_ok());
-        Ok((wanted, has_all_ports))
+        Ok(OpenPorts { ipv4_only: wanted, has_all_ports })
     }
 
     /// Runs the probe once, with its timeout. The ports are not listed while the app answers at the same address.
-    async fn probe_once(&self, answered: &mut Option<SocketAddr>) -> Result<(), String> {
+    async fn probe_once(&self, last_good_address: &mut Option<SocketAddr>) -> Result<(), String> {
         let Some(health) = &self.spec.health else { return self.listens() };
-        let limit = Duration::from(health.timeout);
         if health.kind == HealthKind::Exec {
-            let secrets = &self.shared.secrets;
-            let command =
-                secrets.expand(self.id, self.spec, &health.command).await.map_err(|error| error.detail)?;
-            let exec = |streams| Exec { name: "exec", command: &command, streams };
-            let start = |streams| self.shared.runtime.exec(self.id, exec(streams));
-            let Err(error) = timed_command::run(&Tenant::of(self.spec), start, limit).await else {
-                return Ok(());
-            };
-            return Err(secrets.redact(self.id, self.spec, error).await);
+            return self.probe_command(health).await;
         }
+
         let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
-        let target = match answered.take().filter(|_| health.kind != HealthKind::Tcp) {
-            Some(target) => target,
-            None => {
+        let target = match last_good_address.take() {
+            Some(address) if health.kind != HealthKind::Tcp => address,
+            _ => {
                 let ports = self.tcp_ports()?;
-                let target = ports.address_of(port)?;
+                let address = ports.address_of(port)?;
                 if health.kind == HealthKind::Tcp && !ports.has_backlog(port) {
                     // As long as the app accepts its connections, connecting would not tell more. Many servers log
                     // connections without data, and some block such clients.
                     return Ok(());
                 }
-                target
+                address
             }
         };
-        let result = timeout(limit, self.probe_port(health, target)).await;
-        result.map_err(|_| format!("{target}: no answer within {limit:?}"))??;
-        *answered = Some(target);
+
+        let limit = Duration::from(health.timeout);
+        match timeout(limit, self.probe_port(health, target)).await {
+            Ok(result) => result?,
+            Err(_) => return Err(format!("{target}: no answer within {limit:?}")),
+        }
+        *last_good_address = Some(target);
         Ok(())
+    }
+
+    async fn probe_command(&self, health: &Health) -> Result<(), String> {
+        let Subsystems { secrets, runtime, .. } = self.shared;
+        let command =
+            secrets.expand(self.id, self.spec, &health.command).await.map_err(|error| error.detail)?;
+
+        let tenant = Tenant::of(self.spec);
+        let probe = timed_command::run(
+            &tenant,
+            |streams| runtime.exec(self.id, Exec { name: "exec", command: &command, streams }),
+            health.timeout.into(),
+        );
+        match probe.await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(secrets.redact(self.id, self.spec, error.to_string()).await),
+        }
     }
 
     async fn probe_port(&self, health: &Health, target: SocketAddr) -> Result<(), String> {
         let routed = health.port.as_ref().and_then(|port| self.spec.routed.get(port));
         let stream = self.connect(target, routed).await?;
+
         let address = target.to_string();
-        let named = routed.and_then(host_of);
+        let route_host = routed.and_then(host_of);
         let is_http2 = routed.is_some_and(|port| matches!(port.http, Some((_, HttpVersion::Http2))));
-        let host = health.host.as_deref().or(named.as_deref()).unwrap_or(&address);
+        let host = health.host.as_deref().or(route_host.as_deref()).unwrap_or(&address);
         let request = Request {
             path: health.path.as_deref().unwrap_or("/"),
             host,
@@ -488,16 +578,18 @@ impl<'a> Prober<'a> {
             expected: &health.status,
             is_proxied: routed.is_some_and(|port| port.proxy_protocol != ProxyProtocol::Off),
         };
-        let handshake = async |stream| {
-            tls::handshake(stream, host).await.map_err(|why| format!("{target}: {}", why.text()))
-        };
+
         match (health.kind, health.scheme) {
             (HealthKind::Http, Scheme::Http) if is_http2 => http::get_http2(stream, request).await,
             (HealthKind::Http, Scheme::Http) => http::get(stream, request).await,
-            (HealthKind::Http, Scheme::Https) => http::get(handshake(stream).await?, request).await,
+            (HealthKind::Http, Scheme::Https) => {
+                let stream = start_tls(stream, host, target).await?;
+                http::get(stream, request).await
+            }
             (HealthKind::Tls, _) => {
+                let mut stream = start_tls(stream, host, target).await?;
                 // Servers log an error if a TLS connection is not closed correctly.
-                let _ = handshake(stream).await?.shutdown().await;
+                let _ = stream.shutdown().await;
                 Ok(())
             }
             (HealthKind::Tcp | HealthKind::Exec | HealthKind::None, _) => Ok(()),
@@ -506,18 +598,30 @@ impl<'a> Prober<'a> {
 
     /// Connects from the instance's own address, and sends the PROXY header of its route like an edge.
     async fn connect(&self, target: SocketAddr, routed: Option<&RoutedPort>) -> Result<TcpStream, String> {
-        let failed = |error: io::Error| format!("connect to {target}: {error}");
-        let mut stream = self.shared.runtime.connect(self.id, target).await.map_err(failed)?;
-        let from = SocketAddr::new(target.ip(), stream.local_addr().map_err(failed)?.port());
-        // With addresses, because some servers refuse the LOCAL command.
+        self.try_connect(target, routed).await.map_err(|error| format!("connect to {target}: {error}"))
+    }
+
+    async fn try_connect(&self, target: SocketAddr, routed: Option<&RoutedPort>) -> io::Result<TcpStream> {
+        let mut stream = self.shared.runtime.connect(self.id, target).await?;
+        let from = SocketAddr::new(target.ip(), stream.local_addr()?.port());
+
+        // The header has addresses, because some servers refuse the LOCAL command.
         let header = match routed.map_or(ProxyProtocol::Off, |port| port.proxy_protocol) {
             ProxyProtocol::Off => return Ok(stream),
             ProxyProtocol::V1 => proxy_header::header_v1(from, target),
             ProxyProtocol::V2 => proxy_header::header(from, target),
         };
-        stream.write_all(&header).await.map_err(failed)?;
+        stream.write_all(&header).await?;
         Ok(stream)
     }
+}
+
+async fn start_tls(
+    stream: TcpStream,
+    host: &str,
+    target: SocketAddr,
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, String> {
+    tls::handshake(stream, host).await.map_err(|why| format!("{target}: {}", why.text()))
 }
 
 /// A name that clients of a route to this port ask for.

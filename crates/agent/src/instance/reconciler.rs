@@ -63,12 +63,16 @@ pub(crate) fn plan(desired: Option<&NodePlan>, observed: &Observed) -> Vec<Step>
     let Some(desired) = desired else { return Vec::new() };
     let absent = InstanceState { presence: Presence::Absent, goal: None, collected: false };
     let ids: BTreeSet<InstanceId> = desired.instances.keys().chain(observed.keys()).copied().collect();
-    let step = |id: InstanceId| {
+
+    let mut steps = Vec::new();
+    for id in ids {
         let planned = desired.instances.get(&id);
-        let wanted = planned.filter(|it| it.desired == Desired::Running).map(|it| &it.spec);
-        next_step(id, wanted, planned.is_some(), observed.get(&id).unwrap_or(&absent))
-    };
-    ids.into_iter().filter_map(step).collect()
+        let wanted =
+            planned.filter(|planned| planned.desired == Desired::Running).map(|planned| &planned.spec);
+        let state = observed.get(&id).unwrap_or(&absent);
+        steps.extend(next_step(id, wanted, planned.is_some(), state));
+    }
+    steps
 }
 
 /// `wanted` is what the instance is to run with, unless it is to stop.
@@ -78,17 +82,27 @@ fn next_step(
     is_planned: bool,
     state: &InstanceState,
 ) -> Option<Step> {
-    let goal = || wanted.map_or(Goal::Stop, |spec| Goal::Run(Arc::new(spec.clone())));
     match &state.goal {
         Some(Goal::Run(current)) if wanted == Some(current) => return None,
         // A stop is always completed. Then the instance can be started again.
         Some(Goal::Stop) => return None,
-        Some(Goal::Run(_)) => return Some(Step::Update { id, goal: goal() }),
+        Some(Goal::Run(_)) => return Some(Step::Update { id, goal: goal_for(wanted) }),
         None => {}
     }
-    // Nothing is left of it, and its removal does not have to be reported.
+
+    // An instance needs no supervisor if nothing is left of it, and its removal does not have to be reported.
     let is_gone = state.presence == Presence::Absent && (state.collected || !is_planned);
-    (wanted.is_some() || !is_gone).then(|| Step::Supervise { id, presence: state.presence, goal: goal() })
+    if wanted.is_none() && is_gone {
+        return None;
+    }
+    Some(Step::Supervise { id, presence: state.presence, goal: goal_for(wanted) })
+}
+
+fn goal_for(wanted: Option<&InstanceSpec>) -> Goal {
+    match wanted {
+        Some(spec) => Goal::Run(Arc::new(spec.clone())),
+        None => Goal::Stop,
+    }
 }
 
 #[cfg(test)]

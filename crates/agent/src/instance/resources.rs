@@ -53,14 +53,14 @@ impl Subsystems {
     }
 
     async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
-        let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
         let Inputs { spec, image, layers, secrets, volumes, access } = inputs;
         let reservation = Reservation::planned(self.plans.borrow().as_deref(), id, &spec)?;
 
-        let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
+        let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(network_failed)?;
         if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), false)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
         }
+
         let logs = Arc::clone(&self.logs);
         let logged = Arc::clone(&spec);
         let parts = Parts {
@@ -82,10 +82,10 @@ impl Subsystems {
             }),
         };
         let created = self.runtime.create(id, parts).await?;
-        let namespace = self.runtime.namespace(id).map_err(|error| no_network(&error))?;
-        veth::disconnect(&self.tools, id).await.map_err(|error| no_network(&error))?;
-        let connected = self.network.connect(id, namespace.pid(), spec.address, endpoint).await;
-        connected.map_err(|error| no_network(&error))?;
+
+        let namespace = self.runtime.namespace(id).map_err(network_failed)?;
+        veth::disconnect(&self.tools, id).await.map_err(network_failed)?;
+        self.network.connect(id, namespace.pid(), spec.address, endpoint).await.map_err(network_failed)?;
         Ok(created)
     }
 
@@ -118,16 +118,22 @@ impl Subsystems {
         if let Some(started) = self.started_with(id) {
             veth::remove_route(&self.tools, started.spec.address).await;
         }
+
         let logs = Arc::clone(&self.logs);
         let archived = tokio::task::spawn_blocking(move || logs.archive(id, SystemClock.now())).await;
         if let Ok(Err(error)) = archived {
             tracing::warn!(instance = %id, %error, "its output cannot be archived");
         }
+
         let removed = remove_trees(vec![self.paths.instance(id).dir]).await;
         removed.map_err(|error| ToolError::new("instance directory", &error))?;
         self.network.addresses.release(id);
         Ok(())
     }
+}
+
+fn network_failed(error: impl std::fmt::Display) -> StartError {
+    StartError::new(Reason::NetworkFailed, &error)
 }
 
 fn store_endpoint(own: &InstancePaths, endpoint: Endpoint) -> io::Result<()> {

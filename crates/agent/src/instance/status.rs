@@ -49,15 +49,20 @@ impl InstanceStatus {
     /// Records a measurement. The first one has no rate of CPU.
     pub(crate) fn update_usage(&mut self, usage: Usage, memory_limit: ByteSize, now: Instant) {
         let cpu_ms = usage.cpu_time.as_millis() as u64;
-        let rate = |(last, at): (InstanceUsage, Instant)| {
-            cpu_ms.saturating_sub(last.cpu_ms) * 1000 / ((now - at).as_millis() as u64).max(1)
+        let cpu_millicores = match self.usage {
+            Some((last, measured_at)) => {
+                let elapsed_ms = ((now - measured_at).as_millis() as u64).max(1);
+                cpu_ms.saturating_sub(last.cpu_ms) * 1000 / elapsed_ms
+            }
+            None => 0,
         };
+
         let usage = InstanceUsage {
             memory_bytes: usage.memory.bytes(),
             memory_needed_bytes: usage.need.needed.bytes(),
             memory_peak_bytes: self.update_peak(usage.need),
             memory_limit_bytes: memory_limit.bytes(),
-            cpu_millicores: self.usage.map_or(0, rate),
+            cpu_millicores,
             cpu_ms,
             received_bytes: usage.received.bytes(),
             sent_bytes: usage.sent.bytes(),
@@ -69,7 +74,9 @@ impl InstanceStatus {
     /// Returns the most that the instance has needed so far, in bytes. The kernel's mark shows a spike between two measurements,
     /// but includes caches. So it counts only when it has just risen, and the caches are still about those of that moment.
     fn update_peak(&mut self, MemoryNeed { needed, cached, high_water_mark }: MemoryNeed) -> u64 {
-        let has_risen = std::mem::replace(&mut self.high_water_mark, high_water_mark) < high_water_mark;
+        let has_risen = high_water_mark > self.high_water_mark;
+        self.high_water_mark = high_water_mark;
+
         let spike = if has_risen { high_water_mark.bytes().saturating_sub(cached.bytes()) } else { 0 };
         self.usage.map_or(0, |(last, _)| last.memory_peak_bytes).max(needed.bytes()).max(spike)
     }
@@ -103,17 +110,24 @@ impl InstanceStatus {
         } else {
             (NoteKind::Info, "killed at its memory cap, over an hour ago")
         };
-        let killed = match self.oom_kills {
-            0 => None,
-            1 => Some(format!("1 process was {what}")),
-            count => Some(format!("{count} processes were {what}")),
-        };
-        let unclean_stop = unclean_stop.map(|text| format!("the previous instance {text}"));
-        let killed = killed.map(|text| InstanceNote::new(kind, text));
-        let lost = self.lost_at_restart.iter().map(|text| InstanceNote::new(NoteKind::LostAtRestart, text));
-        let infos = unclean_stop.into_iter().chain(self.notes.iter().cloned()).map(InstanceNote::info);
-        let all = killed.into_iter().chain(self.wrong_routes.iter().cloned()).chain(lost).chain(infos);
-        all.take(limits::INSTANCE_NOTES).collect()
+
+        let mut notes = Vec::new();
+        match self.oom_kills {
+            0 => {}
+            1 => notes.push(InstanceNote::new(kind, format!("1 process was {what}"))),
+            count => notes.push(InstanceNote::new(kind, format!("{count} processes were {what}"))),
+        }
+        notes.extend_from_slice(&self.wrong_routes);
+        if let Some(text) = &self.lost_at_restart {
+            notes.push(InstanceNote::new(NoteKind::LostAtRestart, text));
+        }
+        if let Some(text) = unclean_stop {
+            notes.push(InstanceNote::info(format!("the previous instance {text}")));
+        }
+        notes.extend(self.notes.iter().cloned().map(InstanceNote::info));
+
+        notes.truncate(limits::INSTANCE_NOTES);
+        notes
     }
 }
 
@@ -127,7 +141,9 @@ impl UncleanStops {
         let key = (spec.env_id, spec.process.clone());
         let mut all = self.0.lock();
         all.remove(&key);
-        if let Some(problem) = problem.filter(|_| all.len() < UNCLEAN_STOPS_MAX) {
+        if let Some(problem) = problem
+            && all.len() < UNCLEAN_STOPS_MAX
+        {
             all.insert(key, problem);
         }
     }

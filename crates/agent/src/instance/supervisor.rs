@@ -109,30 +109,37 @@ impl Supervisor {
             Box::pin(self.run_once(presence)).await;
             return Box::pin(self.remove()).await;
         }
+
         let mut backoff = Backoff::restart();
-        let run = Box::pin(self.adopt(presence, &mut backoff)).await.then(|| {
+        let mut run = None;
+        if Box::pin(self.adopt(presence, &mut backoff)).await {
             let started = self.shared.started_with(self.id);
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
-            Run { volumes, ..Run::default() }
-        });
-        let mut run = Box::pin(self.resume_sleeper(run)).await;
+            run = Some(Run { volumes, ..Run::default() });
+        }
+        run = Box::pin(self.resume_sleeper(run)).await;
+
         let mut has_worked = false;
         loop {
             let goal = self.goal.borrow_and_update().clone();
             let Goal::Run(spec) = goal else { break };
+
             if self.must_sleep() {
                 Box::pin(self.fall_asleep(&spec, run.take())).await;
                 backoff.reset();
             }
             if run.is_none() && stays_down(&spec, self.last_report().as_ref()) {
-                self.sleeper.iter().for_each(Sleeper::stay_down);
+                if let Some(sleeper) = &self.sleeper {
+                    sleeper.stay_down();
+                }
                 self.goal_changed().await;
                 continue;
             }
-            if run.is_some() && self.was_started_otherwise(&spec) {
+            if run.is_some() && self.needs_restart_for(&spec) {
                 tracing::info!(instance = %self.id, "instance spec changed; restarting it");
                 Box::pin(self.stop(run.take())).await;
             }
+
             let is_adopted = run.is_some();
             let active = match run.take() {
                 Some(active) => active,
@@ -146,7 +153,8 @@ impl Supervisor {
                     }
                 },
             };
-            self.running(self.shared.runtime.start_notes(self.id));
+
+            self.mark_running(self.shared.runtime.start_notes(self.id));
             let began = Instant::now();
             match Box::pin(self.watch(&spec, &active, is_adopted)).await {
                 Watched::GoalChanged => run = Some(active),
@@ -154,46 +162,52 @@ impl Supervisor {
                     Box::pin(self.stop(Some(active))).await;
                     Box::pin(self.shared.discard(self.id)).await;
                     if !self.has_new_goal() {
-                        self.waits(why);
+                        self.report_waiting(why);
                     }
                 }
                 Watched::Ended(exit) => {
                     drop(active.volumes);
-                    self.ended();
+                    self.mark_ended();
                     let lasted = began.elapsed();
+
+                    // An instance with ports has worked if it became ready. A worker has if one of its runs lasted.
                     let is_worker = spec.ports.is_empty() && spec.routed.is_empty();
                     let was_ready = self.last_report() == Some(Change::Ready);
                     has_worked = was_ready || (is_worker && (has_worked || lasted >= WORK_MIN));
-                    let is_planned = exit.is_clean() && (has_worked || spec.restart != Restart::Always);
-                    let reset = if is_planned {
-                        self.exited_cleanly(&spec);
+
+                    let is_expected = exit.is_clean() && (has_worked || spec.restart != Restart::Always);
+                    let backoff_reset_after = if is_expected {
+                        self.report_clean_exit(&spec);
                         CLEAN_EXIT_BACKOFF_RESET
                     } else {
-                        self.crashed(exit);
+                        self.report_crash(exit);
                         Duration::from(limits::RESTART_BACKOFF_RESET)
                     };
+
                     // A restart begins with a clean image, unless the app may only have missed its database while waking.
                     if !self.is_waking() {
                         self.shared.forget_scratch(self.id);
                     }
                     Box::pin(self.shared.discard(self.id)).await;
-                    if lasted >= reset {
+
+                    if lasted >= backoff_reset_after {
                         backoff.reset();
                     }
                     self.pause(backoff.next_wait()).await;
                 }
             }
         }
+
         Box::pin(self.stop(run)).await;
         Box::pin(self.remove()).await;
     }
 
     /// Whether the current run differs from a specification in something that needs a restart.
-    fn was_started_otherwise(&self, spec: &InstanceSpec) -> bool {
-        self.shared.started_with(self.id).is_some_and(|started| {
-            InstanceSpec { restricted_pull: spec.restricted_pull, memory: spec.memory, ..started.spec }
-                != *spec
-        })
+    fn needs_restart_for(&self, spec: &InstanceSpec) -> bool {
+        let Some(started) = self.shared.started_with(self.id) else { return false };
+        let comparable =
+            InstanceSpec { restricted_pull: spec.restricted_pull, memory: spec.memory, ..started.spec };
+        comparable != *spec
     }
 
     /// Removes an instance that has stopped.
@@ -213,9 +227,9 @@ impl Supervisor {
         }
     }
 
-    fn waits(&self, StartError { reason, detail }: StartError) {
+    fn report_waiting(&self, StartError { reason, detail }: StartError) {
         let change = Change::Waiting { reason, detail };
-        // The same wait is told again at each look, which would fill the agent's log.
+        // Callers repeat the same reason at each check, which would fill the agent's log.
         if self.last_report().as_ref() != Some(&change) {
             self.report(change);
         }
@@ -229,23 +243,23 @@ impl Supervisor {
         self.shared.journal.last(self.id)
     }
 
-    fn running(&self, notes: Vec<String>) {
+    fn mark_running(&self, notes: Vec<String>) {
         let mut status = self.status.lock();
         status.is_running = true;
         status.notes = notes;
     }
 
-    fn ended(&self) {
+    fn mark_ended(&self) {
         *self.status.lock() = InstanceStatus::default();
     }
 
     /// Reports an exit with 0 that is no crash.
-    fn exited_cleanly(&self, spec: &InstanceSpec) {
+    fn report_clean_exit(&self, spec: &InstanceSpec) {
         self.shared.logs.ended(self.id, LogEnding::Succeeded, SystemClock.now());
         self.report(if spec.restart == Restart::Always { Change::Restarting } else { Change::Finished });
     }
 
-    fn crashed(&self, Exit { reason, detail, .. }: Exit) {
+    fn report_crash(&self, Exit { reason, detail, .. }: Exit) {
         tracing::warn!(instance = %self.id, %reason, detail, "instance ended");
         add_one(&self.shared.counts.crashes);
         if reason == Reason::OomKilled {
@@ -274,20 +288,22 @@ impl Supervisor {
 
     /// Takes over a running instance, or reports how it ended while no agent ran. Returns whether it runs.
     async fn adopt(&self, presence: Presence, backoff: &mut Backoff) -> bool {
-        let runtime = &self.shared.runtime;
         let was_running = self.was_running();
         let is_wanted = matches!(&*self.goal.borrow(), Goal::Run(_));
+
         match presence {
             Presence::Absent => return false,
             Presence::Running => match self.shared.adopt(self.id).await {
                 Ok(()) => {
                     tracing::info!(instance = %self.id, "adopted");
                     add_one(&self.shared.counts.adoptions);
-                    // The previous agent has counted these.
-                    let usage = runtime.usage(self.id);
+
+                    // The previous agent has counted the kills and the peak so far.
+                    let usage = self.shared.runtime.usage(self.id);
                     self.status.lock().update_oom_kills(usage.oom_kills);
                     self.status.lock().high_water_mark = usage.need.high_water_mark;
-                    self.running(Vec::new());
+                    self.mark_running(Vec::new());
+
                     // The previous agent may have died before it reported the start.
                     if !was_running && is_wanted {
                         self.report(Change::Booting);
@@ -298,30 +314,38 @@ impl Supervisor {
             },
             Presence::Remains => {}
         }
+
         if self.is_waking() {
-            // It was asleep or falling asleep, or it sleeps now.
+            // The instance was asleep or falling asleep, so its end is no crash.
             if self.shared.paths.instance(self.id).bundle.exists() {
                 self.shared.discard(self.id).await;
             }
         } else if was_running && is_wanted {
-            if runtime.has_exit_code(self.id) {
-                let exit = runtime.exit(self.id, 0).await;
-                let goal = self.goal.borrow().clone();
-                match goal {
-                    Goal::Run(spec) if exit.is_clean() => self.exited_cleanly(&spec),
-                    _ => self.crashed(exit),
-                }
-                self.pause(backoff.next_wait()).await;
-            } else {
-                let detail = if self.shared.journal.is_new_boot() {
-                    "it ended when its host went down"
-                } else {
-                    "it had ended when the agent started"
-                };
-                self.crashed(Exit { reason: Reason::Interrupted, detail: detail.into(), code: None });
-            }
+            self.report_missed_exit(backoff).await;
         }
         false
+    }
+
+    /// Reports the end of an instance that ran when the previous agent last saw it.
+    async fn report_missed_exit(&self, backoff: &mut Backoff) {
+        let runtime = &self.shared.runtime;
+        if !runtime.has_exit_code(self.id) {
+            let detail = if self.shared.journal.is_new_boot() {
+                "it ended when its host went down"
+            } else {
+                "it had ended when the agent started"
+            };
+            self.report_crash(Exit { reason: Reason::Interrupted, detail: detail.into(), code: None });
+            return;
+        }
+
+        let exit = runtime.exit(self.id, 0).await;
+        let goal = self.goal.borrow().clone();
+        match goal {
+            Goal::Run(spec) if exit.is_clean() => self.report_clean_exit(&spec),
+            _ => self.report_crash(exit),
+        }
+        self.pause(backoff.next_wait()).await;
     }
 
     /// Waits, but not longer than until the goal changes.
@@ -344,12 +368,13 @@ impl Supervisor {
     /// Starts the instance, and retries until that works, cannot work, or the goal changes.
     async fn start(&self, spec: &Arc<InstanceSpec>) -> Started {
         let mut backoff = Backoff::restart();
-        let last = self.last_report();
-        match last {
+        let last_report = self.last_report();
+        match last_report {
             Some(Change::Failed { .. }) => return Started::Failed,
             None => self.report(Change::Preparing),
             _ => {}
         }
+
         loop {
             if self.has_new_goal() {
                 return Started::GoalChanged;
@@ -362,12 +387,13 @@ impl Supervisor {
                 Err(error) => Err(error),
                 Ok(prepared) => self.start_run(spec, prepared).await,
             };
+
             let shared = &self.shared;
             let error = match started {
                 Ok(None) => return Started::GoalChanged,
                 Ok(Some(run)) => {
                     add_one(&shared.counts.starts);
-                    if matches!(last, Some(Change::Crashed { .. })) {
+                    if matches!(last_report, Some(Change::Crashed { .. })) {
                         add_one(&shared.counts.restarts);
                     }
                     self.report(Change::Booting);
@@ -375,11 +401,15 @@ impl Supervisor {
                 }
                 Err(error) => error,
             };
+
             add_one(&shared.counts.start_failures);
+
+            // A run of a task whose program may have started must not be tried again.
             if self.is_marked() {
                 self.end(RunEnd::new(Outcome::Unknown, format!("its start failed: {error}"))).await;
                 return Started::Failed;
             }
+
             let is_final = error.is_final();
             let StartError { reason, detail } = error;
             if is_final {
@@ -398,17 +428,22 @@ impl Supervisor {
             self.last_report(),
             None | Some(Change::Preparing | Change::Waiting { .. } | Change::Collected)
         ) && !self.was_running();
-        // One with volumes can run nowhere else, and their room is reserved.
-        let is_new = is_new && spec.volumes.is_empty();
-        if let (true, Some(reason)) = (is_new, *shared.pressure.borrow()) {
+
+        // An instance with volumes is exempt: it can run nowhere else, and the room of its volumes is reserved.
+        if is_new
+            && spec.volumes.is_empty()
+            && let Some(reason) = *shared.pressure.borrow()
+        {
             return Err(StartError::new(reason, &"the host is too low on disk space for new instances"));
         }
+
         if spec.builds_for().is_some() {
             let (image, cache) = shared.builds.prepare(spec, &shared.images).await?;
             shared.runtime.prepare(spec, &image).await?;
             let volumes = shared.volumes.attach(self.id, spec, |_| {}).await?;
             return Ok(Prepared { image, layers: Layers::new(), secrets: None, volumes, cache: Some(cache) });
         }
+
         let images = shared.images.for_tenant(Tenant::of(spec));
         let login = shared.secrets.login(self.id, spec);
         let image = async {
@@ -421,18 +456,20 @@ impl Supervisor {
                 shared.image_too_large.notify_one();
             }
         })?;
+
         let mut layers = Layers::new();
         for folder in &spec.folders {
             let Some(layer) = folder.layer() else { continue };
-            // The org proves that it has the layer, whoever has deployed the image of the instance.
+            // The org must prove its own access to the layer, also if another org has deployed the instance's image.
             let access = ImageAccess::restricted(&spec.org, &layer);
             let pulled = images.ensure_as(&layer, access, std::future::ready(None)).await;
             let pulled = pulled.inspect_err(|_| add_one(&shared.counts.image_failures))?;
             layers.insert(folder.path.clone(), pulled);
         }
+
         let secrets = shared.secrets.ensure(self.id, spec).await?;
         shared.config_files.ready(spec).await?;
-        let volumes = shared.volumes.attach(self.id, spec, |why| self.waits(why)).await?;
+        let volumes = shared.volumes.attach(self.id, spec, |why| self.report_waiting(why)).await?;
 
         let preflight = Preflight { id: self.id, spec, image: Arc::clone(&image), secrets: secrets.clone() };
         if volumes.predecessor().is_some_and(|previous| preflight.differs_from(&previous)) {
@@ -453,14 +490,20 @@ impl Supervisor {
             // Processes of an earlier run count as writers.
             shared.discard(self.id).await;
         }
+
+        // The container is created while the previous instance still has the volumes, which shortens the gap.
         let access = prepared.volumes.try_take();
         let mut created = self.create(spec, &mut prepared).await?;
         if access == Access::Waiting {
             match self.wait_for_volumes(&mut prepared.volumes).await {
                 Some(Ok(())) => {}
-                ended => {
+                Some(Err(error)) => {
                     shared.discard(self.id).await;
-                    return ended.transpose().map(|_| None);
+                    return Err(error);
+                }
+                None => {
+                    shared.discard(self.id).await;
+                    return Ok(None);
                 }
             }
             if !created.is_complete || prepared.volumes.is_outdated() {
@@ -468,15 +511,19 @@ impl Supervisor {
                 created = self.create(spec, &mut prepared).await?;
             }
         }
+
+        // A container that is still incomplete needs files to change their owner, and that needs a snapshot first.
         if !created.is_complete {
             shared.discard(self.id).await;
             prepared.volumes.snapshot_for_new_owner().await?;
             self.create(spec, &mut prepared).await?;
         }
+
         if !self.wait_for_dependencies().await {
             shared.discard(self.id).await;
             return Ok(None);
         }
+
         let started = async {
             prepared.volumes.begin().await?;
             self.mark_start(spec).await?;
@@ -494,33 +541,34 @@ impl Supervisor {
         if volumes.try_take() == Access::Writer {
             return Some(Ok(()));
         }
-        self.waits(Attachment::in_use());
-        let ended =
-            || StartError::new(Reason::RuntimeFailed, &"its container ended while it waited for its volumes");
+
+        self.report_waiting(Attachment::in_use());
         tokio::select! {
             biased;
             () = self.goal_changed() => None,
-            () = self.shared.runtime.wait(self.id) => Some(Err(ended())),
+            () = self.shared.runtime.wait(self.id) => {
+                let detail = "its container ended while it waited for its volumes";
+                Some(Err(StartError::new(Reason::RuntimeFailed, &detail)))
+            }
             taken = volumes.take() => Some(taken),
         }
     }
 
     async fn create(&self, spec: &Arc<InstanceSpec>, prepared: &mut Prepared) -> Result<Created, StartError> {
         let Self { shared, id, .. } = self;
+        let mut binds = prepared.volumes.mount().await?;
+        if let Some(cache) = &prepared.cache {
+            binds.push(cache.bind());
+        }
         let inputs = Inputs {
             spec: Arc::clone(spec),
             image: Arc::clone(&prepared.image),
             layers: prepared.layers.clone(),
             secrets: prepared.secrets.clone(),
-            volumes: prepared
-                .volumes
-                .mount()
-                .await?
-                .into_iter()
-                .chain(prepared.cache.iter().map(Cache::bind))
-                .collect(),
+            volumes: binds,
             access: prepared.volumes.access_to_prepare(),
         };
+
         let tenant = Tenant::of(spec);
         let _turn = shared.starts.take(tenant.holders()).await;
         shared.create(*id, inputs).await
@@ -536,26 +584,31 @@ impl Supervisor {
         };
         let Self { shared, status, id, .. } = self;
         let prober = Prober::of(shared, *id, spec, status);
-        let ready = || volumes.iter().for_each(Attachment::ready);
-        if since == Since::Ready {
-            ready();
+        if since == Since::Ready
+            && let Some(volumes) = volumes
+        {
+            volumes.ready();
         }
-        let report = |change: Change| {
-            if change == Change::Ready {
-                ready();
+
+        let probing = prober.run(&since, |change| {
+            if change == Change::Ready
+                && let Some(volumes) = volumes
+            {
+                volumes.ready();
             }
             self.report(change);
-        };
+        });
         let revoked = OptionFuture::from(volumes.as_ref().map(Attachment::revoked));
         let exit = tokio::select! {
             () = shared.runtime.wait(*id) => return self.exit().await,
             () = self.goal_changed() => return Watched::GoalChanged,
             Some(why) = revoked => return Watched::Revoked(why),
-            exit = prober.run(&since, report) => exit,
+            exit = probing => exit,
             never = self.time_out_waking() => never,
         };
+
+        // The probes have failed. If a hung or panicked guest was the cause, its exit says more than they do.
         shared.runtime.kill(*id).await;
-        // A guest that hangs fails its probes first.
         match self.exit().await {
             hung @ Watched::Ended(Exit { reason: Reason::GuestHung | Reason::GuestPanicked, .. }) => hung,
             _ => Watched::Ended(exit),
@@ -574,10 +627,14 @@ impl Supervisor {
             _ = OptionFuture::from(volumes.as_ref().map(archiver::drain_instance)) => {}
             Some(()) = OptionFuture::from(self.sleeper.as_ref().map(Sleeper::overdue)) => {}
         }
-        volumes.iter().for_each(Attachment::stopping);
+
+        if let Some(volumes) = &volumes {
+            volumes.stopping();
+        }
         let problem = self.stop_program().await;
         drop(volumes);
-        self.ended();
+        self.mark_ended();
+
         if let Some(problem) = &problem {
             tracing::warn!(instance = %self.id, "it {problem}");
         }

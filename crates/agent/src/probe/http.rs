@@ -54,9 +54,8 @@ where
         return Err(format!("{path:?} is not a path"));
     }
 
-    let failed = |error: std::io::Error| format!("GET {path}: {error}");
-    stream.write_all(request.text().as_bytes()).await.map_err(failed)?;
-    stream.flush().await.map_err(failed)?;
+    stream.write_all(request.text().as_bytes()).await.map_err(|error| request.failure(&error))?;
+    stream.flush().await.map_err(|error| request.failure(&error))?;
 
     // `hyper` reads an answer only to a request of its own, which the stream discards.
     let mut sent = hyper::Request::new(String::new());
@@ -66,12 +65,12 @@ where
     let stream = RecordedStream::new(stream, PROBE_RESPONSE_HEAD_BYTES);
     let mut recording = stream.recording();
     let handshake = lenient_client().handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(|error| format!("GET {path}: {error}"))?;
+    let (mut sender, connection) = handshake.await.map_err(|error| request.failure(&error))?;
     let response = sender.send_request(sent);
     // The connection's task ends when the sender and the response are dropped.
     tokio::spawn(connection);
 
-    // This wait also ends with the connection.
+    // The status is in the first line. This wait for it also ends when the connection does.
     let _ =
         recording.wait_for(|start| start.contains(&b'\n') || start.len() == PROBE_RESPONSE_HEAD_BYTES).await;
     let first_code = status(&recording.borrow());
@@ -95,7 +94,7 @@ where
     match response {
         Ok(Ok(response)) => request.judge(response).await,
         Ok(Err(error)) if start.is_empty() => match error.source() {
-            Some(cause) => Err(format!("GET {path}: {cause}")),
+            Some(cause) => Err(request.failure(cause)),
             None => Err(request.refusal(None, &[])),
         },
         _ if first_code.is_some() => Err(request.refusal(first_code, &[])),
@@ -114,15 +113,18 @@ where
     let path = request.path;
     let mut headers = request.all_headers();
     let host = headers.remove("host").map_or(request.host, |(_, host)| host);
-    let head = hyper::Request::get(format!("http://{host}{path}"));
-    let head = headers.into_values().fold(head, |head, (name, value)| head.header(name, value));
-    let sent = head.body(String::new()).map_err(|error| format!("GET {path}: {error}"))?;
-    let failed = |error: hyper::Error| format!("GET {path} in HTTP/2: {error}; {NOT_HTTP2}");
+    let mut head = hyper::Request::get(format!("http://{host}{path}"));
+    for (name, value) in headers.into_values() {
+        head = head.header(name, value);
+    }
+    let outgoing = head.body(String::new()).map_err(|error| request.failure(&error))?;
+
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(failed)?;
+    let (mut sender, connection) = handshake.await.map_err(|error| request.http2_failure(&error))?;
     // The connection's task ends when the sender is dropped.
     tokio::spawn(connection);
-    let response = sender.send_request(sent).await.map_err(failed)?;
+
+    let response = sender.send_request(outgoing).await.map_err(|error| request.http2_failure(&error))?;
     let code = response.status().as_u16();
     let is_grpc = response.headers().contains_key("grpc-status");
     drain(std::future::ready(Ok(response)));
@@ -199,24 +201,36 @@ impl Request<'_> {
         Err(self.refusal(Some(code), &body))
     }
 
+    fn failure(&self, error: &dyn std::fmt::Display) -> String {
+        format!("GET {}: {error}", self.path)
+    }
+
+    fn http2_failure(&self, error: &hyper::Error) -> String {
+        format!("GET {} in HTTP/2: {error}; {NOT_HTTP2}", self.path)
+    }
+
     /// The message for an unexpected answer. `answer` is its body, or its first bytes if it has no status.
     fn refusal(&self, code: Option<u16>, answer: &[u8]) -> String {
         let path = self.path;
         let text = String::from_utf8_lossy(answer);
+
+        // The record of a TLS alert begins with the bytes 0x15 and 3.
         let speaks_tls = answer.starts_with(&[0x15, 3]) || names_tls(&text);
         let Some(code) = code else {
             return match answer {
                 _ if speaks_tls => format!("GET {path}: the port speaks TLS; {HTTPS}"),
+                // These bytes begin a SETTINGS or a GOAWAY frame.
                 [0, _, _, 4 | 7, ..] => format!("GET {path}: the port speaks HTTP/2; {HTTP2}"),
                 [] if self.is_proxied => format!("GET {path}: closed without an answer; {PROXIED}"),
                 [] => format!("GET {path}: closed without an answer; {UNPROXIED}"),
                 _ => format!("GET {path}: not an HTTP answer: {:?}", quote(&text)),
             };
         };
+
         let advice = match code {
             400 if speaks_tls => HTTPS.to_owned(),
             400 if self.is_proxied => PROXIED.to_owned(),
-            // Django, Rails, and servers with several virtual hosts.
+            // Django, Rails, and servers with several virtual hosts answer so to a host that they do not know.
             400 | 403 | 404 | 421 if !self.is_host_declared => {
                 format!(
                     "the request had the host {}; if the app accepts only its own names, set health.host",
@@ -225,11 +239,13 @@ impl Request<'_> {
             }
             _ => format!("expected {}", self.expected),
         };
-        match quote(&text) {
-            text if text.is_empty() || text.starts_with('<') => {
-                format!("GET {path}: status {code}; {advice}")
-            }
-            text => format!("GET {path}: status {code} ({text}); {advice}"),
+
+        // The first line of an HTML page explains nothing.
+        let first_line = quote(&text);
+        if first_line.is_empty() || first_line.starts_with('<') {
+            format!("GET {path}: status {code}; {advice}")
+        } else {
+            format!("GET {path}: status {code} ({first_line}); {advice}")
         }
     }
 }
@@ -253,7 +269,7 @@ fn status(head: &[u8]) -> Option<u16> {
     let line = head.split(|byte| *byte == b'\n').next()?;
     let rest = std::str::from_utf8(line).ok()?.strip_prefix("HTTP/1.")?;
     let code = rest.split_ascii_whitespace().nth(1)?;
-    (code.len() == 3).then(|| code.parse().ok())?
+    if code.len() == 3 { code.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ const RECOVERY_BURST: u32 = 5;
 
 /// What follows from the result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ProbeEffect {
     /// Nothing has changed.
     Same,
     /// The health has changed.
@@ -79,8 +79,8 @@ pub(crate) struct HealthTracker {
     grace: Option<Duration>,
     /// As declared. Then failures are an interval apart, as in Docker.
     retries: Option<u32>,
-    /// When it has its whole [`RECOVERY_BURST`] again.
-    paid_at: Instant,
+    /// When the instance has its whole [`RECOVERY_BURST`] again.
+    burst_restored_at: Instant,
 }
 
 impl HealthTracker {
@@ -105,7 +105,7 @@ impl HealthTracker {
             interval: interval.into(),
             grace,
             retries,
-            paid_at: now,
+            burst_restored_at: now,
         }
     }
 
@@ -131,57 +131,75 @@ impl HealthTracker {
     }
 
     /// Records the result of a probe; `Err` is the reason of a failure.
-    pub(crate) fn record(&mut self, result: Result<(), String>, now: Instant) -> Verdict {
-        let kill = |reason, detail| Verdict::Kill(Exit { reason, detail, code: None });
-        match (&mut self.state, result) {
-            (State::Ready { failures }, Ok(())) => {
+    pub(crate) fn record(&mut self, result: Result<(), String>, now: Instant) -> ProbeEffect {
+        match result {
+            Ok(()) => self.record_success(now),
+            Err(detail) => self.record_failure(detail, now),
+        }
+    }
+
+    fn record_success(&mut self, now: Instant) -> ProbeEffect {
+        match &mut self.state {
+            State::Ready { failures } => {
                 *failures = 0;
-                Verdict::Same
+                return ProbeEffect::Same;
             }
-            (State::Unready { since }, Ok(()))
-                if self.paid_at > now + RECOVERY_INTERVAL * (RECOVERY_BURST - 1) =>
-            {
-                // The instance answers, so it is not killed.
-                *since = now;
-                Verdict::Same
-            }
-            (_, Ok(())) => {
-                if matches!(self.state, State::Unready { .. }) {
-                    self.paid_at = self.paid_at.max(now) + RECOVERY_INTERVAL;
+            State::Unready { since } => {
+                let is_burst_used_up =
+                    self.burst_restored_at > now + RECOVERY_INTERVAL * (RECOVERY_BURST - 1);
+                if is_burst_used_up {
+                    // The recovery has to wait. But the instance answers, so its grace period starts again.
+                    *since = now;
+                    return ProbeEffect::Same;
                 }
-                self.state = State::Ready { failures: 0 };
-                Verdict::Report(Change::Ready)
+                self.burst_restored_at = self.burst_restored_at.max(now) + RECOVERY_INTERVAL;
             }
-            (State::Ready { failures }, Err(detail)) => {
+            State::Waiting { .. } => {}
+        }
+
+        self.state = State::Ready { failures: 0 };
+        ProbeEffect::Report(Change::Ready)
+    }
+
+    fn record_failure(&mut self, detail: String, now: Instant) -> ProbeEffect {
+        match &mut self.state {
+            State::Ready { failures } => {
                 *failures += 1;
                 if *failures < self.retries.unwrap_or(PROBE_FAILURES) {
-                    return Verdict::Same;
+                    return ProbeEffect::Same;
                 }
                 self.state = State::Unready { since: now };
-                Verdict::Report(Change::Unready { detail })
+                ProbeEffect::Report(Change::Unready { detail })
             }
-            (State::Waiting { since, report_after, reported }, Err(detail)) => {
+            State::Waiting { since, report_after, reported } => {
                 let waited = now.duration_since(*since);
                 let retrying = self.interval.saturating_mul(self.retries.unwrap_or(0));
                 let limit = self.grace.map(|grace| grace.saturating_add(retrying));
-                if let Some(grace) = limit.filter(|limit| waited >= *limit) {
+                if let Some(grace) = limit
+                    && waited >= grace
+                {
                     return kill(Reason::HealthTimeout, format!("not ready within {grace:?}: {detail}"));
                 }
+
                 if waited < *report_after || *reported == detail {
-                    return Verdict::Same;
+                    return ProbeEffect::Same;
                 }
                 *report_after = waited * 2;
                 *reported = detail.clone();
-                Verdict::Report(Change::Waiting { reason: Reason::HealthTimeout, detail })
+                ProbeEffect::Report(Change::Waiting { reason: Reason::HealthTimeout, detail })
             }
-            (State::Unready { since }, Err(detail)) => match self.grace {
+            State::Unready { since } => match self.grace {
                 Some(grace) if now.duration_since(*since) >= grace => {
                     kill(Reason::HealthLost, format!("no answer for {grace:?}: {detail}"))
                 }
-                _ => Verdict::Same,
+                _ => ProbeEffect::Same,
             },
         }
     }
+}
+
+fn kill(reason: Reason, detail: String) -> ProbeEffect {
+    ProbeEffect::Kill(Exit { reason, detail, code: None })
 }
 
 #[cfg(test)]
@@ -199,8 +217,8 @@ mod tests {
         }
     }
 
-    fn late(detail: &str) -> Verdict {
-        Verdict::Report(Change::Waiting { reason: Reason::HealthTimeout, detail: detail.into() })
+    fn late(detail: &str) -> ProbeEffect {
+        ProbeEffect::Report(Change::Waiting { reason: Reason::HealthTimeout, detail: detail.into() })
     }
 
     fn bad() -> Result<(), String> {
@@ -212,30 +230,34 @@ mod tests {
         let start = Instant::now();
         let mut tracker = HealthTracker::new(Some(&health()), true, start);
         let flaps = (0..100).flat_map(|_| [bad(), bad(), bad(), Ok(())]);
-        let reports = flaps.filter(|result| tracker.record(result.clone(), start) != Verdict::Same).count();
+        let reports =
+            flaps.filter(|result| tracker.record(result.clone(), start) != ProbeEffect::Same).count();
         assert_eq!(reports, 2 * RECOVERY_BURST as usize + 1);
         let soon = start + RECOVERY_INTERVAL - Duration::from_secs(1);
-        assert_eq!([Ok(()), bad()].map(|it| tracker.record(it, soon)), [Verdict::Same, Verdict::Same]);
-        assert_eq!(tracker.record(Ok(()), start + RECOVERY_INTERVAL), Verdict::Report(Change::Ready));
+        assert_eq!(
+            [Ok(()), bad()].map(|it| tracker.record(it, soon)),
+            [ProbeEffect::Same, ProbeEffect::Same]
+        );
+        assert_eq!(tracker.record(Ok(()), start + RECOVERY_INTERVAL), ProbeEffect::Report(Change::Ready));
     }
 
     #[test]
     fn ready_after_one_success_unready_after_three_failures() {
         let start = Instant::now();
         let mut tracker = HealthTracker::new(Some(&health()), false, start);
-        assert_eq!(tracker.record(bad(), start), Verdict::Same);
+        assert_eq!(tracker.record(bad(), start), ProbeEffect::Same);
         assert!(tracker.pause(start) < Duration::from_millis(100));
-        assert_eq!(tracker.record(Ok(()), start), Verdict::Report(Change::Ready));
-        assert_eq!(tracker.record(Ok(()), start), Verdict::Same);
+        assert_eq!(tracker.record(Ok(()), start), ProbeEffect::Report(Change::Ready));
+        assert_eq!(tracker.record(Ok(()), start), ProbeEffect::Same);
         assert_eq!(tracker.pause(start), Duration::from_secs(5));
-        assert_eq!(tracker.record(bad(), start), Verdict::Same);
-        assert_eq!(tracker.record(bad(), start), Verdict::Same);
+        assert_eq!(tracker.record(bad(), start), ProbeEffect::Same);
+        assert_eq!(tracker.record(bad(), start), ProbeEffect::Same);
         assert_eq!(
             tracker.record(bad(), start),
-            Verdict::Report(Change::Unready { detail: "refused".into() })
+            ProbeEffect::Report(Change::Unready { detail: "refused".into() })
         );
-        assert_eq!(tracker.record(bad(), start), Verdict::Same, "reported once");
-        assert_eq!(tracker.record(Ok(()), start), Verdict::Report(Change::Ready));
+        assert_eq!(tracker.record(bad(), start), ProbeEffect::Same, "reported once");
+        assert_eq!(tracker.record(Ok(()), start), ProbeEffect::Report(Change::Ready));
     }
 
     #[test]
@@ -246,13 +268,13 @@ mod tests {
         for _ in 0..5 {
             assert_eq!(
                 (tracker.record(bad(), start), tracker.pause(start)),
-                (Verdict::Same, Duration::from_secs(5))
+                (ProbeEffect::Same, Duration::from_secs(5))
             );
         }
-        assert!(matches!(tracker.record(bad(), start), Verdict::Report(Change::Unready { .. })));
+        assert!(matches!(tracker.record(bad(), start), ProbeEffect::Report(Change::Unready { .. })));
         let mut tracker = HealthTracker::new(Some(&health), false, start);
         assert_eq!(tracker.record(bad(), start + Duration::from_secs(39)), late("refused"));
-        assert!(matches!(tracker.record(bad(), start + Duration::from_secs(40)), Verdict::Kill(_)));
+        assert!(matches!(tracker.record(bad(), start + Duration::from_secs(40)), ProbeEffect::Kill(_)));
     }
 
     #[test]
@@ -262,7 +284,7 @@ mod tests {
         let late = start + Duration::from_secs(10);
         assert!(matches!(
             tracker.record(bad(), late),
-            Verdict::Kill(Exit { reason: Reason::HealthTimeout, .. })
+            ProbeEffect::Kill(Exit { reason: Reason::HealthTimeout, .. })
         ));
         let mut tracker = HealthTracker::new(Some(&health()), true, start);
         for _ in 0..3 {
@@ -270,7 +292,7 @@ mod tests {
         }
         assert!(matches!(
             tracker.record(bad(), late),
-            Verdict::Kill(Exit { reason: Reason::HealthLost, .. })
+            ProbeEffect::Kill(Exit { reason: Reason::HealthLost, .. })
         ));
     }
 
@@ -279,12 +301,12 @@ mod tests {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut tracker = HealthTracker::new(None, false, start);
-        assert_eq!(tracker.record(bad(), after(1)), Verdict::Same);
+        assert_eq!(tracker.record(bad(), after(1)), ProbeEffect::Same);
         assert_eq!(tracker.record(bad(), after(2)), late("refused"));
-        assert_eq!(tracker.record(bad(), after(20)), Verdict::Same, "already reported");
+        assert_eq!(tracker.record(bad(), after(20)), ProbeEffect::Same, "already reported");
         assert_eq!(tracker.record(Err("localhost".into()), after(3600)), late("localhost"));
-        assert_eq!(tracker.record(Ok(()), after(7200)), Verdict::Report(Change::Ready));
-        let lost: Vec<Verdict> = (0..9).map(|_| tracker.record(bad(), after(9000))).collect();
-        assert_eq!(lost.iter().filter(|verdict| **verdict != Verdict::Same).count(), 1, "{lost:?}");
+        assert_eq!(tracker.record(Ok(()), after(7200)), ProbeEffect::Report(Change::Ready));
+        let lost: Vec<ProbeEffect> = (0..9).map(|_| tracker.record(bad(), after(9000))).collect();
+        assert_eq!(lost.iter().filter(|verdict| **verdict != ProbeEffect::Same).count(), 1, "{lost:?}");
     }
 }

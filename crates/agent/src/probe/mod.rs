@@ -6,4 +6,4 @@ pub(crate) mod protocol;
 mod recorded_stream;
 pub(crate) mod tls;
 
-pub(crate) use intervals_and_thresholds::{HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict};
+pub(crate) use intervals_and_thresholds::{HealthTracker, PROBE_NOT_READY_REPORT_DELAY, ProbeEffect};

@@ -49,17 +49,16 @@ pub(crate) async fn handshake(stream: TcpStream, host: &str) -> Result<TlsStream
 
 /// The hosts that the app's certificate is for.
 pub(crate) fn certified_names(stream: &TlsStream<TcpStream>) -> Vec<HostPattern> {
-    let read = || {
-        let own = stream.get_ref().1.peer_certificates()?.first()?;
-        let (_, own) = x509_parser::parse_x509_certificate(own).ok()?;
-        let names = own.subject_alternative_name().ok()??.value.general_names.iter();
-        let hosts = names.filter_map(|name| match name {
-            GeneralName::DNSName(name) => name.to_ascii_lowercase().parse().ok(),
-            _ => None,
-        });
-        Some(hosts.take(APP_CERTIFICATE_NAMES).collect())
-    };
-    read().unwrap_or_default()
+    let (_, connection) = stream.get_ref();
+    let Some([der, ..]) = connection.peer_certificates() else { return Vec::new() };
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else { return Vec::new() };
+    let Ok(Some(alternative_names)) = certificate.subject_alternative_name() else { return Vec::new() };
+
+    let hosts = alternative_names.value.general_names.iter().filter_map(|name| match name {
+        GeneralName::DNSName(name) => name.to_ascii_lowercase().parse().ok(),
+        _ => None,
+    });
+    hosts.take(APP_CERTIFICATE_NAMES).collect()
 }
 
 fn classify(error: &io::Error) -> TlsError {

@@ -109,30 +109,32 @@ impl Host<'_> {
         let spec = &*spec;
         let image = &*image;
         let own = self.paths.instance(id);
-        let root_failed = |error: io::Error| StartError::io("its root", &error);
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
-        let mut limited =
-            made.and_then(|()| self.shares.admit(id, spec, &own, self.cgroups)).map_err(root_failed)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir).map_err(root_failed)?;
+        let mut limited = self.shares.admit(id, spec, &own, self.cgroups).map_err(root_failed)?;
         let view = rootfs::view(&own, &image.layers).map_err(root_failed)?;
         let identity = user::of_instance(&view.root, spec, &image.config)?;
         expand(&mut limited, image, secrets.as_ref())?;
         (self.database_setup.complete)(&mut limited);
+
         let wanted_volumes = volumes.len().max(spec.volumes.len());
         folders::check(spec, &layers)?;
-        let mut namespace = None;
+
         // A guest prepares its own volumes, and its users are those of its own kernel.
+        let mut namespace = None;
         if spec.microvm.is_none() {
-            let (shared, exclusive) = volumes.into_iter().partition(|it| it.mount.sharing.is_some());
+            let (shared, exclusive) = volumes.into_iter().partition(|bind| bind.mount.sharing.is_some());
             let seeds = folders::seeds(&limited, &layers);
             volumes = bind_mounts::prepare(exclusive, &seeds, access, &view.root, spec, &identity)?;
             volumes.extend(bind_mounts::shared::prepare(
                 shared, &seeds, access, &view.root, &own, spec, &identity,
             )?);
+
             let variables = oci_spec::environment(id, &limited, &image.config);
             let wanted =
                 user_namespaces::wanted_ids(&identity, &volumes, &variables, spec, image, &view.root);
             namespace = self.user_namespaces.create(spec.env_id, &own, wanted)?;
         }
+
         rootfs::mount(&own, &image.layers, namespace.as_ref()).map_err(root_failed)?;
         let ids = HostIds::new(&identity, namespace.as_ref().map(UserNamespace::map));
         let staged = files::prepare(&own, &limited, secrets.as_ref(), ids)?;
@@ -141,6 +143,7 @@ impl Host<'_> {
         if let Some(namespace) = &namespace {
             self.stage(id, &mut sources, namespace).map_err(|error| StartError::io("its mounts", &error))?;
         }
+
         let input = SpecInput {
             id,
             spec: &limited,
@@ -160,17 +163,18 @@ impl Host<'_> {
             max_open_files: self.max_open_files,
             is_job: reservation.is_of_job(),
         };
-        let config =
+        let oci_config =
             oci_spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
+
         let started = Started {
             spec: spec.clone(),
             stop_signal: image.config.stop_signal.clone(),
             replaced: replaced(spec, image).to_vec(),
         };
-        let written = write_files(&own, &started, oci_spec::etc_files(id, spec, network), ids);
-        written.and_then(|()| on_prepared(&own)).map_err(|error| StartError::io("its files", &error))?;
-        let config = wrap(config, &identity)?.to_string();
-        files::write_config(&own, spec, &config).map_err(|error| StartError::io("its files", &error))?;
+        write_files(&own, &started, oci_spec::etc_files(id, spec, network), ids).map_err(files_failed)?;
+        on_prepared(&own).map_err(files_failed)?;
+        let wrapped = wrap(oci_config, &identity)?.to_string();
+        files::write_config(&own, spec, &wrapped).map_err(files_failed)?;
         Ok(Bundle { is_complete: sources.volumes.len() >= wanted_volumes, namespace, ids })
     }
 
@@ -181,10 +185,10 @@ impl Host<'_> {
             bind.source = user_namespaces::stage(namespace, &own, &bind.source, &format!("volume-{index}"))?;
         }
         for (index, folder) in sources.folders.iter_mut().filter(|folder| folder.is_layer).enumerate() {
-            let at = own.staged_mounts.join(format!("folder-{index}"));
-            fs::create_dir_all(&at)?;
-            namespace.mount_idmapped(&folder.source, &at, MountAccess::ReadOnly)?;
-            folder.source = at;
+            let target = own.staged_mounts.join(format!("folder-{index}"));
+            fs::create_dir_all(&target)?;
+            namespace.mount_idmapped(&folder.source, &target, MountAccess::ReadOnly)?;
+            folder.source = target;
         }
         if let Some(config) = &mut sources.config {
             *config = user_namespaces::stage(namespace, &own, config, "config")?;
@@ -201,14 +205,19 @@ impl Host<'_> {
         spec: &InstanceSpec,
         image: &UnpackedImage,
     ) -> Result<bool, StartError> {
-        let invalid = |error: &dyn std::fmt::Display| StartError::new(Reason::CommandInvalid, error);
-        let command = oci_spec::command(spec, &image.config).map_err(|error| invalid(&error))?;
+        let command = oci_spec::command(spec, &image.config)
+            .map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
+
         // The init may have been removed from the host. Its instances then run without one and have a note about it.
         let has_init = spec.init && !programs::is_init(&command[0]) && self.tools.init.exists();
-        // Without one `runc` checks it. The client of a run gets the init's report, and the exit code of a shell.
-        if !has_init && spec.microvm.is_none() || spec.attached().is_some() {
+
+        // In a container without an init, `runc` checks the program. The client of an attached run sees the init's
+        // report itself, and gets the exit code that a shell would give.
+        let is_checked_by_runc = !has_init && spec.microvm.is_none();
+        if is_checked_by_runc || spec.attached().is_some() {
             return Ok(has_init);
         }
+
         let env = oci_spec::environment(id, spec, &image.config);
         let path = env.get("PATH").map_or("", String::as_str);
         let cwd = Path::new(oci_spec::working_dir(spec, &image.config));
@@ -217,10 +226,18 @@ impl Host<'_> {
         }
         program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
             let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
-            invalid(&format!("{error}{hint}"))
+            StartError::new(Reason::CommandInvalid, &format!("{error}{hint}"))
         })?;
         Ok(has_init)
     }
+}
+
+fn root_failed(error: io::Error) -> StartError {
+    StartError::io("its root", &error)
+}
+
+fn files_failed(error: io::Error) -> StartError {
+    StartError::io("its files", &error)
 }
 
 /// Makes the directory of the bundle anew, with the container's files in `/etc`, and stores what the run starts with.
@@ -254,15 +271,21 @@ fn expand(
             Err(files::failed(&"the secrets are missing"))
         };
     };
-    let program =
-        |spec: &InstanceSpec| oci_spec::command(spec, &image.config).ok().map(|mut all| all.swap_remove(0));
-    let declared = program(spec);
+
+    let declared_program = program(spec, image);
     secrets.expand(spec).map_err(|error| files::failed(&error))?;
-    // Errors of the runtime name the program.
-    if program(spec) != declared {
+
+    // Errors of the runtime name the program, so they would show the secret.
+    if program(spec, image) != declared_program {
         return Err(StartError::new(Reason::CommandInvalid, &"the name of the program cannot hold a secret"));
     }
     Ok(())
+}
+
+/// The first word of the command that an instance runs.
+fn program(spec: &InstanceSpec, image: &UnpackedImage) -> Option<String> {
+    let mut command = oci_spec::command(spec, &image.config).ok()?;
+    Some(command.swap_remove(0))
 }
 
 /// The entry point of the image, if the command of the manifest replaces it.

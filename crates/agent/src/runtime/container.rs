@@ -227,33 +227,36 @@ impl Containers {
     }
 
     pub(super) fn get(&self, id: InstanceId) -> io::Result<Arc<Container>> {
-        let found = self.containers.lock().get(&id).cloned();
-        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the instance is not running"))
+        let container = self.containers.lock().get(&id).cloned();
+        container.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the instance is not running"))
     }
 
     /// The first process of an instance, also of one that is not adopted yet.
     pub(super) fn hold(&self, id: InstanceId) -> io::Result<Process> {
-        let process = read_pid(&self.pid_file(id, None)).map(Process::hold).transpose()?;
-        // Checked after the process is held: its id may have been reused before.
-        let process = process.filter(|process| self.cgroups.holds(id, process.pid()));
-        process.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the instance is not running"))
+        if let Some(pid) = read_pid(&self.pid_file(id, None)) {
+            let process = Process::hold(pid)?;
+            // The group is checked after the process is held, because its id may have been reused before.
+            if self.cgroups.holds(id, process.pid()) {
+                return Ok(process);
+            }
+        }
+        Err(io::Error::new(io::ErrorKind::NotFound, "the instance is not running"))
     }
 
     fn insert(&self, id: InstanceId, process: Process) -> Arc<Container> {
         let paths = self.paths.instance(id);
         let cgroups = self.cgroups.clone();
-        let (started, awaits_client, is_abandoned, is_stopped, exit_code) = <_>::default();
         let container = Arc::new(Container {
             process,
             id,
             paths,
             cgroups,
-            started,
-            awaits_client,
-            is_abandoned,
-            is_stopped,
+            started: OnceLock::new(),
+            awaits_client: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
             has_guest: OnceLock::new(),
-            exit_code,
+            exit_code: OnceCell::new(),
         });
         self.containers.lock().insert(id, Arc::clone(&container));
         container
@@ -315,9 +318,9 @@ impl Containers {
 
     /// Whether an instance that `counts` is such a writer.
     fn has_writer_that(&self, volume: VolumeId, counts: impl Fn(InstanceId) -> bool) -> bool {
-        self.paths
-            .on_disk()
-            .map_or(true, |all| all.into_iter().any(|id| self.is_writer(id, volume) && counts(id)))
+        // Without a list of the instances, any of them may be writing.
+        let Ok(instances) = self.paths.on_disk() else { return true };
+        instances.into_iter().any(|id| self.is_writer(id, volume) && counts(id))
     }
 
     /// [`Runtime::create`], with another specification of the container.
@@ -328,12 +331,16 @@ impl Containers {
         wrap: impl Wrap,
     ) -> Result<Created, StartError> {
         self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
-        let own = self.clone();
+
+        // `runc exec` needs the `config.json` with the secrets, and the shim of a microVM has its status beside it.
         let keeps_files = !parts.spec.secret_names.is_empty() || parts.spec.microvm.is_some();
         let attached = parts.spec.attached();
+
+        let own = self.clone();
         let prepared = tokio::task::spawn_blocking(move || own.host().write_bundle(id, parts, wrap)).await;
         let Bundle { is_complete, namespace, ids } =
             prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
+
         let created = conmon::create(&self.tools, &self.paths, id, self.log_limit, attached).await;
         let pid = created.map_err(|error| {
             let reason = match &error {
@@ -344,16 +351,17 @@ impl Containers {
             };
             StartError::new(reason, &error)
         })?;
-        self.insert(id, Process::hold(pid).map_err(|error| StartError::io("its process", &error))?);
+        let process = Process::hold(pid).map_err(|error| StartError::io("its process", &error))?;
+        self.insert(id, process);
+
+        // The container has its own mounts now. Those of the host go, because each slows down all later starts.
         if namespace.is_some() {
             user_namespaces::give_streams(pid, ids.uid)
                 .map_err(|error| StartError::io("its output", &error))?;
-            // The container has its own mount of its root. Each mount on the host slows down all later starts.
             for root in [self.paths.exposed_root(id), self.paths.instance(id).root] {
                 unmount(&root).map_err(|error| StartError::io("its root", &error))?;
             }
         }
-        // The container has its own mounts of the files now, but `runc exec` needs `config.json`, and a shim has its status there.
         if !keeps_files {
             unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
         }
@@ -375,12 +383,19 @@ impl Containers {
             Some(container) => container.exit_code().await,
             None => conmon::exit_code(&self.paths.instance(id)).await,
         };
-        if container.as_ref().is_some_and(|it| it.is_abandoned.load(Relaxed)) && code != Some(ExitCode(0)) {
+
+        let is_abandoned = container.as_ref().is_some_and(|container| container.is_abandoned.load(Relaxed));
+        if is_abandoned && code != Some(ExitCode(0)) {
             return Exit { reason: Reason::Killed, detail: "its client has left".into(), code };
         }
-        let started = self.started_with(id).filter(|_| container.as_deref().is_some_and(Container::is_young));
-        let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
-        let survivors = if started.is_some() { survivors } else { &[] };
+
+        // Hints about the command and about daemons apply only to an exit soon after the start.
+        let started = self.started_with(id);
+        let is_young = container.as_deref().is_some_and(Container::is_young);
+        let (survivors, replaced) = match &started {
+            Some(started) if is_young => (survivors, started.replaced.as_slice()),
+            _ => (&[][..], &[][..]),
+        };
         exit_reason::classify(Run { code, oom_kills, survived, survivors, replaced })
     }
 
@@ -410,18 +425,20 @@ impl Runtime for Containers {
         let text = self.runc(&["list", "--format", "json"]).await?;
         let listed: Option<Vec<Listed>> =
             serde_json::from_str(&text).map_err(|error| ToolError::new("runc list", &error))?;
-        let mut found = BTreeMap::new();
+
+        let mut instances = BTreeMap::new();
         for row in listed.unwrap_or_default() {
             let Ok(id) = row.id.parse() else { continue };
             // A container in state "created" was never started. It counts as ended and is removed.
-            let runs = row.status == "running" || row.status == "paused";
-            found.insert(id, runs && self.cgroups.holds(id, row.pid));
+            let is_running = row.status == "running" || row.status == "paused";
+            instances.insert(id, is_running && self.cgroups.holds(id, row.pid));
         }
+
         // The control group finds processes whose runtime state was lost.
         for id in self.cgroups.populated() {
-            found.entry(id).or_insert(false);
+            instances.entry(id).or_insert(false);
         }
-        Ok(found)
+        Ok(instances)
     }
 
     async fn create(&self, id: InstanceId, parts: Parts) -> Result<Created, StartError> {
@@ -435,16 +452,20 @@ impl Runtime for Containers {
             let isolated = self.tools.in_namespace(container.process.pid(), &nft, &rules).await;
             isolated.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
         }
+
         for mount in &spec.volumes {
-            let shares = mount.sharing.is_some().then(|| self.sharer_mark(id, mount.volume));
-            let mut marks = shares.into_iter().chain([self.writer_mark(id, mount.volume)]);
-            let marked = marks.try_for_each(|mark| std::fs::write(mark, ""));
-            marked.map_err(|error| StartError::io("its files", &error))?;
+            if mount.sharing.is_some() {
+                write_mark(&self.sharer_mark(id, mount.volume))?;
+            }
+            write_mark(&self.writer_mark(id, mount.volume))?;
         }
+
+        // The program of an attached run starts when its client has connected.
         if spec.attached().is_some() {
             container.await_client();
             return Ok(());
         }
+
         if spec.builds_for().is_some() {
             self.cgroups.set_idle(id);
         }
@@ -484,12 +505,14 @@ impl Runtime for Containers {
         let process = &container.process;
         let Stop { signal, grace, programs } = self.stop_settings(id, programs::of(process.pid()));
         let survivors = self.watch_survivors(id, process.pid()).await;
+
         container.is_stopped.store(true, Relaxed);
         process.signal(signal);
         if tokio::time::timeout(Duration::from(grace), process.ended()).await.is_err() {
             self.kill(id).await;
             return Some(exit_reason::killed_after_grace(&programs, signal, grace));
         }
+
         let survivors = survivors.get().map_or_else(|| container.survivors(), Vec::as_slice);
         exit_reason::cut_off(&programs, survivors, signal)
     }
@@ -520,17 +543,20 @@ impl Runtime for Containers {
         {
             tracing::debug!(instance = %id, %error, "runc delete");
         }
+
         futures_util::future::join_all(self.cgroups.subgroups(id).into_iter().map(cgroup::destroy)).await;
         kill_processes(&self.cgroups, id).await;
         // runc cannot remove a damaged state, for example after a power cut.
         remove_tree(&state).map_err(|error| ToolError::new("runtime state", &error))?;
         self.cgroups.remove(id).map_err(|error| ToolError::new("control group", &error))?;
+
         let own = self.paths.instance(id);
         unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
         unmount_all_in(&own.staged_mounts).map_err(|error| ToolError::new("volumes", &error))?;
         let exposed = user_namespaces::remove_exposed_root(&self.paths.exposed_root(id));
         exposed.map_err(|error| ToolError::new("unmount", &error))?;
         unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
+
         self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
         let left = vec![own.root, own.bundle];
         remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
@@ -563,13 +589,18 @@ impl Runtime for Containers {
                 let root = PathBuf::from(format!("/proc/{}/root", container.process.pid()));
                 let dir = bundle.clone();
                 let words = command.to_vec();
-                let process = move || session::process(&dir, &root, &words, terminal.as_ref());
-                let process = tokio::task::spawn_blocking(process).await?;
-                // Right before its group is made, which a later container with this id would lack.
+                let process = tokio::task::spawn_blocking(move || {
+                    session::process(&dir, &root, &words, terminal.as_ref())
+                })
+                .await?;
+
+                // This is checked right before the group is made: a later container with this id would lack the group.
                 self.check_started(id)?;
                 let (group, argument) = self.cgroups.subgroup(id, name)?;
                 runc.args(["--cgroup", &argument]);
-                Ok(Box::new(Session::start(runc, &id.to_string(), &bundle, &process?, group).await?))
+                let process = process?;
+                let session = Session::start(runc, &id.to_string(), &bundle, &process, group).await?;
+                Ok(Box::new(session))
             }
         }
     }
@@ -678,22 +709,35 @@ impl Runtime for Containers {
     }
 }
 
+fn write_mark(path: &Path) -> Result<(), StartError> {
+    std::fs::write(path, "").map_err(|error| StartError::io("its files", &error))
+}
+
 fn read_pid(file: &Path) -> Option<i32> {
     std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 /// What the network namespace of a process has received and sent, without loopback and the interfaces of a guest.
 fn traffic(pid: i32) -> (ByteSize, ByteSize) {
+    const RECEIVED_BYTES: usize = 0;
+    const SENT_BYTES: usize = 8;
+
     let table = kernel_file::read(format!("/proc/{pid}/net/dev"));
-    let column = |index: usize| {
-        let rows = table
-            .lines()
-            .filter_map(|line| line.split_once(':'))
-            .filter(|(name, _)| name.trim().starts_with("eth"));
-        let counts = rows.filter_map(|(_, row)| row.split_whitespace().nth(index)?.parse::<u64>().ok());
-        ByteSize::from_bytes(counts.sum())
-    };
-    (column(0), column(8))
+    (sum_of_column(&table, RECEIVED_BYTES), sum_of_column(&table, SENT_BYTES))
+}
+
+/// Adds up one column of `/proc/net/dev` over the Ethernet interfaces.
+fn sum_of_column(table: &str, column: usize) -> ByteSize {
+    let mut sum = 0;
+    for line in table.lines() {
+        if let Some((interface, counters)) = line.split_once(':')
+            && interface.trim().starts_with("eth")
+            && let Some(counter) = counters.split_whitespace().nth(column)
+        {
+            sum += counter.parse::<u64>().unwrap_or(0);
+        }
+    }
+    ByteSize::from_bytes(sum)
 }
 
 /// Kills all processes of the control group and waits until it is empty, for a limited time.

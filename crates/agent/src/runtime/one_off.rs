@@ -16,7 +16,7 @@ use holdfast_types::{
     ByteSize, DurationMs, InstanceId, MilliCpu, limits,
     microvm::MicroVm,
     plan::{InstanceSpec, Reason},
-    volume::{Mount, VolumePlan},
+    volume::VolumePlan,
 };
 use std::{net::Ipv6Addr, os::fd::OwnedFd, path::PathBuf, pin::pin, sync::Arc};
 use tokio::time::timeout;
@@ -148,19 +148,25 @@ impl OneOffs {
     ) -> OneOff {
         let image = Arc::new(UnpackedImage::of_directory(self.hypervisor.tools()));
         let (plan, bind) = volume.unzip();
-        // The tool's boot and its scratch space count for the tenant of the volume.
-        let label = |index| plan.and_then(|plan| plan.label.split('/').nth(index)).unwrap_or("holdfast");
+
+        // The tool's boot and its scratch space count for the tenant of the volume, whose label is `org/app/env/…`.
+        let mut label = plan.into_iter().flat_map(|plan| plan.label.split('/'));
+        let org = label.next().unwrap_or("holdfast");
+        let app = label.next().unwrap_or("holdfast");
+        let env = label.next().unwrap_or("holdfast");
+
         // `e2fsck` needs memory for the bitmaps of the file system.
         let memory = ByteSize::from_mib(256 + plan.map_or(0, |plan| plan.size.bytes() >> 32));
-        let spec = serde_json::json!({
-            "org": label(0), "app": label(1), "env": label(2), "process": "tool",
+        let json = serde_json::json!({
+            "org": org, "app": app, "env": env, "process": "tool",
             "env_id": plan.map_or(holdfast_types::EnvId::from_u128(0), |plan| plan.env),
             "image": {"reference": "", "digest": image.digest}, "command": command, "variables": {}, "ports": {},
             "memory": memory, "cpu": MilliCpu::new(500), "address": Ipv6Addr::LOCALHOST, "stop_grace": limits::STOP_GRACE,
             "volumes": Vec::from_iter(bind.iter().map(|bind| &bind.mount)), "microvm": microvm,
         });
         let spec =
-            serde_json::from_slice(spec.to_string().as_bytes()).expect("the other fields have defaults");
+            serde_json::from_slice(json.to_string().as_bytes()).expect("the other fields have defaults");
+
         let data = bind.map(|bind| bind.source).unwrap_or_default();
         OneOff { id, name, spec, image, secrets: None, config: None, data, limit: TOOL_TIMEOUT, piped: None }
     }
@@ -184,11 +190,12 @@ impl OneOffs {
         let memory = reservation.memory();
         let spec =
             Arc::new(InstanceSpec { memory, address: Ipv6Addr::LOCALHOST, init: true, run: None, ..spec });
-        let bind = |mount: &Mount| Bind { source: data.clone(), mount: mount.clone() };
+        let volumes =
+            spec.volumes.iter().map(|mount| Bind { source: data.clone(), mount: mount.clone() }).collect();
         let parts = Parts {
             reservation: reservation.clone(),
             layers: super::folders::Layers::new(),
-            volumes: spec.volumes.iter().map(bind).collect(),
+            volumes,
             spec: Arc::clone(&spec),
             image,
             secrets,
@@ -210,18 +217,23 @@ impl OneOffs {
         let OneOff { id, name, limit, .. } = one_off;
         let piped = one_off.piped.take();
         let spec = self.create(one_off, reservation).await?;
-        let cancelled = || OneOffError::NotRun("cancelled".into());
         let started =
             cancel.run_until_cancelled(self.runtime.start(id, &spec)).await.ok_or_else(cancelled)?;
         started.map_err(|error| OneOffError::NotRun(error.detail))?;
-        if let Some(Piped { command, stdin, stdout: piped }) = piped {
-            let start = |streams: Streams| {
-                let streams = streams.redirected(stdin, piped);
-                self.runtime.exec(id, Exec { name: "piped", command: &command, streams })
-            };
-            let ended = cancel.run_until_cancelled(run_command(name, start, limit)).await;
-            return ended.ok_or_else(cancelled)?.map_err(OneOffError::Failed);
+
+        if let Some(Piped { command, stdin, stdout }) = piped {
+            let running = run_command(
+                name,
+                |streams: Streams| {
+                    let streams = streams.redirected(stdin, stdout);
+                    self.runtime.exec(id, Exec { name: "piped", command: &command, streams })
+                },
+                limit,
+            );
+            let ended = cancel.run_until_cancelled(running).await.ok_or_else(cancelled)?;
+            return ended.map_err(|error| OneOffError::Failed(error.to_string()));
         }
+
         let ended = cancel.run_until_cancelled(timeout(limit.into(), self.runtime.wait(id))).await;
         let ended = ended.ok_or_else(cancelled)?;
         self.runtime.kill(id).await;
@@ -253,6 +265,10 @@ impl OneOffs {
         let removed = remove_trees(vec![self.paths.instance(id).dir]).await;
         removed.map_err(|error| ToolError::new("its directory", &error))
     }
+}
+
+fn cancelled() -> OneOffError {
+    OneOffError::NotRun("cancelled".into())
 }
 
 /// Whether the end of a microVM says nothing about the data that its command has read.

@@ -1,6 +1,6 @@
 //! Runs a probe or another command of the app in its instance, with a timeout, and keeps a part of its output.
 
-use crate::runtime::{Execution, Streams};
+use crate::runtime::{Execution, ExitCode, Streams};
 use holdfast_agent_host::{
     command::AGENT_COMMAND_TIMEOUT,
     tenant::{Slot, Tenant, TenantPool},
@@ -25,6 +25,25 @@ const OUTPUT_WAIT: Duration = Duration::from_millis(50);
 
 static SLOTS: LazyLock<TenantPool> = LazyLock::new(|| TenantPool::new("starting probes", PROBE_EXECS));
 
+/// A command has not succeeded. `output` is a part of what it printed, formatted as the end of a message.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("{name} could not be started: {error}")]
+    Io { name: String, error: io::Error },
+    #[error("the runtime has not started {name} within {limit}")]
+    StartTimedOut { name: String, limit: DurationMs },
+    #[error("{name} did not end within {limit:?} and was killed{output}")]
+    TimedOut { name: String, limit: Duration, output: String },
+    #[error("{name} ended with {code}{output}")]
+    Failed { name: String, code: ExitCode, output: String },
+}
+
+impl CommandError {
+    fn io(name: &str, error: io::Error) -> Self {
+        Self::Io { name: name.to_owned(), error }
+    }
+}
+
 /// Which part of a long output is kept.
 #[derive(Clone, Copy)]
 enum Keep {
@@ -47,7 +66,7 @@ pub(crate) async fn run<F: Future<Output = io::Result<Box<dyn Execution>>>>(
     tenant: &Tenant,
     start: impl FnOnce(Streams) -> F,
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<(), CommandError> {
     let slot = SLOTS.take(tenant.holders()).await;
     let timeouts = Timeouts { start: PROBE_EXEC_OVERHEAD_TIMEOUT, run: limit };
     supervise("the probe", start, timeouts, Keep::Start, Some(slot)).await
@@ -58,7 +77,7 @@ pub(crate) async fn run_command<F: Future<Output = io::Result<Box<dyn Execution>
     name: &str,
     start: impl FnOnce(Streams) -> F,
     limit: DurationMs,
-) -> Result<(), String> {
+) -> Result<(), CommandError> {
     let timeouts = Timeouts { start: AGENT_COMMAND_TIMEOUT, run: limit.into() };
     supervise(name, start, timeouts, Keep::End, None).await
 }
@@ -68,7 +87,7 @@ pub(crate) async fn run_step<F: Future<Output = io::Result<Box<dyn Execution>>>>
     name: &str,
     start: impl FnOnce(Streams) -> F,
     limit: DurationMs,
-) -> Result<(), String> {
+) -> Result<(), CommandError> {
     let timeouts = Timeouts { start: AGENT_COMMAND_TIMEOUT, run: limit.into() };
     supervise(name, start, timeouts, Keep::Start, None).await
 }
@@ -79,34 +98,43 @@ async fn supervise<F>(
     timeouts: Timeouts,
     keep: Keep,
     start_slot: Option<Slot>,
-) -> Result<(), String>
+) -> Result<(), CommandError>
 where
     F: Future<Output = io::Result<Box<dyn Execution>>>,
 {
-    let Timeouts { start: start_limit, run: limit } = timeouts;
-    let broken = |error: io::Error| format!("{name} could not be started: {error}");
-    let (reader, writer) = io::pipe().map_err(broken)?;
-    let output = Output::collect(reader.into(), keep).map_err(broken)?;
-    let stdout = writer.try_clone().map_err(broken)?.into();
+    let (reader, writer) = io::pipe().map_err(|error| CommandError::io(name, error))?;
+    let output = Output::collect(reader.into(), keep).map_err(|error| CommandError::io(name, error))?;
+    let stdout = writer.try_clone().map_err(|error| CommandError::io(name, error))?;
+    let streams = Streams::Pipes { stdin: None, stdout: stdout.into(), stderr: writer.into() };
+
     // The timeout of the probe does not include the start, which can be slow on a busy host.
-    let started =
-        timeout(start_limit.into(), start(Streams::Pipes { stdin: None, stdout, stderr: writer.into() }))
-            .await;
-    let started = started.map_err(|_| format!("the runtime has not started {name} within {start_limit}"))?;
-    let mut execution = started.map_err(broken)?;
+    let Ok(started) = timeout(timeouts.start.into(), start(streams)).await else {
+        return Err(CommandError::StartTimedOut { name: name.to_owned(), limit: timeouts.start });
+    };
+    let mut execution = started.map_err(|error| CommandError::io(name, error))?;
     drop(start_slot);
-    let ended = timeout(limit, execution.wait()).await;
+
+    // Dropping the execution kills a program that still runs.
+    let ended = timeout(timeouts.run, execution.wait()).await;
     drop(execution);
+
     match ended {
-        Err(_) => Err(format!("{name} did not end within {limit:?} and was killed{}", output.end().await)),
-        Ok(Err(error)) => Err(broken(error)),
         Ok(Ok(code)) if code.is_success() => Ok(()),
-        Ok(Ok(code)) => Err(format!("{name} ended with {code}{}", output.end().await)),
+        Ok(Ok(code)) => Err(CommandError::Failed { name: name.to_owned(), code, output: output.end().await }),
+        Ok(Err(error)) => Err(CommandError::io(name, error)),
+        Err(_) => Err(CommandError::TimedOut {
+            name: name.to_owned(),
+            limit: timeouts.run,
+            output: output.end().await,
+        }),
     }
 }
 
 /// A part of a program's output. The rest is read and dropped, so that the program is never blocked.
-struct Output(Arc<Mutex<Vec<u8>>>, tokio::task::JoinHandle<()>);
+struct Output {
+    collected: Arc<Mutex<Vec<u8>>>,
+    reading: tokio::task::JoinHandle<()>,
+}
 
 impl Output {
     fn collect(reader: OwnedFd, keep: Keep) -> io::Result<Self> {
@@ -127,22 +155,22 @@ impl Output {
                 }
             }
         });
-        Ok(Self(collected, reading))
+        Ok(Self { collected, reading })
     }
 
     /// The output, formatted as the end of a message.
     async fn end(mut self) -> String {
         // Another process of the program may keep the pipe open.
-        let _ = timeout(OUTPUT_WAIT, &mut self.1).await;
-        let text = self.0.lock();
-        let text = String::from_utf8_lossy(&text).trim().replace('\n', "; ");
+        let _ = timeout(OUTPUT_WAIT, &mut self.reading).await;
+        let bytes = self.collected.lock();
+        let text = String::from_utf8_lossy(&bytes).trim().replace('\n', "; ");
         if text.is_empty() { text } else { format!(": {text}") }
     }
 }
 
 impl Drop for Output {
     fn drop(&mut self) {
-        self.1.abort();
+        self.reading.abort();
     }
 }
 
@@ -166,7 +194,9 @@ mod tests {
 
     async fn probe(app: &str, seconds: u64) -> Result<(), String> {
         let program: Box<dyn Execution> = Box::new(Sleep(Duration::from_secs(seconds)));
-        run(&Tenant::new("probes", app, "prod"), |_| async { Ok(program) }, Duration::from_secs(7200)).await
+        run(&Tenant::new("probes", app, "prod"), |_| async { Ok(program) }, Duration::from_secs(7200))
+            .await
+            .map_err(|error| error.to_string())
     }
 
     #[tokio::test(start_paused = true)]

@@ -25,7 +25,7 @@ use holdfast_types::{
     registry::{Credential, login_name},
     secret_file, secret_reference,
 };
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Identifies the secrets of an instance: one version of those of its environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,9 +66,8 @@ impl Secrets {
         node: NodeId,
         link: Arc<dyn ControlLink>,
     ) -> Result<Self, DiskError> {
-        let open = |dir: &Path| SealedStore::open(Arc::clone(disk), dir.to_owned(), node, &OsRandom);
-        let copies = open(&paths.sealed)?;
-        let logins = open(&paths.logins)?;
+        let copies = SealedStore::open(Arc::clone(disk), paths.sealed.clone(), node, &OsRandom)?;
+        let logins = SealedStore::open(Arc::clone(disk), paths.logins.clone(), node, &OsRandom)?;
         Ok(Self { link, copies: Arc::new(copies), logins: Arc::new(logins) })
     }
 
@@ -82,7 +81,7 @@ impl Secrets {
         spec: &InstanceSpec,
     ) -> Result<Option<SecretsFile>, StartError> {
         let Some(id) = SecretsId::of(id, spec) else { return Ok(None) };
-        let why = match self.stored(id).await? {
+        let copy_error = match self.stored(id).await? {
             Ok(Some(secrets)) => return Ok(Some(secrets)),
             Ok(None) => None,
             Err(error) => {
@@ -90,14 +89,19 @@ impl Secrets {
                 Some(error.to_string())
             }
         };
+
         let fetched = self.link.secrets(id.env, id.version).await.map_err(|error| {
-            let before = why.map_or(String::new(), |why| format!("{why}; "));
+            let before = copy_error.map(|why| format!("{why}; ")).unwrap_or_default();
             failed(&format!("{before}version {} of the secrets cannot be fetched: {error}", id.version))
         })?;
-        // The answer also has those of other instances on this node.
-        let own = fetched.secrets.into_iter();
-        let own = own.filter(|(name, _)| spec.secret_names.is_empty() || spec.secret_names.contains(name));
-        let secrets = SecretsFile(own.map(|(name, value)| (name, value.reveal().to_owned())).collect());
+
+        // The answer also has the secrets of other instances on this node.
+        let needed = fetched
+            .secrets
+            .into_iter()
+            .filter(|(name, _)| spec.secret_names.is_empty() || spec.secret_names.contains(name));
+        let secrets = SecretsFile(needed.map(|(name, value)| (name, value.reveal().to_owned())).collect());
+
         let copies = Arc::clone(&self.copies);
         let copy = secrets.text();
         let stored = blocking(move || copies.put(id, &copy, &OsRandom)).await?;
@@ -137,8 +141,12 @@ impl Secrets {
 
     async fn stored(&self, id: SecretsId) -> Result<Result<Option<SecretsFile>, SealedError>, StartError> {
         let copies = Arc::clone(&self.copies);
-        let parse = |text: String| secret_file::parse(&text).map(SecretsFile).ok_or(SealedError::Damaged);
-        blocking(move || copies.get(id)?.map(parse).transpose()).await
+        blocking(move || {
+            let Some(text) = copies.get(id)? else { return Ok(None) };
+            let values = secret_file::parse(&text).ok_or(SealedError::Damaged)?;
+            Ok(Some(SecretsFile(values)))
+        })
+        .await
     }
 
     /// The login for an instance's image, if its org has one. If no server answers, the last one is used.
@@ -148,7 +156,8 @@ impl Secrets {
         let id = SecretsId::of_login(id, spec);
         let request = self.link.registry_login(spec.env_id, &registry);
         let answer = tokio::time::timeout(CREDENTIALS_FETCH_TIMEOUT.into(), request).await;
-        let work = move || match answer {
+
+        let login = tokio::task::spawn_blocking(move || match answer {
             Ok(Ok(answer)) => {
                 let text = serde_json::to_string(&answer.login).expect("two texts");
                 if let Err(error) = logins.put(id, &text, &OsRandom) {
@@ -157,9 +166,12 @@ impl Secrets {
                 }
                 answer.login
             }
-            Ok(Err(_)) | Err(_) => serde_json::from_str(&logins.get(id).ok()??).ok()?,
-        };
-        tokio::task::spawn_blocking(work).await.ok()?
+            Ok(Err(_)) | Err(_) => {
+                let Ok(Some(stored)) = logins.get(id) else { return None };
+                serde_json::from_str(&stored).ok()?
+            }
+        });
+        login.await.ok()?
     }
 
     /// Deletes the copies that no instance of this plan needs.

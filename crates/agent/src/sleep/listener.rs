@@ -37,9 +37,6 @@ type Plans = watch::Receiver<Option<Arc<NodePlan>>>;
 
 /// Listens from the first plan that has an instance, whose address names both sockets.
 pub(crate) async fn run(sleepers: Arc<Sleepers>, mut plans: Plans) {
-    let network_of = |plan: &Option<Arc<NodePlan>>| {
-        Some(node_network(plan.as_ref()?.instances.values().next()?.spec.address))
-    };
     let edges = plans.clone();
     let mut network = None;
     loop {
@@ -58,6 +55,12 @@ pub(crate) async fn run(sleepers: Arc<Sleepers>, mut plans: Plans) {
             _ = listen => {}
         }
     }
+}
+
+/// The network of this node, as the address of any instance in the plan shows it.
+fn network_of(plan: &Option<Arc<NodePlan>>) -> Option<u64> {
+    let instance = plan.as_ref()?.instances.values().next()?;
+    Some(node_network(instance.spec.address))
 }
 
 async fn retrying<F: Future<Output = io::Result<()>>>(listen: impl Fn() -> F) {
@@ -86,9 +89,10 @@ async fn local(sleepers: &Arc<Sleepers>, network: u64) -> io::Result<()> {
 }
 
 async fn remote(sleepers: &Arc<Sleepers>, network: u64, mut plans: Plans) -> io::Result<()> {
-    let has_edges =
-        |plan: &Option<Arc<NodePlan>>| plan.as_ref().is_some_and(|plan| !plan.remote.edges.is_empty());
-    plans.wait_for(has_edges).await.expect("the agent has the sender");
+    let plan_with_edges =
+        plans.wait_for(|plan| plan.as_ref().is_some_and(|plan| !plan.remote.edges.is_empty()));
+    plan_with_edges.await.expect("the agent has the sender");
+
     let socket = TcpSocket::new_v6()?;
     socket.set_reuseaddr(true)?;
     // Accepted connections inherit these two.
@@ -98,16 +102,19 @@ async fn remote(sleepers: &Arc<Sleepers>, network: u64, mut plans: Plans) -> io:
     SockRef::from(&socket).set_freebind_v6(true)?;
     socket.bind((Ipv6Addr::from_bits(u128::from(network) << 64 | 1), WAKE_PORT).into())?;
     let listener = socket.listen(HOLDS_MAX as u32)?;
-    let is_edge =
-        |from: IpAddr| plans.borrow().iter().flat_map(|plan| &plan.remote.edges).any(|edge| *edge == from);
+
     let mut holds = JoinSet::new();
     loop {
         match listener.accept().await {
-            Ok((edge, from)) if is_edge(from.ip()) => admit(&mut holds, sleepers, edge),
+            Ok((edge, from)) if is_edge(&plans, from.ip()) => admit(&mut holds, sleepers, edge),
             Ok(_) => {}
             Err(_) => sleep(ACCEPT_RETRY).await,
         }
     }
+}
+
+fn is_edge(plans: &Plans, address: IpAddr) -> bool {
+    plans.borrow().as_ref().is_some_and(|plan| plan.remote.edges.iter().any(|edge| *edge == address))
 }
 
 /// Serves a connection, unless there are too many.

@@ -73,15 +73,19 @@ struct Env {
 
 impl Env {
     fn activity(&self, pressure: Option<Reason>) -> Activity {
-        let any = |test: fn(&Member) -> bool| self.members.values().any(test);
         Activity {
             is_held: self.holds > 0,
-            has_new_instance: any(|it| it.stage == Stage::New),
-            is_failing: any(|it| it.stage == Stage::Failing),
-            is_starting: any(|it| it.has_memory && (it.stage == Stage::New || it.is_waking())),
-            has_processes: any(|it| it.has_memory),
+            has_new_instance: self.has_member(|member| member.stage == Stage::New),
+            is_failing: self.has_member(|member| member.stage == Stage::Failing),
+            is_starting: self
+                .has_member(|member| member.has_memory && (member.stage == Stage::New || member.is_waking())),
+            has_processes: self.has_member(|member| member.has_memory),
             might_not_wake: pressure.is_some(),
         }
+    }
+
+    fn has_member(&self, test: impl Fn(&Member) -> bool) -> bool {
+        self.members.values().any(test)
     }
 
     fn admits(&self, id: InstanceId) -> bool {
@@ -92,7 +96,7 @@ impl Env {
     fn answer(&self) -> WakeAnswer {
         match &self.grant {
             None => WakeAnswer::Awake,
-            Some(grant) if grant.phase == Phase::Awake && !self.members.values().any(Member::is_waking) => {
+            Some(grant) if grant.phase == Phase::Awake && !self.has_member(Member::is_waking) => {
                 WakeAnswer::Awake
             }
             Some(grant) if grant.is_refused => WakeAnswer::PoolFull,
@@ -139,6 +143,7 @@ impl Sleepers {
         if !plan.sleep.envs.get(&spec.env_id).is_some_and(|env| env.instances.contains_key(&id)) {
             return;
         }
+
         let hold = self.hold(spec.env_id);
         self.state.lock().pool.adopt(spec.env_id, id, memory);
         self.change(spec.env_id, |env| {
@@ -153,9 +158,11 @@ impl Sleepers {
     /// Puts a plan into effect, before supervisors follow it. `last` gives the last report about an instance.
     pub(crate) fn follow(&self, plan: &Arc<NodePlan>, last: impl Fn(InstanceId) -> Option<Change>) {
         let mut state = self.state.lock();
-        if state.plan.replace(Arc::clone(plan)).is_some_and(|before| Arc::ptr_eq(&before, plan)) {
+        let previous = state.plan.replace(Arc::clone(plan));
+        if previous.is_some_and(|previous| Arc::ptr_eq(&previous, plan)) {
             return;
         }
+
         for (id, planned) in &plan.sleep.envs {
             state.envs.entry(*id).or_default().send_modify(|env| {
                 env.members.retain(|id, _| planned.instances.contains_key(id));
@@ -201,9 +208,9 @@ impl Sleepers {
     /// Whether there is memory for the cap that an instance has in this plan.
     pub(crate) fn may_grow(&self, plan: &Arc<NodePlan>, id: InstanceId) -> bool {
         let state = self.state.lock();
-        let is_known =
+        let follows_plan =
             plan.sleep.envs.is_empty() || state.plan.as_ref().is_some_and(|own| Arc::ptr_eq(own, plan));
-        is_known && state.pool.may_grow(&plan.sleep, plan.instances[&id].spec.env_id, id)
+        follows_plan && state.pool.may_grow(&plan.sleep, plan.instances[&id].spec.env_id, id)
     }
 
     /// Whether an instance cannot start because the pool is full.
@@ -248,6 +255,7 @@ impl Sleepers {
     fn decide(&self, state: &mut State) {
         let State { plan: Some(plan), pool, envs, due, counts, pressure } = state else { return };
         let mut next = pool.step(&plan.sleep, |id| envs[&id].borrow().activity(*pressure), now());
+
         envs.retain(|id, env| {
             let grant = pool.grant(*id);
             if env.borrow().grant.as_ref() != grant {
@@ -259,9 +267,14 @@ impl Sleepers {
             }
             grant.is_some() || env.borrow().holds > 0
         });
+
         let is_over = !pool.fits(&plan.sleep);
-        self.is_over.send_if_modified(|known| std::mem::replace(known, is_over) != is_over);
-        if std::mem::replace(due, next) != next {
+        self.is_over.send_if_modified(|current| {
+            let was_over = std::mem::replace(current, is_over);
+            was_over != is_over
+        });
+        if *due != next {
+            *due = next;
             self.rescheduled.notify_one();
         }
     }
@@ -269,10 +282,14 @@ impl Sleepers {
 
 impl SleepCounts {
     fn note(&mut self, env: EnvId, before: Option<&Grant>, after: Option<&Grant>) {
-        let Some((before, after)) = before.zip(after) else { return };
-        self.refusals += u64::from(after.is_refused && !before.is_refused);
+        let (Some(before), Some(after)) = (before, after) else { return };
+        if after.is_refused && !before.is_refused {
+            self.refusals += 1;
+        }
         if before.phase != after.phase {
-            self.wakes += u64::from(after.phase == Phase::Awake);
+            if after.phase == Phase::Awake {
+                self.wakes += 1;
+            }
             tracing::debug!(%env, phase = ?after.phase, "environment");
         }
     }

@@ -66,8 +66,20 @@ impl Member {
         matches!(self.stage, Stage::Waking { .. })
     }
 
+    /// Whether it is to start after this process has woken.
+    fn waits_for(&self, process: &Name) -> bool {
+        !self.is_waking() || self.order.depends_on.contains(process)
+    }
+
+    /// Whether it goes on waiting for a process that has started and is slow to become ready.
+    fn needs_ready(&self, process: &Name) -> bool {
+        self.waits_for(process) && !self.order.needs_only_started.contains(process)
+    }
+
     fn note(&mut self, change: &Change) {
-        self.has_memory &= *change != Change::Stopped;
+        if *change == Change::Stopped {
+            self.has_memory = false;
+        }
         self.stage = match (change, self.stage) {
             (_, Stage::Done | Stage::Run) => return,
             (
@@ -132,28 +144,27 @@ impl Sleeper {
     /// Waits until the processes that it depends on have woken. Any other instance than a waking one waits for all
     /// processes, so that it finds the environment as if it never slept.
     pub(crate) async fn turn_to_start(&self) {
-        let waking = |env: &Env| {
-            Vec::from_iter(env.members.values().filter(|it| it.is_waking()).map(|it| it.process.clone()))
-        };
-        let depends = |own: &Member, name: &Name| !own.is_waking() || own.order.depends_on.contains(name);
-        let all = self.wait_until(|env, own| !waking(env).iter().any(|name| depends(own, name)));
-        if timeout(limits::STARTED_DEPENDENCY_WAIT.into(), all).await.is_err() {
-            let needs = |own: &Member, name: &Name| {
-                depends(own, name) && !own.order.needs_only_started.contains(name)
-            };
-            self.wait_until(|env, own| !waking(env).iter().any(|name| needs(own, name))).await;
+        let all_awake = self.wait_until(|env, own| {
+            !env.has_member(|other| other.is_waking() && own.waits_for(&other.process))
+        });
+        if timeout(limits::STARTED_DEPENDENCY_WAIT.into(), all_awake).await.is_ok() {
+            return;
         }
+        self.wait_until(|env, own| {
+            !env.has_member(|other| other.is_waking() && own.needs_ready(&other.process))
+        })
+        .await;
     }
 
     /// Waits until the processes that depend on it have stopped.
     pub(crate) async fn turn_to_stop(&self) {
-        let is_needed = |env: &Env| {
-            let own = env.members.get(&self.id).map(|own| &own.process);
-            own.is_some_and(|own| {
-                env.members.values().any(|it| it.has_memory && it.order.depends_on.contains(own))
-            })
-        };
-        let _left_the_plan = self.seen.clone().wait_for(|env| !is_needed(env)).await.is_err();
+        let _left_the_plan = self.seen.clone().wait_for(|env| !self.has_dependents(env)).await.is_err();
+    }
+
+    /// Whether an instance that may be running depends on the process of this one.
+    fn has_dependents(&self, env: &Env) -> bool {
+        let Some(own) = env.members.get(&self.id) else { return false };
+        env.has_member(|other| other.has_memory && other.order.depends_on.contains(&own.process))
     }
 
     /// Whether the instance has to stop and give its memory back.
@@ -200,7 +211,11 @@ impl Sleeper {
     }
 
     fn change(&self, change: impl FnOnce(&mut Member)) {
-        self.sleepers.change(self.env, |env| _ = env.members.entry(self.id).and_modify(change));
+        self.sleepers.change(self.env, |env| {
+            if let Some(own) = env.members.get_mut(&self.id) {
+                change(own);
+            }
+        });
     }
 
     /// Never returns for an instance that has left the plan. Its supervisor gets another goal then.

@@ -103,14 +103,16 @@ impl Journal {
     ) -> Result<Self, JournalError> {
         let slot = Slot::open(disk, dir, "reports")?;
         let (mut book, is_damaged) = read(&slot, now)?;
+
         // The new boot id is stored together with the reports about instances that ended with the host. If the agent
         // crashes before that, the next one reports them.
         let is_new_boot = matches!((&book.boot, &boot), (Some(before), Some(now)) if before != now);
-        let is_noted = book.boot == boot;
+        let is_boot_stored = book.boot == boot;
         book.boot = boot;
         for account in book.instances.values_mut() {
             account.durable = account.sequence;
         }
+
         let journal = Self {
             book: Mutex::new(book),
             slot: Mutex::new(slot),
@@ -119,7 +121,7 @@ impl Journal {
             is_new_boot,
         };
         journal.ready.notify_one();
-        if !is_noted {
+        if !is_boot_stored {
             journal.dirty.notify_one();
         }
         if is_damaged && let Err(error) = journal.store() {
@@ -226,15 +228,17 @@ impl Journal {
     /// Durable reports that are not confirmed, oldest first for each instance.
     pub(crate) fn unconfirmed(&self) -> Vec<Transition> {
         let book = self.book.lock();
-        let all = book.instances.values().flat_map(|account| {
-            account.pending.iter().filter(|report| report.sequence <= account.durable).enumerate()
-        });
-        let mut all: Vec<_> = all.collect();
-        if all.len() > limits::REPORT_BATCH {
-            // Instances take turns, so that those which flap cannot fill every batch.
-            all.sort_by_key(|(turn, _)| *turn);
+        let mut queued = Vec::new();
+        for account in book.instances.values() {
+            let durable = account.pending.iter().filter(|report| report.sequence <= account.durable);
+            queued.extend(durable.enumerate());
         }
-        all.into_iter().take(limits::REPORT_BATCH).map(|(_, report)| report.clone()).collect()
+
+        // Instances take turns, so that those which flap cannot fill every batch.
+        if queued.len() > limits::REPORT_BATCH {
+            queued.sort_by_key(|(position, _)| *position);
+        }
+        queued.into_iter().take(limits::REPORT_BATCH).map(|(_, report)| report.clone()).collect()
     }
 
     /// Removes confirmed reports. Returns their number.
@@ -267,18 +271,11 @@ impl Journal {
 /// Reads the stored form. Also returns whether reports were lost.
 fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
     let mut is_damaged = false;
+
     // Each iteration except the last moves one of the slot's two files aside.
     let mut book = loop {
         let loaded = match slot.load() {
-            Ok(None) => {
-                break Book {
-                    version: VERSION,
-                    floor: 0,
-                    boot: None,
-                    reports_to: None,
-                    instances: BTreeMap::new(),
-                };
-            }
+            Ok(None) => break Book::empty(),
             Ok(Some(loaded)) => loaded,
             Err(damaged @ SlotError::Damaged { .. }) => {
                 tracing::error!(error = %damaged, "reports are lost");
@@ -287,6 +284,7 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
             }
             Err(error) => return Err(error),
         };
+
         is_damaged |= loaded.fallback.is_some();
         match serde_json::from_slice::<Book>(&loaded.bytes) {
             Ok(book) if book.version == VERSION => break book,
@@ -301,6 +299,8 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
         }
         is_damaged = true;
     };
+
+    // The lost reports may have used higher sequence numbers, but none as high as the time in milliseconds.
     if is_damaged {
         book.floor = book.floor.max(now.as_ms());
         tracing::warn!(
@@ -313,6 +313,10 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
 }
 
 impl Book {
+    fn empty() -> Self {
+        Self { version: VERSION, floor: 0, boot: None, reports_to: None, instances: BTreeMap::new() }
+    }
+
     fn account(&mut self, id: InstanceId) -> &mut Account {
         let account = self.instances.entry(id).or_default();
         account.sequence = account.sequence.max(self.floor);

@@ -70,8 +70,10 @@ impl PlanStore {
 
     /// The name of the stored plan. Without one it has only the cluster that enrolled the node.
     pub(crate) fn held(&self) -> PlanVersion {
-        let none = || PlanVersion { cluster: self.cluster.clone(), ..PlanVersion::default() };
-        self.current().map_or_else(none, |plan| plan.name())
+        match self.current() {
+            Some(plan) => plan.name(),
+            None => PlanVersion { cluster: self.cluster.clone(), ..PlanVersion::default() },
+        }
     }
 
     /// Checks and stores a plan. Returns `None` if it is the stored one.
@@ -90,18 +92,20 @@ impl PlanStore {
 fn check(plan: &NodePlan) -> Result<(), Refusal> {
     let mut addresses = BTreeSet::new();
     for (id, planned) in &plan.instances {
-        let why = problem(&planned.spec)
-            .or_else(|| (!addresses.insert(planned.spec.address)).then_some("has a duplicate address"));
-        if let Some(why) = why {
+        if let Some(why) = problem(&planned.spec) {
             return Err(Refusal::Invalid { instance: *id, why });
+        }
+        if !addresses.insert(planned.spec.address) {
+            return Err(Refusal::Invalid { instance: *id, why: "has a duplicate address" });
         }
     }
     Ok(())
 }
 
 fn problem(spec: &InstanceSpec) -> Option<&'static str> {
-    let is_invalid_name = |name: &String| name.is_empty() || name.contains(['=', '\0']);
-    let all_text = spec.command.iter().chain(&spec.args).chain(spec.variables.values());
+    let mut all_text = spec.command.iter().chain(&spec.args).chain(spec.variables.values());
+    let probe_port = spec.health.as_ref().and_then(|health| health.port.as_ref());
+
     if !is_usable(spec.address) {
         Some("has an invalid address")
     } else if !(limits::MEMORY_MIN..=limits::MEMORY_MAX).contains(&spec.memory) {
@@ -110,16 +114,11 @@ fn problem(spec: &InstanceSpec) -> Option<&'static str> {
         || spec.variables.len() > limits::ARGUMENTS
     {
         Some("has too many arguments or variables")
-    } else if spec.variables.keys().any(is_invalid_name) {
+    } else if spec.variables.keys().any(|name| name.is_empty() || name.contains(['=', '\0'])) {
         Some("has a variable whose name is empty or contains '=' or a zero byte")
-    } else if all_text.into_iter().any(|text| text.contains('\0')) {
+    } else if all_text.any(|text| text.contains('\0')) {
         Some("has a zero byte in its command or variables")
-    } else if spec
-        .health
-        .iter()
-        .filter_map(|health| health.port.as_ref())
-        .any(|port| !spec.ports.contains_key(port))
-    {
+    } else if probe_port.is_some_and(|port| !spec.ports.contains_key(port)) {
         Some("has a probe for a port that it does not have")
     } else {
         None

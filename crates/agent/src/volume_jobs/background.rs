@@ -17,16 +17,17 @@ pub(crate) const POLL: Duration = Duration::from_millis(250);
 /// The threads of backups, verifications and restores. They have a low priority for processor and disk, and share
 /// nothing with those that renew leases and run probes.
 pub(super) static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
-    // Not relative to the current priority: these threads start each other.
-    let lower = || {
-        if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
-            tracing::debug!(%error, "cannot lower thread priority");
-        }
-    };
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(2).thread_name("volume-jobs").on_thread_start(lower).enable_all();
+    builder.worker_threads(2).thread_name("volume-jobs").on_thread_start(lower_thread_priority).enable_all();
     builder.build().expect("threads can be started")
 });
+
+fn lower_thread_priority() {
+    // Not relative to the current priority: these threads start each other.
+    if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
+        tracing::debug!(%error, "cannot lower thread priority");
+    }
+}
 
 /// Runs long work that blocks, at a low priority.
 pub(crate) async fn background<T: Send + 'static>(

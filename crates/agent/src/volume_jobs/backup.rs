@@ -44,77 +44,106 @@ pub(super) async fn run(
     cancel: &CancellationToken,
 ) -> Result<(), RecordError> {
     volume.set_activity(Some("backing up".into()));
-    let made = back_up(volume, task, database, cancel).await;
-    if made.is_err() && cancel.is_cancelled() {
+    let outcome = back_up(volume, task, database, cancel).await;
+    if outcome.is_err() && cancel.is_cancelled() {
         return Ok(());
     }
-    volume.context.jobs.backups.add(made.as_ref().err());
-    let BackupOutcome { backup, listed, warning, repository } = match made {
-        Ok(made) => made,
-        Err(error) => {
-            tracing::warn!(volume = %volume.id, %error, "backup failed");
-            let result = task.map(|task| (task, TaskResult::Failed(error.text())));
-            let record = move |record: &mut Record| {
-                record.jobs.schedule.backup.fail(SystemClock.now());
-                record.jobs.repository.needs_repair |= matches!(error, Failed::Repository(_));
-                record.report.backup_failure = Some(error.report());
-            };
-            return finish(volume, result, record).await;
-        }
+
+    volume.context.jobs.backups.add(outcome.as_ref().err());
+    let BackupOutcome { backup, listed, warning, repository } = match outcome {
+        Ok(outcome) => outcome,
+        Err(error) => return record_failure(volume, task, error).await,
     };
     tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, "backed up");
-    let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
     let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
-    let policy = volume.plan.borrow().backup.clone();
-    let wanted = wanted(volume);
-    let failure = warning.clone();
-    let series = archive_state::current(volume);
-    let record = move |record: &mut Record| {
-        archive_state::report_end(record, series.as_ref());
-        // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
-        let attempts = &mut record.jobs.schedule.backup;
-        attempts.complete(attempts.completed.filter(|_| task.is_some()).unwrap_or(backup.at));
-        reconcile(record, listed);
-        let report = &mut record.report;
-        let upkeep = &mut record.jobs.repository;
-        upkeep.manual.retain(|id| report.backups.iter().any(|backup| backup.id == *id));
-        upkeep.manual.extend(task.map(|_| backup.id.clone()));
-        report.backups.push(backup);
-        upkeep.expired.extend(retention::expired_backups(
-            &report.backups,
-            policy.as_ref(),
-            &upkeep.manual,
-            &wanted,
-        ));
-        report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
-        // Otherwise the alert would end with each backup, and begin again with its prune.
-        if !upkeep.has_prune_failed {
-            report.backup_failure = failure;
-        }
-    };
-    finish(volume, result, record).await?;
-    if let Some(pruned) = prune(volume, &repository).await.filter(|_| !cancel.is_cancelled()) {
+    record_backup(volume, task, backup, listed, warning.clone()).await?;
+
+    // The backup is recorded by now, so a failure to remove old data cannot lose it.
+    if let Some(pruned) = prune(volume, &repository).await
+        && !cancel.is_cancelled()
+    {
         record_prune(volume, pruned, warning).await?;
     }
     if let Err(error) = prune_wal(volume, &repository).await {
         tracing::warn!(volume = %volume.id, %error, "cannot remove expired WAL; retrying after the next backup");
     }
-    if cancel.is_cancelled() { Ok(()) } else { inherited_backups::prune(volume, cancel).await }
+    if !cancel.is_cancelled() {
+        inherited_backups::prune(volume, cancel).await?;
+    }
+    Ok(())
+}
+
+async fn record_failure(volume: &Arc<Volume>, task: Option<u64>, error: Failed) -> Result<(), RecordError> {
+    tracing::warn!(volume = %volume.id, %error, "backup failed");
+    let result = task.map(|task| (task, TaskResult::Failed(error.text())));
+    finish(volume, result, move |record| {
+        record.jobs.schedule.backup.fail(SystemClock.now());
+        record.jobs.repository.needs_repair |= matches!(error, Failed::Repository(_));
+        record.report.backup_failure = Some(error.report());
+    })
+    .await
+}
+
+/// Adds a new backup to the report, and takes those out that have expired with it.
+async fn record_backup(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    backup: Backup,
+    listed: Listing,
+    warning: Option<Failure>,
+) -> Result<(), RecordError> {
+    let is_manual = task.is_some();
+    let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
+    let policy = volume.plan.borrow().backup.clone();
+    let needed = needed_for_restores(volume);
+    let series = archive_state::current(volume);
+
+    finish(volume, result, move |record| {
+        archive_state::report_end(record, series.as_ref());
+
+        // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
+        let attempts = &mut record.jobs.schedule.backup;
+        match attempts.completed {
+            Some(last_completed) if is_manual => attempts.complete(last_completed),
+            _ => attempts.complete(backup.at),
+        }
+
+        reconcile(record, listed);
+        let report = &mut record.report;
+        let upkeep = &mut record.jobs.repository;
+        upkeep.manual.retain(|id| report.backups.iter().any(|backup| backup.id == *id));
+        if is_manual {
+            upkeep.manual.insert(backup.id.clone());
+        }
+        report.backups.push(backup);
+
+        let expired = retention::expired_backups(&report.backups, policy.as_ref(), &upkeep.manual, &needed);
+        upkeep.expired.extend(expired);
+        report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
+
+        // Otherwise the alert would end with each backup, and begin again with its prune.
+        if !upkeep.has_prune_failed {
+            report.backup_failure = warning;
+        }
+    })
+    .await
 }
 
 /// Removes the expired WAL of a database, once the report no longer promises it.
 async fn prune_wal(volume: &Arc<Volume>, repository: &Repository) -> Result<(), Failed> {
     let plan = volume.plan.borrow().clone();
     let record = volume.record();
-    // By the backup before the newest, so that one pause or one wrong clock expires nothing.
-    let (Some(_), Some(policy), [.., before, newest]) =
-        (plan.database, plan.backup, &record.report.backups[..])
-    else {
+    if plan.database.is_none() {
         return Ok(());
-    };
+    }
+    let Some(policy) = plan.backup else { return Ok(()) };
+    let [.., before, newest] = &record.report.backups[..] else { return Ok(()) };
+
+    // By the backup before the newest, so that one pause or one wrong clock expires nothing.
     let since = before.at.min(newest.at).minus(policy.wal_span());
     let kept_from = record.report.archive.kept_from.max(Some(since)).min(Some(newest.at));
     volume.update(move |record| record.report.archive.kept_from = kept_from).await?;
+
     let open = record.report.archive.open.or(Some(newest.at.as_ms()));
     repository.call(move |repository| repository.prune_wal(since, open)).await
 }
@@ -125,25 +154,24 @@ async fn record_prune(
     pruned: Result<Vec<String>, Failed>,
     warning: Option<Failure>,
 ) -> Result<(), RecordError> {
-    let record = move |record: &mut Record| {
+    let update = volume.update(move |record| {
         let upkeep = &mut record.jobs.repository;
         upkeep.has_prune_failed = pruned.is_err();
-        record.report.backup_failure = match pruned {
+        match pruned {
             Ok(forgotten) => {
                 upkeep.expired.retain(|id| !forgotten.contains(id));
                 upkeep.pruned = Some(SystemClock.now());
-                warning
+                record.report.backup_failure = warning;
             }
             Err(error) => {
                 upkeep.needs_repair |= matches!(error, Failed::Repository(_));
-                Some(
-                    Failed::from(format!("the backup was made, but removing old ones failed: {error}"))
-                        .report(),
-                )
+                let failure =
+                    Failed::from(format!("the backup was made, but removing old ones failed: {error}"));
+                record.report.backup_failure = Some(failure.report());
             }
-        };
-    };
-    volume.update(record).await
+        }
+    });
+    update.await
 }
 
 /// Compares the report with what the repository has.
@@ -160,8 +188,8 @@ async fn back_up(
     database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<BackupOutcome, Failed> {
+    // The repository is opened first, so that the app is not disturbed for a store that cannot be used.
     let when_gone = if task.is_some() { WhenGone::StartAgain } else { WhenGone::Fail };
-    // First, so that the app is not disturbed for a store that cannot be used.
     let repository = Repository::open_to_write(volume, when_gone, cancel).await?;
     if volume.record().jobs.repository.needs_repair {
         volume.set_activity(Some("repairing the repository".into()));
@@ -169,15 +197,17 @@ async fn back_up(
         tracing::warn!(volume = %volume.id, damaged, "removed damaged files from the repository");
         volume.update(|record| record.jobs.repository.needs_repair = false).await?;
     }
-    // Before the upload, so that nothing can fail between that and its record.
+
+    // It is listed before the upload, so that nothing can fail between the upload and its record.
     let listed = repository.list().await?;
     let series = archive_state::for_backup(volume, repository.url()).await?;
     let snapshot = snapshots_and_commands::take_for_backup(volume, database).await?;
     let wal = series.map(|series| series.start_of_backup(SystemClock.now().plus(DurationMs::from_ms(1))));
+
     let own = Arc::clone(volume);
     let plan = volume.plan.borrow().clone();
     let at = snapshot.taken.at;
-    let copy = repository.call(move |repository| {
+    let upload = repository.call(move |repository| {
         let image = &own.context.pool.snapshot_path(own.id, holdfast_pool::Snapshot::Backup);
         let source = holdfast_restic::Source {
             image,
@@ -191,7 +221,9 @@ async fn back_up(
         };
         repository.back_up(&source, &progress(&own, "backing up"))
     });
-    let backup = copy.await;
+    let backup = upload.await;
+
+    // The snapshot is removed also if the upload has failed.
     let own = Arc::clone(volume);
     let removed = blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Backup));
     if let Err(error) = removed.await {
@@ -203,28 +235,31 @@ async fn back_up(
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.
 async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<Vec<String>, Failed>> {
     let upkeep = volume.record().jobs.repository.clone();
-    let wanted = wanted(volume);
+    let needed = needed_for_restores(volume);
     let mut forget = upkeep.expired;
-    forget.retain(|id| !wanted.iter().any(|prefix| id.starts_with(prefix)));
-    let is_time =
-        upkeep.pruned.is_none_or(|at| remaining(at, VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
-    let is_due = forget.len() >= if is_time { 1 } else { VOLUME_PRUNE_BATCH };
+    forget.retain(|id| !needed.iter().any(|prefix| id.starts_with(prefix)));
+
+    let has_interval_passed =
+        upkeep.pruned.is_none_or(|last| remaining(last, VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
+    let smallest_batch = if has_interval_passed { 1 } else { VOLUME_PRUNE_BATCH };
+    let is_due = forget.len() >= smallest_batch;
     if !is_due && !upkeep.has_prune_failed {
         return None;
     }
+
     volume.set_activity(Some("removing old backups".into()));
     Some(repository.call(move |repository| repository.prune(&forget).map(|()| forget)).await)
 }
 
 /// The ids, or their beginnings, of backups that volumes of this node are still to be made from.
-fn wanted(volume: &Volume) -> Vec<String> {
-    let plan = volume.context.plans.borrow().clone();
-    let id = |origin: &Origin| match origin {
-        Origin::Backup { id, .. } => Some(id.clone()),
-        _ => None,
-    };
-    plan.iter()
-        .flat_map(|plan| plan.volumes.values())
-        .filter_map(|planned| id(planned.origin.as_ref()?))
-        .collect()
+fn needed_for_restores(volume: &Volume) -> Vec<String> {
+    let Some(plan) = volume.context.plans.borrow().clone() else { return Vec::new() };
+
+    let mut ids = Vec::new();
+    for planned in plan.volumes.values() {
+        if let Some(Origin::Backup { id, .. }) = &planned.origin {
+            ids.push(id.clone());
+        }
+    }
+    ids
 }

@@ -52,6 +52,17 @@ impl Default for Copies {
     }
 }
 
+/// Why a node does not begin a copy.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("its node does not have the volume yet")]
+    NoVolume,
+    #[error("its node runs {0}; wait for one to finish")]
+    NodeBusy(holdfast_rt::OverShare),
+    #[error("another copy of the volume is running; wait for it")]
+    AlreadyRunning,
+}
+
 /// The one copy of a volume, until it is dropped.
 struct Running {
     all: Arc<Mutex<BTreeSet<VolumeId>>>,
@@ -82,15 +93,18 @@ impl Copies {
                     client.answer_copy(&request, frames).await
                 }
                 (running, _) => {
-                    let (outcome, frames) = mpsc::channel(1);
+                    let (sender, frames) = mpsc::channel(1);
                     let work = async {
-                        let last = match running {
+                        let last_frame = match running {
                             Ok(running) => copy_in(&running.volume, &client, &request).await,
-                            Err(why) => Frame::Refused(why),
+                            Err(refusal) => Frame::Refused(refusal.to_string()),
                         };
-                        let _client_has_left = { outcome }.send(last).await;
+                        let _client_has_left = sender.send(last_frame).await;
+                        drop(sender);
                     };
-                    tokio::join!(client.answer_copy(&request, volume_copy::encode(frames)), work).0
+                    let answer = client.answer_copy(&request, volume_copy::encode(frames));
+                    let (answered, ()) = tokio::join!(answer, work);
+                    answered
                 }
             };
             if let Err(error) = answered {
@@ -99,16 +113,14 @@ impl Copies {
         });
     }
 
-    fn begin(&self, volumes: &Volumes, id: VolumeId) -> Result<Running, String> {
-        let volume = volumes.get(id).ok_or("its node does not have the volume yet")?;
+    fn begin(&self, volumes: &Volumes, id: VolumeId) -> Result<Running, Refusal> {
+        let volume = volumes.get(id).ok_or(Refusal::NoVolume)?;
         let tenant = Tenant::of_volume(&volume.plan.borrow());
-        let slot = self.slots.try_take_nested(tenant.holders());
-        let slot = slot.map_err(|over| format!("its node runs {over}; wait for one to finish"))?;
-        if self.volumes.lock().insert(id) {
-            Ok(Running { all: Arc::clone(&self.volumes), volume, _slot: slot })
-        } else {
-            Err("another copy of the volume is running; wait for it".into())
+        let slot = self.slots.try_take_nested(tenant.holders()).map_err(Refusal::NodeBusy)?;
+        if !self.volumes.lock().insert(id) {
+            return Err(Refusal::AlreadyRunning);
         }
+        Ok(Running { all: Arc::clone(&self.volumes), volume, _slot: slot })
     }
 }
 
@@ -154,14 +166,18 @@ fn in_guest(
         }
         run.await.map_err(|_| OneOffError::Failed(format!("no data has passed for {GUEST_COPY_STALL}")))
     });
-    // A pipe breaks if the tool has failed, and that says why.
-    let passed = io::copy(&mut from, &mut to)
-        .map(drop)
-        .or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) });
+
+    let passed = match io::copy(&mut from, &mut to) {
+        Ok(_) => Ok(()),
+        // A pipe breaks if the tool has failed, and that says why.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) => Err(error),
+    };
     drop((from, to));
     if passed.is_err() {
         cancel.cancel();
     }
+
     let ended = tasks.block_on(ended)?;
     passed.and(ended.map_err(io::Error::other))
 }
@@ -188,6 +204,7 @@ fn copy_out(
             pool.mount_restored(volume.id)
         }
     };
+
     let packed = dir.map_err(io::Error::other).and_then(|dir| match dir {
         Some(dir) => archive::pack(&open_top(&dir)?, path.as_ref(), to),
         None => {
@@ -197,6 +214,7 @@ fn copy_out(
             in_guest(volume, tasks, Image::Copy(volume.id), piped, from, to)
         }
     });
+
     if let Err(error) = pool.delete(Image::Copy(volume.id)) {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the copy's snapshot; retrying later");
     }
@@ -207,12 +225,13 @@ fn copy_out(
 async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -> Frame {
     let claim = match volume.claim_for_copy().await {
         Ok(claim) => claim,
-        Err(why) => return Frame::Refused(why),
+        Err(error) => return Frame::Refused(error.to_string()),
     };
     let input = match client.copy_input(request).await {
         Ok(input) => input,
         Err(error) => return Frame::Refused(error.to_string()),
     };
+
     let dir = claim.data();
     let path = request.path.clone();
     let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
@@ -226,11 +245,14 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
             let piped = Piped { command, stdin: Some(stdin.into()), stdout: None };
             return in_guest(&own, &tasks, own.id.into(), piped, from, to);
         }
+
         let top = open_top(&dir)?;
         holdfast_guest::shared::ownership::note_copy(&top);
         let unpacked = archive::unpack(from, &top, path.as_ref(), owners);
         unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
     });
+
+    // A volume that was revoked meanwhile has cut the input short, so that is the error to show.
     match (stored.await, volume.blocker()) {
         (_, Some(blocker)) => Frame::Failed(blocker.detail),
         (Err(why), None) => Frame::Failed(why),

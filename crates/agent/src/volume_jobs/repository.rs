@@ -8,7 +8,7 @@ use super::{
 use crate::volumes::Volume;
 use holdfast_agent_host::blocking::blocking;
 use holdfast_restic::{SealedWal, WalChunk};
-use holdfast_types::volume::{Backup, BackupStore};
+use holdfast_types::volume::{Backup, BackupStore, RepositoryAccess};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -54,15 +54,12 @@ impl Repository {
         let access = store::get(volume).await?;
         let cancel = cancel.clone();
         let passwords = match url {
-            Some(url) => {
-                let earlier = access.earlier.iter().find(|it| it.url == url).map(|it| it.passwords.clone());
-                let own = (url == access.repository).then(|| vec![access.password.clone()]);
-                [access.source_passwords.clone(), own.or(earlier).unwrap_or_default()].concat()
-            }
+            Some(url) => passwords_for(&access, url),
             None => vec![access.password.clone()],
         };
         let url = url.unwrap_or(&access.repository).to_owned();
-        let work = move || {
+
+        background(move || {
             let mut failure = Failed::from(NO_PASSWORD);
             for password in passwords {
                 let store = BackupStore { url: url.clone(), password, variables: access.variables.clone() };
@@ -75,6 +72,7 @@ impl Repository {
                     }
                     Err(error) => error,
                 };
+
                 failure = to_failure(&error, &store);
                 // With a damaged key file beside the others, a wrong password looks like damage.
                 if !error.is_damage() && !matches!(error, holdfast_restic::Error::WrongPassword { .. }) {
@@ -82,8 +80,8 @@ impl Repository {
                 }
             }
             Err(failure)
-        };
-        background(work).await
+        })
+        .await
     }
 
     /// Opens the volume's own repository, and creates it if it is new.
@@ -93,23 +91,17 @@ impl Repository {
         cancel: &CancellationToken,
     ) -> Result<Self, Failed> {
         let _one_creates = volume.jobs.opening.lock().await;
-        let known = volume
-            .record()
-            .report
-            .backups
-            .last()
-            .filter(|_| when_gone == WhenGone::Fail)
-            .map(|last| last.repository.clone());
+        let mut required_url = None;
+        if when_gone == WhenGone::Fail {
+            required_url = volume.record().report.backups.last().map(|last| last.repository.clone());
+        }
+
         let open = move |url: &str, store: &BackupStore, runtime, cancel| {
-            if known.as_deref() != Some(url) {
-                return holdfast_restic::Repository::open_or_init(url, store, runtime, cancel);
+            if required_url.as_deref() == Some(url) {
+                holdfast_restic::Repository::open(url, store, runtime, cancel).map_err(explain_if_gone)
+            } else {
+                holdfast_restic::Repository::open_or_init(url, store, runtime, cancel)
             }
-            holdfast_restic::Repository::open(url, store, runtime, cancel).map_err(|error| match error {
-                holdfast_restic::Error::NoRepository { url } => {
-                    holdfast_restic::Error::Store { url, why: GONE.into() }
-                }
-                error => error,
-            })
         };
         Self::open(volume, None, open, cancel).await
     }
@@ -143,6 +135,27 @@ impl Repository {
         let opened = Arc::clone(&self.opened);
         let store = Arc::clone(&self.store);
         background(move || work(&opened).map_err(|error| to_failure(&error, &store))).await
+    }
+}
+
+/// The passwords that may open the repository at `url`, in the order in which they are tried.
+fn passwords_for(access: &RepositoryAccess, url: &str) -> Vec<String> {
+    let mut passwords = access.source_passwords.clone();
+    if url == access.repository {
+        passwords.push(access.password.clone());
+    } else if let Some(earlier) = access.earlier.iter().find(|earlier| earlier.url == url) {
+        passwords.extend_from_slice(&earlier.passwords);
+    }
+    passwords
+}
+
+/// Tells the user what to do about a repository that had backups and is not there.
+fn explain_if_gone(error: holdfast_restic::Error) -> holdfast_restic::Error {
+    match error {
+        holdfast_restic::Error::NoRepository { url } => {
+            holdfast_restic::Error::Store { url, why: GONE.into() }
+        }
+        error => error,
     }
 }
 

@@ -100,7 +100,9 @@ async fn restore_volume(
     let mut damage = Damage::default();
     match (&restored, series) {
         (Ok(()), _) => {}
-        (Err(Failed::Repository(_) | Failed::Content(_)), _) => _ = damage.backups.insert(id),
+        (Err(Failed::Repository(_) | Failed::Content(_)), _) => {
+            damage.backups.insert(id);
+        }
         (Err(Failed::Wal(end, _)), Some(series)) => damage.add_break(WalBreak { series, end: *end }),
         // What an earlier attempt has found is still true.
         (Err(_), _) => damage = volume.record().report.damage.clone(),
@@ -135,20 +137,21 @@ async fn find(
 
     let id = wanted.id.to_owned();
     let cluster = wanted.cluster.map(str::to_owned);
-    let found = repository.call(move |repository| {
-        let found = match id.as_str() {
+    let lookup = repository.call(move |repository| {
+        let backup = match id.as_str() {
             PREFERRED_BACKUP => repository.find_preferred(cluster.as_deref()),
             id => repository.find(id, cluster.as_deref()),
         };
-        match found {
+        match backup {
+            Ok(backup) => Ok(Ok(backup)),
             // The repository is there, so a backup that it lacks is lost, and not out of reach.
             Err(error @ holdfast_restic::Error::NoBackup { .. }) => {
                 Ok(Err(Failed::Repository(error.to_string())))
             }
-            found => found.map(Ok),
+            Err(error) => Err(error),
         }
     });
-    let backup = found.await??;
+    let backup = lookup.await??;
     Ok((repository, backup))
 }
 
@@ -165,26 +168,29 @@ pub(crate) async fn fill(
     if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
         return Err(format!("backup {name} is not a volume backup: its image has {size}").into());
     }
+
     let own = Arc::clone(volume);
     let backup = backup.clone();
     let filled = repository.call(move |repository| {
         // Under an operator's requirement the host reads no backup, whatever its tags say.
         let is_for_guests = repository.is_guest_written(&backup)? || own.plan.borrow().microvm.is_some();
-        let write = |file: &File| {
+        let created = own.context.pool.create_filled(image, size, |file: &File| {
             let path = format!("/proc/self/fd/{}", file.as_raw_fd());
             if is_for_guests && let Err(error) = holdfast_pool::mark(file) {
                 return Err(holdfast_restic::Error::Image { path, why: error.to_string() });
             }
             repository.restore(&backup, Path::new(&path), &progress(&own, activity))
-        };
-        match own.context.pool.create_filled(image, size, write) {
+        });
+
+        // The outer error is that of the repository, and the inner one that of the pool.
+        match created {
             Ok(restored) => restored.map(Ok),
-            Err(error) => Ok(Err(error)),
+            Err(pool_error) => Ok(Err(pool_error)),
         }
     });
-    filled
-        .await?
-        .map_err(|error| format!("cannot restore backup {name} ({size}) on this node: {error}").into())
+
+    let created = filled.await?;
+    created.map_err(|error| format!("cannot restore backup {name} ({size}) on this node: {error}").into())
 }
 
 /// An id as restic shows it.

@@ -18,21 +18,28 @@ const HANDOVER_SNAPSHOT_AGE: DurationMs = DurationMs::from_secs(24 * 3600);
 /// The backups of a volume: those that this agent or the log has recorded, unless they are gone from the repository.
 /// Any other snapshot in it is ignored. Backups in earlier repositories stay until they expire.
 pub(super) fn reconcile(
-    known: &[Backup],
+    reported: &[Backup],
     Listing { url, backups: listed, recorded }: Listing,
 ) -> Vec<Backup> {
-    let kept = known.iter().filter_map(|backup| match listed.iter().find(|found| found.id == backup.id) {
-        // The store was moved, and the copy is not proven. An id is a hash of the whole backup.
-        Some(found) if backup.repository != url => Some(found),
-        Some(_) => Some(backup),
-        None => (backup.repository != url).then_some(backup),
-    });
-    let mut all: Vec<Backup> = kept.cloned().collect();
-    let is_forgotten =
-        |found: &Backup| recorded.contains(&found.id) && known.iter().all(|it| it.id != found.id);
-    for found in listed.into_iter().filter(is_forgotten) {
-        let after = all.iter().rposition(|other| other.at <= found.at);
-        all.insert(after.map_or(0, |index| index + 1), found);
+    let mut all = Vec::new();
+    for backup in reported {
+        let is_elsewhere = backup.repository != url;
+        match listed.iter().find(|stored| stored.id == backup.id) {
+            // The store was moved, and the copy is not proven. An id is a hash of the whole backup.
+            Some(stored) if is_elsewhere => all.push(stored.clone()),
+            Some(_) => all.push(backup.clone()),
+            None if is_elsewhere => all.push(backup.clone()),
+            None => {}
+        }
+    }
+
+    // The log may have backups that the record of this agent lacks.
+    for stored in listed {
+        let is_reported = reported.iter().any(|backup| backup.id == stored.id);
+        if recorded.contains(&stored.id) && !is_reported {
+            let previous = all.iter().rposition(|other| other.at <= stored.at);
+            all.insert(previous.map_or(0, |index| index + 1), stored);
+        }
     }
     all
 }
@@ -51,11 +58,15 @@ pub(super) fn expired_backups(
 
 /// The numbers of snapshots from before hand-overs that are too many or too old.
 pub(super) fn expired_snapshots(all: &[Snapshot], now: Timestamp) -> Vec<u32> {
-    let newest_first = all.iter().rev().filter(|snapshot| snapshot.before_release.is_some()).enumerate();
-    let is_expired = |(newer, snapshot): &(usize, &Snapshot)| {
-        *newer >= HANDOVER_SNAPSHOTS || now.since(snapshot.at) > HANDOVER_SNAPSHOT_AGE
-    };
-    newest_first.filter(is_expired).map(|(_, snapshot)| snapshot.number).collect()
+    let newest_first = all.iter().rev().filter(|snapshot| snapshot.before_release.is_some());
+
+    let mut expired = Vec::new();
+    for (newer_count, snapshot) in newest_first.enumerate() {
+        if newer_count >= HANDOVER_SNAPSHOTS || now.since(snapshot.at) > HANDOVER_SNAPSHOT_AGE {
+            expired.push(snapshot.number);
+        }
+    }
+    expired
 }
 
 /// Drops the oldest results beyond the limit. A task that is still planned keeps its result, or it would run again.

@@ -10,12 +10,12 @@ use super::{
     tasks::open_tasks,
     verify,
 };
-use crate::volumes::{RecordError, Volume, job_record::Schedule};
+use crate::volumes::{RecordError, Volume};
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     Timestamp,
-    volume::{RepositoryAccess, Task, VolumePlan},
+    volume::{RepositoryAccess, Task, VolumePlan, VolumeReport},
 };
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -104,37 +104,25 @@ struct Planner {
 
 impl Planner {
     async fn next(&mut self, volume: &Arc<Volume>, plan: &VolumePlan) -> Next {
-        let job = |task| match task {
-            Task::Backup => Some(Job::Backup),
-            Task::Verify => Some(Job::Verify),
-            Task::Snapshot | Task::DeleteSnapshot(_) => None,
-        };
-        let task = open_tasks(plan, &volume.record()).find_map(|(number, task)| Some((number, job(task)?)));
-        if let Some((number, job)) = task {
+        if let Some((number, job)) = next_task(volume, plan) {
             // The job may find another store.
             self.refreshed = None;
             return Next::Run(job, Some(number));
         }
-        let refresh = Duration::from(VOLUME_STORE_REFRESH);
-        let Some(policy) = &plan.backup else { return Next::Wait(refresh) };
-        if self.refreshed.is_none_or(|at| at.elapsed() >= refresh) {
+
+        let refresh_interval = Duration::from(VOLUME_STORE_REFRESH);
+        let Some(policy) = &plan.backup else { return Next::Wait(refresh_interval) };
+        if self.refreshed.is_none_or(|refreshed| refreshed.elapsed() >= refresh_interval) {
             self.refresh(volume).await;
         }
+
         let record = volume.record();
         let repository = self.store.as_ref().map(|store| store.repository.clone());
-        let facts = ScheduleInput {
-            policy,
-            report: &record.report,
-            repository: repository.as_deref(),
-            now: SystemClock.now(),
-        };
+        let now = SystemClock.now();
+        let facts = ScheduleInput { policy, report: &record.report, repository: repository.as_deref(), now };
+
         // After an upgrade, a proof would hold up the first base backup from which the new WAL can be replayed.
-        let awaits_archive =
-            plan.database.is_some()
-                && record.report.archive == <_>::default()
-                && record.report.backups.last().is_some_and(|it| {
-                    remaining(it.at.plus(it.took), VOLUME_BACKUP_WRITER_WAIT, facts.now) > NOW
-                });
+        let awaits_archive = plan.database.is_some() && is_archive_about_to_begin(&record.report, now);
         match record.jobs.schedule.next(facts) {
             None => Next::Wait(POLL * 4),
             Some((Job::Verify, NOW)) if awaits_archive => Next::Wait(POLL),
@@ -144,28 +132,27 @@ impl Planner {
                 self.deferred = None;
                 Next::Run(job, None)
             }
-            Some((_, wait)) => Next::Wait(refresh.min(wait.into())),
+            Some((_, wait)) => Next::Wait(refresh_interval.min(wait.into())),
         }
     }
 
     /// Fetches the store, which also keeps its copy fresh. Failed jobs are due again if it has changed.
     async fn refresh(&mut self, volume: &Arc<Volume>) {
-        let store = store::get(volume).await.ok().map(|it| RepositoryAccess {
-            recorded: Vec::new(),
-            earlier: Vec::new(),
-            ..it
-        });
+        let store = match store::get(volume).await {
+            Ok(access) => Some(RepositoryAccess { recorded: Vec::new(), earlier: Vec::new(), ..access }),
+            Err(_) => None,
+        };
+
         if store.is_some() && store != self.store {
             let retry = volume.update(|record| {
-                let Schedule { backup, verify, .. } = &mut record.jobs.schedule;
-                for (at, _) in [&mut backup.failed, &mut verify.failed].into_iter().flatten() {
-                    *at = Timestamp::ZERO;
-                }
+                record.jobs.schedule.backup.retry_at_once();
+                record.jobs.schedule.verify.retry_at_once();
             });
             if let Err(error) = retry.await {
                 tracing::warn!(volume = %volume.id, %error, "cannot reschedule failed backups");
             }
         }
+
         self.store = store;
         self.refreshed = Some(Instant::now());
     }
@@ -174,12 +161,35 @@ impl Planner {
     fn waits_for_writer(&mut self, volume: &Volume, plan: &VolumePlan) -> bool {
         let has_commands = !plan.snapshot.before.is_empty() || !plan.snapshot.after.is_empty();
         let is_first = volume.record().report.backups.is_empty() && !volume.jobs.has_slept.load(Relaxed);
+        let is_first_writer_planned = is_first && (plan.writer.is_some() || !plan.sharers.is_empty());
         let is_starting = !volume.is_writer_ready()
-            && (snapshots_and_commands::writer(volume).is_some()
-                || is_first && (plan.writer.is_some() || !plan.sharers.is_empty()));
-        let limit = Duration::from(VOLUME_BACKUP_WRITER_WAIT);
-        (has_commands || is_first)
-            && is_starting
-            && self.deferred.get_or_insert_with(Instant::now).elapsed() < limit
+            && (snapshots_and_commands::writer(volume).is_some() || is_first_writer_planned);
+        let needs_writer = has_commands || is_first;
+        if !needs_writer || !is_starting {
+            return false;
+        }
+
+        let waiting_since = self.deferred.get_or_insert_with(Instant::now);
+        waiting_since.elapsed() < Duration::from(VOLUME_BACKUP_WRITER_WAIT)
     }
+}
+
+/// The first open task that asks for a backup or a verification, with its number.
+fn next_task(volume: &Volume, plan: &VolumePlan) -> Option<(u64, Job)> {
+    let record = volume.record();
+    for (number, task) in open_tasks(plan, &record) {
+        match task {
+            Task::Backup => return Some((number, Job::Backup)),
+            Task::Verify => return Some((number, Job::Verify)),
+            Task::Snapshot | Task::DeleteSnapshot(_) => {}
+        }
+    }
+    None
+}
+
+/// Whether nothing is archived yet, and the newest backup has ended only a short while ago.
+fn is_archive_about_to_begin(report: &VolumeReport, now: Timestamp) -> bool {
+    let Some(newest) = report.backups.last() else { return false };
+    let ended_at = newest.at.plus(newest.took);
+    report.archive == Default::default() && remaining(ended_at, VOLUME_BACKUP_WRITER_WAIT, now) > NOW
 }

@@ -49,6 +49,13 @@ impl Attempts {
         let wait = Backoff::new(first, longest.min(every)).nth_wait(count.saturating_sub(1));
         Some(remaining(at, wait, now))
     }
+
+    /// Makes a failed job due.
+    pub(super) fn retry_at_once(&mut self) {
+        if let Some((failed_at, _)) = &mut self.failed {
+            *failed_at = Timestamp::ZERO;
+        }
+    }
 }
 
 impl Schedule {
@@ -80,9 +87,12 @@ impl Schedule {
         let Some(newest) = report.backups.last() else {
             return Some(remaining(used_since, VOLUME_FIRST_BACKUP_DELAY.min(policy.every), now));
         };
+
         let has_moved = repository.is_some_and(|url| url != newest.repository);
-        let last = self.backup.completed.filter(|_| !has_moved);
-        Some(last.map_or(NOW, |last| remaining(last, policy.every, now)))
+        match self.backup.completed {
+            Some(last) if !has_moved => Some(remaining(last, policy.every, now)),
+            _ => Some(NOW),
+        }
     }
 
     fn next_verification(
@@ -97,20 +107,24 @@ impl Schedule {
         if let Some(wait) = self.verify.retry(every, now) {
             return Some(wait);
         }
+
         // This keeps verifications right after backups, however those were delayed.
         let proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
         let is_overdue = proven.is_none_or(|proven| newest.at.since(proven.at) >= every);
         let has_failed = report.verify_failure.is_some() || report.archive.gap.is_some();
         let is_urgent = self.has_new_backup(report) && (is_overdue || has_failed);
-        let last = self.verify.completed.filter(|_| !is_urgent);
-        Some(last.map_or(NOW, |last| remaining(last, every, now)))
+        match self.verify.completed {
+            Some(last) if !is_urgent => Some(remaining(last, every, now)),
+            _ => Some(NOW),
+        }
     }
 }
 
 /// Archived WAL is of no use without a base backup.
 fn needs_base_backup(report: &VolumeReport) -> bool {
-    let has_base = |series| report.backups.iter().any(|it| it.wal.is_some_and(|wal| wal.series == series));
-    report.archive.open.is_some_and(|series| !has_base(series))
+    let Some(series) = report.archive.open else { return false };
+    let has_base = report.backups.iter().any(|backup| backup.wal.is_some_and(|wal| wal.series == series));
+    !has_base
 }
 
 /// What is left of a span that began at `since`. Nothing if the clock was set back by more than a correction.

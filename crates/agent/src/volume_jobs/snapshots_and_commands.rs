@@ -14,7 +14,7 @@ use super::{
 use crate::{
     runtime::{Exec, timed_command},
     volumes::{
-        Attachment, Record, Volume, millis, runs_commands,
+        Attachment, Volume, millis, runs_commands,
         snapshot_record::Purpose,
         snapshots::{self, TakenSnapshot},
     },
@@ -104,16 +104,24 @@ async fn run_commands_before_sleep(volume: &Arc<Volume>, instance: InstanceId) {
 pub(crate) fn writer(volume: &Volume) -> Option<InstanceId> {
     let sharers = volume.plan.borrow().sharers.clone();
     let plan = volume.context.plans.borrow().clone();
-    let is_chosen = |id: &InstanceId| {
-        let planned = plan.as_ref().and_then(|plan| plan.instances.get(id));
-        planned.is_some_and(|it| it.spec.run.is_none() && runs_commands(&it.spec, volume.id))
-            && volume.context.runtime.has_processes(*id)
-    };
-    if !volume.context.runtime.has_exclusive_writer(volume.id) {
-        return sharers.into_iter().find(is_chosen);
+    let runtime = &volume.context.runtime;
+
+    if runtime.has_exclusive_writer(volume.id) {
+        let record = volume.record();
+        let last = record.writer.as_ref()?;
+        let is_running_app = last.spec.run.is_none() && runtime.has_processes(last.id);
+        return is_running_app.then_some(last.id);
     }
-    let last = volume.record().writer.as_ref().filter(|last| last.spec.run.is_none())?.id;
-    volume.context.runtime.has_processes(last).then_some(last)
+
+    let plan = plan?;
+    for id in sharers {
+        let Some(planned) = plan.instances.get(&id) else { continue };
+        if planned.spec.run.is_none() && runs_commands(&planned.spec, volume.id) && runtime.has_processes(id)
+        {
+            return Some(id);
+        }
+    }
+    None
 }
 
 /// Does the next task or expiry. Returns whether there was one.
@@ -125,11 +133,15 @@ async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
         snapshots::reconcile(volume).await?;
         return Ok(true);
     }
-    let is_mine = |(_, task): &(u64, Task)| matches!(task, Task::Snapshot | Task::DeleteSnapshot(_));
-    match open_tasks(&plan, &record).find(is_mine) {
+
+    let next_task =
+        open_tasks(&plan, &record).find(|(_, task)| matches!(task, Task::Snapshot | Task::DeleteSnapshot(_)));
+    match next_task {
         Some((task, Task::DeleteSnapshot(number))) => {
-            let result = delete(volume, number).await.map(|()| TaskResult::Snapshot(number));
-            let result = result.unwrap_or_else(|error| TaskResult::Failed(error.text()));
+            let result = match delete(volume, number).await {
+                Ok(()) => TaskResult::Snapshot(number),
+                Err(error) => TaskResult::Failed(error.text()),
+            };
             finish(volume, Some((task, result)), |_| ()).await?;
         }
         Some((task, _)) => take(volume, task).await?,
@@ -146,13 +158,14 @@ async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
 
 async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
     let record = volume.record();
-    let kept = record.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
-    if kept >= limits::VOLUME_SNAPSHOTS {
+    let count = record.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
+    if count >= limits::VOLUME_SNAPSHOTS {
         let text = format!(
-            "the volume has {kept} snapshots, the maximum; delete one with `holdfast volumes snapshot NAME --delete N`"
+            "the volume has {count} snapshots, the maximum; delete one with `holdfast volumes snapshot NAME --delete N`"
         );
         return Ok(finish(volume, Some((task, TaskResult::Failed(text))), |_| ()).await?);
     }
+
     let number = snapshots::begin(volume, Purpose::Task(task)).await?;
     let taken = with_commands(volume, holdfast_pool::Snapshot::Numbered(number)).await;
     let result = match &taken {
@@ -162,11 +175,12 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
         }
         Err(error) => TaskResult::Failed(error.text()),
     };
-    let record = move |record: &mut Record| match taken {
+
+    let recorded = finish(volume, Some((task, result)), move |record| match taken {
         Ok(outcome) => snapshots::add(record, number, &outcome.taken),
         Err(_) => record.jobs.snapshots.unfinished = None,
-    };
-    Ok(finish(volume, Some((task, result)), record).await?)
+    });
+    Ok(recorded.await?)
 }
 
 /// Deletes a snapshot. One that is gone already counts as deleted: an interrupted task runs again.
@@ -177,12 +191,12 @@ async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
     if volume.is_source(number) {
         return Err(format!("snapshot {number} is being restored; delete it afterwards").into());
     }
+
     let own = Arc::clone(volume);
     blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Numbered(number)))
         .await?;
-    Ok(volume
-        .update(move |record| record.report.snapshots.retain(|snapshot| snapshot.number != number))
-        .await?)
+    volume.update(move |record| record.report.snapshots.retain(|snapshot| snapshot.number != number)).await?;
+    Ok(())
 }
 
 /// Takes a snapshot between the app's commands. Without a running writer they are not needed.
@@ -194,10 +208,14 @@ async fn with_commands(
     let Some(writer) = writer(volume) else {
         // The files of a stopped app are consistent, but a dump among them is then out of date.
         let has_command = !volume.plan.borrow().snapshot.before.is_empty();
-        let failure = volume.record().jobs.snapshots.failed_before_sleep.clone().filter(|_| has_command);
-        let after = failure.map(|why| format!("before the app fell asleep, {why}").into());
-        return Ok(SnapshotOutcome { taken: snapshots::freeze(volume, which).await?, after });
+        let after = match &volume.record().jobs.snapshots.failed_before_sleep {
+            Some(why) if has_command => Some(format!("before the app fell asleep, {why}").into()),
+            _ => None,
+        };
+        let taken = snapshots::freeze(volume, which).await?;
+        return Ok(SnapshotOutcome { taken, after });
     };
+
     let freeze = async { Ok(snapshots::freeze(volume, which).await?) };
     let taken = between_commands(volume, writer, freeze).await;
     let (taken, after) = taken.map_err(|error| format!("no snapshot was taken: {error}"))?;
@@ -215,12 +233,14 @@ async fn between_commands<T>(
         let owed = Some((writer, policy.after.clone()));
         volume.update(|record| record.jobs.snapshots.owed = owed).await?;
     }
+
     let taken = match command(volume, writer, "before", &policy.before).await {
         Ok(()) => work.await,
         Err(error) => Err(error),
     };
     let after = command(volume, writer, "after", &policy.after).await.err();
     clear_pending_after(volume).await;
+
     match (taken, after) {
         (Ok(taken), after) => Ok((taken, after)),
         (Err(error), None) => Err(error),
@@ -239,16 +259,27 @@ pub(crate) async fn command(
     if words.is_empty() {
         return Ok(());
     }
+
+    let name = format!("the command `snapshot.{name}`");
     let exec_name = volume.id.to_string();
-    let start = |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams });
     let limit = command_timeout(volume);
     let began = std::time::Instant::now();
-    let ended = timed_command::run_command(&format!("the command `snapshot.{name}`"), start, limit).await;
-    let Some(mut error) = ended.err().filter(|_| runtime.has_processes(writer)) else { return Ok(()) };
+    let ended = timed_command::run_command(
+        &name,
+        |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams }),
+        limit,
+    );
+    let Err(error) = ended.await else { return Ok(()) };
+    if !runtime.has_processes(writer) {
+        return Ok(());
+    }
+
+    let mut error = error.to_string();
     if let Some(run) = Started::read(&volume.context.paths.instance(writer)) {
         error = volume.context.secrets.redact(writer, &run.spec, error).await;
     }
-    // First, since a long output is cut.
+
+    // The hint comes first, since a long output is cut.
     let hint =
         if millis(began.elapsed()) >= limit { "raise `snapshot.timeout` in the manifest: " } else { "" };
     Err(format!("{hint}{error}").into())

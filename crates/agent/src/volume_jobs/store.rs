@@ -20,6 +20,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer within {}", CREDENTIALS_FETCH_TIMEOUT)),
     };
+
     let own = Arc::clone(volume);
     let store = blocking(move || match answer {
         Ok(store) => {
@@ -35,10 +36,11 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
         },
     });
     let store = store.await?;
-    *volume.jobs.store.lock() = store.clone().map(|it| BackupStore {
-        url: it.repository,
-        password: it.password,
-        variables: it.variables,
+
+    *volume.jobs.store.lock() = store.clone().map(|access| BackupStore {
+        url: access.repository,
+        password: access.password,
+        variables: access.variables,
     });
     store.ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set URL`".into())
 }
@@ -58,9 +60,14 @@ fn lasting(access: RepositoryAccess) -> RepositoryAccess {
 
 /// Removes the credentials of a store from an error: some S3 servers repeat them in their answers.
 pub(super) fn redact(text: &str, store: &BackupStore) -> String {
-    let is_secret = |name: &str| name.contains("KEY") || name.contains("TOKEN");
-    let secrets = store.variables.iter().filter(|(name, value)| is_secret(name) && value.len() >= 8);
-    secrets.fold(text.to_owned(), |text, (name, value)| text.replace(value, name))
+    let mut redacted = text.to_owned();
+    for (name, value) in &store.variables {
+        let is_secret = name.contains("KEY") || name.contains("TOKEN");
+        if is_secret && value.len() >= 8 {
+            redacted = redacted.replace(value, name);
+        }
+    }
+    redacted
 }
 
 /// Replaces or removes the copy. Blocks on the disk.

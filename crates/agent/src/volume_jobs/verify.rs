@@ -19,6 +19,7 @@ use crate::{
     volumes::{Record, RecordError, Volume, Writer, job_memory::Work, millis},
 };
 use holdfast_agent_host::tenant::Tenant;
+use holdfast_pool::Image;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
@@ -55,21 +56,24 @@ pub(super) async fn run(
     cancel: &CancellationToken,
 ) -> Result<(), RecordError> {
     if volume.record().report.backups.is_empty() {
-        return finish(volume, task.map(|task| (task, TaskResult::Failed(NO_BACKUP.into()))), |_| ()).await;
+        let result = task.map(|task| (task, TaskResult::Failed(NO_BACKUP.into())));
+        return finish(volume, result, |_| ()).await;
     }
+
     volume.set_activity(Some("verifying".into()));
     let started = SystemClock.now();
     let mut findings = Findings::default();
     let failed = verify(volume, &mut findings, database, cancel).await.err();
+
     let own = Arc::clone(volume);
-    if let Err(error) =
-        background(move || Ok(own.context.pool.delete(holdfast_pool::Image::Aside(own.id))?)).await
-    {
+    let removed = background(move || Ok(own.context.pool.delete(Image::Aside(own.id))?)).await;
+    if let Err(error) = removed {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the verification copy; retrying later");
     }
     if cancel.is_cancelled() {
         return Ok(());
     }
+
     volume.context.jobs.verifications.add(failed.as_ref());
     let id = findings.backup.clone().unwrap_or_default();
     let result = match &failed {
@@ -82,8 +86,8 @@ pub(super) async fn run(
             TaskResult::Failed(error.text())
         }
     };
-    let record = move |record: &mut Record| conclude(record, started, &findings, failed.as_ref());
-    finish(volume, task.map(|task| (task, result)), record).await
+    let task_result = task.map(|task| (task, result));
+    finish(volume, task_result, move |record| conclude(record, started, &findings, failed.as_ref())).await
 }
 
 /// Gives the backups that a verification has read their proofs, or marks them as damaged.
@@ -105,8 +109,10 @@ fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option
             }
             // Neither says anything against the backup itself.
             Some(Failed::Other(_) | Failed::Wal(..)) => {
-                backup.proof =
-                    backup.proof.filter(|proof| proof.with_command).or(findings.proof).or(backup.proof);
+                let has_full_proof = backup.proof.is_some_and(|proof| proof.with_command);
+                if !has_full_proof && findings.proof.is_some() {
+                    backup.proof = findings.proof;
+                }
             }
             Some(Failed::Repository(_) | Failed::Content(_)) => {
                 backup.proof = None;
@@ -118,7 +124,7 @@ fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option
     let backups = &report.backups;
     report.damage.backups.retain(|id| backups.iter().any(|backup| backup.id == *id));
     let series: BTreeSet<u64> = backups.iter().filter_map(|backup| Some(backup.wal?.series)).collect();
-    report.damage.wal.retain(|found| series.contains(&found.series));
+    report.damage.wal.retain(|wal_break| series.contains(&wal_break.series));
 }
 
 /// Records what a verification has found.
@@ -142,20 +148,25 @@ fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed
         Some(Failed::Content(_) | Failed::Wal(..)) => {}
         None => {
             upkeep.was_damaged = false;
-            let series = report.backups.last().and_then(|newest| newest.wal).map(|wal| wal.series);
-            report.archive.gap.take_if(|_| series.is_some() && series == report.archive.open);
+            if let Some(newest) = report.backups.last()
+                && let Some(wal) = newest.wal
+                && report.archive.open == Some(wal.series)
+            {
+                report.archive.gap = None;
+            }
         }
     }
+
     schedule.verify.complete(started);
     schedule.verified = report.backups.last().map(|newest| newest.id.clone());
 }
 
 /// Opens the volume's repository. After a change of store or password it exists only once a backup was made.
 async fn open_own(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<Repository, Failed> {
-    let known = volume.record().report.backups.last().map(|newest| newest.repository.clone());
+    let last_url = volume.record().report.backups.last().map(|newest| newest.repository.clone());
     let open = move |url: &str, store: &BackupStore, runtime, cancel| {
         holdfast_restic::Repository::open(url, store, runtime, cancel).map_err(|error| {
-            if known.as_deref() == Some(url) {
+            if last_url.as_deref() == Some(url) {
                 return error;
             }
             holdfast_restic::Error::Store { url: url.into(), why: MOVED.into() }
@@ -171,59 +182,95 @@ async fn verify(
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     let repository = open_own(volume, cancel).await?;
-    let listed = repository.list().await?;
-    let newest = volume.update(|record| {
-        let expected = record.report.backups.last().cloned();
-        backup::reconcile(record, listed);
-        let all = &record.report.backups;
-        match expected.filter(|expected| all.iter().all(|backup| backup.id != expected.id)) {
-            Some(gone) => Err(gone.id),
-            None => all.last().cloned().ok_or_else(String::new),
-        }
-    });
-    let backup = newest.await?.map_err(|gone| {
-        let error = Failed::Repository(format!("backup {} is gone from the repository", short(&gone)));
-        findings.backup = Some(gone);
-        error
-    })?;
-    findings.backup = Some(backup.id.clone());
-    let aside = holdfast_pool::Image::Aside(volume.id);
+    let backup = choose_backup(volume, &repository, findings).await?;
+
+    let aside = Image::Aside(volume.id);
     let began = Instant::now();
     let filled = fill(volume, &repository, &backup, aside, "verifying").await;
+
+    // Backups share most of their data, so the damage may have hit the proven ones too.
     if let Err(Failed::Repository(_)) = filled {
-        // Backups share most of their data.
         let record = volume.record();
-        let is_proven = |other: &&Backup| other.proof.is_some() && other.id != backup.id;
-        if let Some(proven) = record.report.backups.iter().rfind(is_proven) {
-            let filled = fill(volume, &repository, proven, aside, "verifying an earlier backup").await;
-            findings.invalidates_all = matches!(filled, Err(Failed::Repository(_)));
+        let last_proven =
+            record.report.backups.iter().rfind(|other| other.proof.is_some() && other.id != backup.id);
+        if let Some(proven) = last_proven {
+            let earlier = fill(volume, &repository, proven, aside, "verifying an earlier backup").await;
+            findings.invalidates_all = matches!(earlier, Err(Failed::Repository(_)));
         }
     }
+
     let mut checked = match filled {
         Ok(()) => check(volume, &backup, millis(began.elapsed()), findings, cancel).await,
-        failed => failed,
+        Err(error) => Err(error),
     };
     if checked.is_ok() && volume.plan.borrow().database.is_some() {
         checked = database.check_backup(volume, &repository, &backup, cancel).await;
-        let proof = findings.proof.filter(|_| checked.is_ok());
-        findings.proof = proof.map(|proof| Proof { at: SystemClock.now(), with_command: true, ..proof });
+        findings.proof = match findings.proof {
+            Some(proof) if checked.is_ok() => {
+                Some(Proof { at: SystemClock.now(), with_command: true, ..proof })
+            }
+            _ => None,
+        };
     }
-    let is_affected =
-        |other: &&Backup| other.id == backup.id || (findings.invalidates_all && other.proof.is_some());
-    let ids: Vec<String> =
-        volume.record().report.backups.iter().filter(is_affected).map(|it| it.id.clone()).collect();
+
+    // The store has the result too, for the day when the log and this node are gone.
     let proof = match &checked {
         Ok(()) => findings.proof,
         Err(Failed::Other(_)) if backup.proof.is_none() && findings.proof.is_some() => findings.proof,
         Err(Failed::Other(_) | Failed::Wal(..)) => return checked,
         Err(Failed::Repository(_) | Failed::Content(_)) => None,
     };
-    // The store has the result too, for the day when the log and this node are gone.
+    let ids = affected_backups(volume, &backup, findings);
     let stored = repository.call(move |opened| ids.iter().try_for_each(|id| opened.store_proof(id, proof)));
     if let Err(error) = stored.await {
         tracing::warn!(volume = %volume.id, %error, "cannot store the result of the verification");
     }
     checked
+}
+
+/// Compares the report with the repository, and returns the newest backup. Fails if the one that was newest is gone.
+async fn choose_backup(
+    volume: &Arc<Volume>,
+    repository: &Repository,
+    findings: &mut Findings,
+) -> Result<Backup, Failed> {
+    let listed = repository.list().await?;
+    let newest_or_lost_id = volume.update(|record| {
+        let expected = record.report.backups.last().cloned();
+        backup::reconcile(record, listed);
+
+        let backups = &record.report.backups;
+        if let Some(expected) = expected
+            && backups.iter().all(|backup| backup.id != expected.id)
+        {
+            return Err(expected.id);
+        }
+        backups.last().cloned().ok_or_else(String::new)
+    });
+
+    match newest_or_lost_id.await? {
+        Ok(backup) => {
+            findings.backup = Some(backup.id.clone());
+            Ok(backup)
+        }
+        Err(lost_id) => {
+            let error = Failed::Repository(format!("backup {} is gone from the repository", short(&lost_id)));
+            findings.backup = Some(lost_id);
+            Err(error)
+        }
+    }
+}
+
+/// The ids of the backups for which the result of a verification holds.
+fn affected_backups(volume: &Volume, verified: &Backup, findings: &Findings) -> Vec<String> {
+    let mut ids = Vec::new();
+    for backup in &volume.record().report.backups {
+        let shares_damage = findings.invalidates_all && backup.proof.is_some();
+        if backup.id == verified.id || shares_damage {
+            ids.push(backup.id.clone());
+        }
+    }
+    ids
 }
 
 /// Checks the file system of the restored copy, and runs the app's command on it. Both happen in microVMs if a guest may
@@ -235,61 +282,82 @@ async fn check(
     findings: &mut Findings,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
-    let aside = holdfast_pool::Image::Aside(volume.id);
-    let proof = |with_command| Some(Proof { at: SystemClock.now(), restored_in, with_command });
-
+    let aside = Image::Aside(volume.id);
     let name = short(&backup.id);
-    let unusable = |error| match error {
-        holdfast_pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
-        error => error.into(),
-    };
-    volume.set_activity(Some("verifying, checking the file system".into()));
-    let of_command = |what: &str, error| match error {
-        OneOffError::Failed(why) => Failed::Content(format!("backup {name} is bad: {why}")),
-        OneOffError::NotRun(why) => {
-            format!("backup {name} was restored, but {what} could not run: {why}").into()
-        }
-    };
-    let own = Arc::clone(volume);
     let context = &volume.context;
+    volume.set_activity(Some("verifying, checking the file system".into()));
+
     let has_guest = writer(volume).is_some_and(|writer| writer.spec.microvm.is_some());
-    let microvm = (has_guest || context.pool.is_marked(aside)).then(|| volume.microvm());
+    let microvm = if has_guest || context.pool.is_marked(aside) { Some(volume.microvm()) } else { None };
+    let own = Arc::clone(volume);
     if microvm.is_some() {
-        background(move || Ok(own.context.pool.give_to_guest(aside))).await?.map_err(unusable)?;
-        let check = volume.tool(aside, "e2fsck", &[TOOL, "check"]);
-        let checked = async {
-            let reservation = volume.reserve(&check.spec, Work::Proof, cancel).await?;
-            context.one_offs.run(check, reservation, cancel).await
-        };
-        checked.await.map_err(|error| of_command("its check", error))?;
+        let given = background(move || Ok(own.context.pool.give_to_guest(aside))).await?;
+        given.map_err(|error| pool_failure(name, error))?;
+        let checked = check_in_guest(volume, cancel).await;
+        checked.map_err(|error| command_failure(name, "its check", error))?;
     } else {
-        background(move || Ok(own.context.pool.check(aside))).await?.map_err(unusable)?;
+        let checked = background(move || Ok(own.context.pool.check(aside))).await?;
+        checked.map_err(|error| pool_failure(name, error))?;
     }
-    findings.proof = proof(false);
+    findings.proof = Some(Proof { at: SystemClock.now(), restored_in, with_command: false });
 
     let command =
         volume.plan.borrow().backup.as_ref().map(|policy| policy.verify.clone()).unwrap_or_default();
     if command.is_empty() {
         return Ok(());
     }
+
     volume.set_activity(Some("verifying, running the app's command".into()));
     let own = Arc::clone(volume);
     let data = match microvm {
         Some(_) => context.pool.image_path(aside),
-        None => background(move || Ok(own.context.pool.mount(aside))).await?.map_err(unusable)?,
+        None => {
+            let mounted = background(move || Ok(own.context.pool.mount(aside))).await?;
+            mounted.map_err(|error| pool_failure(name, error))?
+        }
     };
     let ended = run_command(volume, command, data, microvm, cancel).await;
-    ended.map_err(|error| of_command("`backup.verify`", error))?;
-    findings.proof = proof(true);
+    ended.map_err(|error| command_failure(name, "`backup.verify`", error))?;
+    findings.proof = Some(Proof { at: SystemClock.now(), restored_in, with_command: true });
     Ok(())
+}
+
+/// Checks the file system of the restored copy in a microVM.
+async fn check_in_guest(volume: &Volume, cancel: &CancellationToken) -> Result<(), OneOffError> {
+    let check = volume.tool(Image::Aside(volume.id), "e2fsck", &[TOOL, "check"]);
+    let reservation = volume.reserve(&check.spec, Work::Proof, cancel).await?;
+    volume.context.one_offs.run(check, reservation, cancel).await
+}
+
+/// Only a damaged file system counts against the backup `name`.
+fn pool_failure(name: &str, error: holdfast_pool::Error) -> Failed {
+    match error {
+        holdfast_pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
+        error => error.into(),
+    }
+}
+
+/// Only a command that has reached a result counts against the backup `name`.
+fn command_failure(name: &str, what: &str, error: OneOffError) -> Failed {
+    match error {
+        OneOffError::Failed(why) => Failed::Content(format!("backup {name} is bad: {why}")),
+        OneOffError::NotRun(why) => {
+            format!("backup {name} was restored, but {what} could not run: {why}").into()
+        }
+    }
 }
 
 /// The instance that runs the commands of a volume, else the last that started with it. Of a shared volume the last one
 /// may be of a failed release, or gone with its secrets.
 fn writer(volume: &Volume) -> Option<Writer> {
     let plan = volume.context.plans.borrow().clone();
-    let planned = |id: InstanceId| Some(Writer { id, spec: plan.as_ref()?.instances.get(&id)?.spec.clone() });
-    snapshots_and_commands::writer(volume).and_then(planned).or_else(|| volume.record().writer.clone())
+    if let Some(id) = snapshots_and_commands::writer(volume)
+        && let Some(plan) = &plan
+        && let Some(planned) = plan.instances.get(&id)
+    {
+        return Some(Writer { id, spec: planned.spec.clone() });
+    }
+    volume.record().writer.clone()
 }
 
 /// Runs the app's command as its [`writer`] runs, with the copy in the place of the volume.
@@ -300,7 +368,6 @@ async fn run_command(
     microvm: Option<MicroVm>,
     cancel: &CancellationToken,
 ) -> Result<(), OneOffError> {
-    let not_run = |why: &dyn std::fmt::Display| OneOffError::NotRun(why.to_string());
     let Some(Writer { id, mut spec }) = writer(volume) else {
         return Err(not_run(&"no instance has used the volume yet, so its image is unknown"));
     };
@@ -308,6 +375,7 @@ async fn run_command(
     if microvm.is_none() && (spec.microvm.is_some() || volume.plan.borrow().microvm.is_some()) {
         return Err(not_run(&"its app has moved to microVMs meanwhile"));
     }
+
     let context = &volume.context;
     let prepare = async {
         let images = context.images.for_tenant(Tenant::of(&spec));
@@ -317,17 +385,27 @@ async fn run_command(
         (image, context.secrets.ensure(id, &spec).await)
     };
     let (image, secrets) = cancel.run_until_cancelled(prepare).await.ok_or_else(|| not_run(&"cancelled"))?;
+
     // Secrets are kept only for instances in the plan. The command may not need them.
-    let (secrets, missing) =
-        secrets.map_or_else(|error| (None, Some(error.detail)), |secrets| (secrets, None));
+    let (secrets, secrets_error) = match secrets {
+        Ok(secrets) => (secrets, None),
+        Err(error) => (None, Some(error.detail)),
+    };
+
     // The command is literal. Without secrets, references in variables and files stay as they are.
     if secrets.is_none() {
         spec.secret_names.clear();
     }
     let has_references = !spec.secret_names.is_empty();
-    let command = command.into_iter().map(|word| if has_references { escape(&word) } else { word }).collect();
+    let command = if has_references { command.iter().map(|word| escape(word)).collect() } else { command };
+
     spec.volumes.retain(|mount| mount.volume == volume.id);
-    spec.volumes.iter_mut().for_each(|mount| _ = mount.sharing.take_if(|_| microvm.is_some()));
+    if microvm.is_some() {
+        for mount in &mut spec.volumes {
+            mount.sharing = None;
+        }
+    }
+
     let limit = volume.plan.borrow().backup.as_ref().and_then(|policy| policy.verify_timeout);
     let one_off = OneOff {
         id: InstanceId::from_u128(volume.id.as_u128()),
@@ -342,14 +420,16 @@ async fn run_command(
     };
 
     let reservation = volume.reserve(&one_off.spec, Work::Proof, cancel).await?;
-    match (context.one_offs.run(one_off, reservation, cancel).await, missing) {
-        (Err(OneOffError::Failed(why)), Some(missing)) => {
-            Err(not_run(&format!("{missing}; without them {why}")))
-        }
-        (Err(OneOffError::Failed(why)), None) => {
+    let Err(error) = context.one_offs.run(one_off, reservation, cancel).await else { return Ok(()) };
+    match (error, secrets_error) {
+        (OneOffError::Failed(why), Some(missing)) => Err(not_run(&format!("{missing}; without them {why}"))),
+        (OneOffError::Failed(why), None) => {
             Err(OneOffError::Failed(context.secrets.redact(id, &spec, why).await))
         }
-        (Err(OneOffError::NotRun(why)), _) => Err(not_run(&context.secrets.redact(id, &spec, why).await)),
-        (Ok(()), _) => Ok(()),
+        (OneOffError::NotRun(why), _) => Err(not_run(&context.secrets.redact(id, &spec, why).await)),
     }
+}
+
+fn not_run(why: &dyn std::fmt::Display) -> OneOffError {
+    OneOffError::NotRun(why.to_string())
 }

@@ -12,7 +12,7 @@
 
 use super::{
     lifecycle::Load,
-    record::{Writer, error_text},
+    record::{Writer, error_text, millis},
     snapshots::snapshot_before_release,
     volume::{Claim, Holder, Volume, inode},
 };
@@ -57,7 +57,7 @@ impl Attachment {
         let mut claims: Vec<Claim> = volumes.iter().map(Volume::claim).collect();
         for claim in &mut claims {
             claim.is_shared =
-                spec.volumes.iter().any(|it| it.volume == claim.volume.id && it.sharing.is_some());
+                spec.volumes.iter().any(|mount| mount.volume == claim.volume.id && mount.sharing.is_some());
         }
         Self { writer, claims, bound: Vec::new(), has_snapshot: false }
     }
@@ -138,8 +138,8 @@ impl Attachment {
     pub(crate) fn try_take(&mut self) -> Access {
         let id = self.writer.id;
         // Looked at first: giving back a part wakes all that wait, this instance too.
-        let is_free = |claim: &Claim| claim.is_offered_to(id) && !claim.has_rivals();
-        if self.claims.iter().all(is_free) && !self.claims.iter_mut().all(Claim::hold) {
+        let are_all_free = self.claims.iter().all(|claim| claim.is_offered_to(id) && !claim.has_rivals());
+        if are_all_free && !self.claims.iter_mut().all(Claim::hold) {
             self.claims.iter_mut().for_each(Claim::release);
         }
         self.access()
@@ -183,6 +183,7 @@ impl Attachment {
                     tracing::warn!(volume = %mount.volume, %error, "cannot grow the volume; size unchanged");
                 }
             }
+
             let is_guest = self.writer.spec.microvm.is_some();
             if let Err(error) = claim.arrange(self.storage(&claim.volume)).await {
                 tracing::warn!(volume = %mount.volume, %error, "cannot move the volume; its commits may be slower");
@@ -190,6 +191,7 @@ impl Attachment {
             if is_guest || claim.mount_for_container().await? {
                 binds.push(Bind { source: self.source(claim), mount: mount.clone() });
             }
+
             let pool = &claim.volume.context.pool;
             let wal = Image::Wal(mount.volume);
             if !is_guest && pool.is_plain(wal) {
@@ -197,6 +199,7 @@ impl Attachment {
                 binds.push(Bind { source: pool.data_dir(wal), mount });
             }
         }
+
         self.bound = self.inodes();
         Ok(binds)
     }
@@ -204,12 +207,13 @@ impl Attachment {
     /// Whether a container that was created while another instance had the volumes has to be created again: a volume
     /// has to be unmounted to grow or to move, or its directory was replaced.
     pub(crate) fn is_outdated(&self) -> bool {
-        let waits = |volume: &Arc<Volume>| {
-            let size = volume.plan.borrow().size;
-            volume.record().grows_when_idle == Some(size)
-                || !volume.context.pool.is_arranged(volume.id, self.storage(volume))
-        };
-        self.volumes().any(waits) || self.bound != self.inodes()
+        self.volumes().any(|volume| self.waits_for_unmount(volume)) || self.bound != self.inodes()
+    }
+
+    fn waits_for_unmount(&self, volume: &Volume) -> bool {
+        let size = volume.plan.borrow().size;
+        volume.record().grows_when_idle == Some(size)
+            || !volume.context.pool.is_arranged(volume.id, self.storage(volume))
     }
 
     /// Where a volume is best kept for this instance. The host cannot copy the WAL out of a guest's file system.
@@ -239,42 +243,63 @@ impl Attachment {
     pub(crate) async fn begin(&self) -> Result<(), StartError> {
         assert_eq!(self.access(), Access::Writer, "one_writer");
         let spec = &self.writer.spec;
-        for claim @ Claim { volume, is_shared, .. } in &self.claims {
-            // An operator's requirement brings the first guest without a new release.
-            let is_new = |last: &Writer| {
-                // Migrations that follow one another share a snapshot, so that it undoes them all.
-                let needs_own = spec.run.is_some_and(|run| run.attached.is_some() || last.spec.run.is_none());
-                needs_own
-                    || spec.release > last.spec.release
-                    || (spec.microvm.is_some() && last.spec.microvm.is_none())
-            };
-            // Others may be writing to a shared volume, so a snapshot would not be from before this release.
-            let record = volume.record();
-            // The host cannot see whether a guest will give files that were copied in to their owner.
-            let is_first_guest =
-                spec.microvm.is_some() && record.jobs.is_used() && !volume.context.pool.is_marked(volume.id);
-            let is_due =
-                !is_shared && !self.has_snapshot && record.writer.as_ref().map_or(is_first_guest, is_new);
-            if let Some(release) = spec.release.filter(|_| is_due && !volume.context.pool.is_plain(volume.id))
+
+        for claim in &self.claims {
+            let volume = &claim.volume;
+            if self.needs_snapshot(claim)
+                && let Some(release) = spec.release
+                && !volume.context.pool.is_plain(volume.id)
                 && let Err(error) = snapshot_before_release(volume, release).await
             {
                 let error = error_text(&error);
                 tracing::warn!(volume = %volume.id, release, error, "the release starts without a snapshot");
             }
+
             let writer = runs_commands(spec, volume.id).then(|| self.writer.clone());
             let stored = volume.update(|record| {
-                record.writer = writer.or_else(|| record.writer.take());
+                if writer.is_some() {
+                    record.writer = writer;
+                }
                 record.jobs.mark_used(SystemClock.now());
             });
             if let Err(error) = stored.await {
                 tracing::warn!(volume = %volume.id, %error, "cannot record the volume's writer");
             }
+
             // Last, so that a container can have the snapshot, and another attempt takes no second one.
             if spec.microvm.is_some() {
                 claim.give_to_guest().await?;
             }
         }
-        self.volumes().find_map(|volume| volume.blocker()).map_or(Ok(()), Err)
+
+        match self.volumes().find_map(|volume| volume.blocker()) {
+            Some(blocker) => Err(blocker),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether this instance is new to a volume in a way that a user may want to undo.
+    fn needs_snapshot(&self, claim: &Claim) -> bool {
+        // Others may be writing to a shared volume, so a snapshot would not be from before this release.
+        if claim.is_shared || self.has_snapshot {
+            return false;
+        }
+
+        let spec = &self.writer.spec;
+        let volume = &claim.volume;
+        let record = volume.record();
+        let Some(last) = &record.writer else {
+            // The host cannot see whether a guest will give files that were copied in to their owner.
+            return spec.microvm.is_some()
+                && record.jobs.is_used()
+                && !volume.context.pool.is_marked(volume.id);
+        };
+
+        // Migrations that follow one another share a snapshot, so that it undoes them all.
+        let is_separate_run = spec.run.is_some_and(|run| run.attached.is_some() || last.spec.run.is_none());
+        // An operator's requirement brings the first guest without a new release.
+        let is_first_guest = spec.microvm.is_some() && last.spec.microvm.is_none();
+        is_separate_run || spec.release > last.spec.release || is_first_guest
     }
 
     /// The instance is ready. That ends a hand-over.
@@ -287,6 +312,7 @@ impl Attachment {
                 false
             });
         }
+
         for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
             let mut since = None;
             volume.state.send_if_modified(|state| {
@@ -295,8 +321,9 @@ impl Attachment {
                 false
             });
             volume.jobs.upload_wanted.notify_one();
+
             let Some(since) = since else { continue };
-            let gap = DurationMs::from_ms(u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX));
+            let gap = millis(since.elapsed());
             let volume = Arc::clone(volume);
             let handover = Handover { to: self.writer.id, at: SystemClock.now(), gap };
             tracing::info!(volume = %volume.id, instance = %handover.to, %gap, "handed over");
@@ -332,7 +359,9 @@ impl Attachment {
 
 /// Whether the snapshot commands and `backup.verify` of a volume run in the process of an instance.
 pub(crate) fn runs_commands(spec: &InstanceSpec, volume: VolumeId) -> bool {
-    spec.volumes.iter().any(|it| it.volume == volume && it.sharing.as_ref().is_none_or(|it| it.is_first))
+    spec.volumes
+        .iter()
+        .any(|mount| mount.volume == volume && mount.sharing.as_ref().is_none_or(|sharing| sharing.is_first))
 }
 
 fn is_too_small(volume: &Volume) -> bool {

@@ -204,12 +204,15 @@ impl Lifecycle<'_> {
         if record.report.size >= size || is_waiting || !is_writable {
             return Ok(());
         }
+
+        // Some hosts can grow a volume only while it is not mounted.
         let grown = match self.storage.grow(id, size) {
             Err(holdfast_pool::Error::NeedsUnmount) if load == Load::Idle => {
                 self.storage.unmount(id).and_then(|()| self.storage.grow(id, size))
             }
             grown => grown,
         };
+
         match grown {
             Ok(()) | Err(holdfast_pool::Error::Shrink { .. }) => {
                 self.record.update(|record| {

@@ -63,21 +63,33 @@ impl Volumes {
             self.context.plans.send_replace(Some(Arc::clone(plan)));
         }
         let Some(plan) = self.context.plans.borrow().clone() else { return };
+
         for volume in self.list() {
             let planned = plan.volumes.get(&volume.id);
-            let is_changed = planned.is_some_and(|planned| *volume.plan.borrow() != *planned);
-            if let (Some(planned), true) = (planned, is_changed) {
+            let mut is_changed = false;
+            if let Some(planned) = planned
+                && *volume.plan.borrow() != *planned
+            {
                 volume.plan.send_replace(planned.clone());
+                is_changed = true;
             }
             volume.state.send_if_modified(|state| {
-                std::mem::replace(&mut state.is_unplanned, planned.is_none()) != planned.is_none()
-                    || is_changed
+                let was_unplanned = state.is_unplanned;
+                state.is_unplanned = planned.is_none();
+                is_changed || state.is_unplanned != was_unplanned
             });
         }
-        let new = plan.volumes.iter().filter(|(id, _)| self.get(**id).is_none());
-        let unreadable =
-            new.filter_map(|(id, planned)| Some((*id, self.add(*id, planned).err()?.to_string())));
-        *self.unreadable.lock() = unreadable.collect();
+
+        let mut unreadable = BTreeMap::new();
+        for (&id, planned) in &plan.volumes {
+            if self.get(id).is_none()
+                && let Err(error) = self.add(id, planned)
+            {
+                unreadable.insert(id, error.to_string());
+            }
+        }
+        *self.unreadable.lock() = unreadable;
+
         self.applied.notify_one();
         self.context.reports.notify_one();
     }
@@ -117,23 +129,31 @@ impl Volumes {
         spec: &InstanceSpec,
         report: impl Fn(StartError),
     ) -> Result<Attachment, StartError> {
-        let find = |id: VolumeId| {
-            self.get(id).filter(|volume| !volume.state.borrow().is_unplanned).ok_or_else(|| {
-                let why = self.unreadable.lock().get(&id).cloned();
-                let why = why.unwrap_or_else(|| "it is not in the plan of this node".into());
-                StartError::new(Reason::VolumeUnavailable, &format!("volume {id}: {why}"))
-            })
-        };
-        let volumes: Vec<_> =
-            spec.volumes.iter().map(|mount| find(mount.volume)).collect::<Result<_, _>>()?;
+        let mut volumes = Vec::new();
+        for mount in &spec.volumes {
+            volumes.push(self.find_planned(mount.volume)?);
+        }
+
         Attachment::usable(&volumes, report).await;
         Ok(Attachment::new(id, spec, &volumes))
     }
 
+    fn find_planned(&self, id: VolumeId) -> Result<Arc<Volume>, StartError> {
+        if let Some(volume) = self.get(id)
+            && !volume.state.borrow().is_unplanned
+        {
+            return Ok(volume);
+        }
+
+        let read_error = self.unreadable.lock().get(&id).cloned();
+        let why = read_error.unwrap_or_else(|| "it is not in the plan of this node".into());
+        Err(StartError::new(Reason::VolumeUnavailable, &format!("volume {id}: {why}")))
+    }
+
     /// The volumes of an instance that runs already. It is not stopped for one that is unknown.
     pub(crate) fn adopt(&self, id: InstanceId, spec: &InstanceSpec) -> Attachment {
-        let known: Vec<_> = spec.volumes.iter().filter_map(|mount| self.get(mount.volume)).collect();
-        Attachment::new(id, spec, &known).adopted()
+        let volumes: Vec<_> = spec.volumes.iter().filter_map(|mount| self.get(mount.volume)).collect();
+        Attachment::new(id, spec, &volumes).adopted()
     }
 
     /// The durable reports of the planned volumes.
@@ -213,19 +233,29 @@ impl Volumes {
 
     fn measure(&self) {
         let pool = &self.context.pool;
+
         // Before the room: a volume that is created in between is then counted twice, and never not at all.
-        let mut usage: BTreeMap<_, _> =
-            self.planned().filter_map(|volume| Some((volume.id, inspect(&volume)?))).collect();
-        // Servers show those that their log does not know.
-        let is_unplanned = |id: &VolumeId| self.get(*id).is_none_or(|it| it.state.borrow().is_unplanned);
-        for id in pool.volumes().into_iter().flatten().filter(is_unplanned) {
-            let (used, free) = pool.usage(id).map(|it| (it.used, it.free)).unwrap_or_default();
-            usage.insert(id, Usage { used, free, ..Usage::default() });
+        let mut usage = BTreeMap::new();
+        for volume in self.planned() {
+            if let Some(volume_usage) = inspect(&volume) {
+                usage.insert(volume.id, volume_usage);
+            }
         }
+
+        // Servers show those that their log does not know.
+        for id in pool.volumes().unwrap_or_default() {
+            let is_unplanned = self.get(id).is_none_or(|volume| volume.state.borrow().is_unplanned);
+            if is_unplanned {
+                let (used, free) = pool.usage(id).map(|usage| (usage.used, usage.free)).unwrap_or_default();
+                usage.insert(id, Usage { used, free, ..Usage::default() });
+            }
+        }
+
         let (room, unsupported) = match pool.room() {
             Ok(room) => (room, pool.unsupported()),
             Err(error) => (ByteSize::default(), pool.unsupported().or_else(|| Some(error_text(&error)))),
         };
+
         let mut measured = self.measured.lock();
         if !measured.usage.keys().eq(usage.keys()) {
             self.room_changed.notify_one();
@@ -241,40 +271,40 @@ fn inspect(volume: &Volume) -> Option<Usage> {
     let now = SystemClock.now();
     let activity = volume.activity.lock().clone();
     let memory_wait = volume.memory_wait.lock().map(|cause| cause.to_string());
+
     match record.report.condition {
         Condition::Deleted => return None,
+        Condition::Creating | Condition::Failed(_) if activity.is_none() => return None,
         Condition::Creating | Condition::Failed(_) => {
             let free = volume.plan.borrow().size;
-            return activity.is_some().then(|| Usage { free, activity, memory_wait, ..Usage::default() });
+            return Some(Usage { free, activity, memory_wait, ..Usage::default() });
         }
         Condition::Damaged(_) => {}
-        Condition::Ready => match pool.errors(volume.id) {
-            Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.note_damage(why),
-            Ok(fault) => {
-                let fault = fault.map(|fault| fault.to_string());
-                volume.state.send_if_modified(|state| {
-                    std::mem::replace(&mut state.pool_fault, fault.clone()) != fault
-                });
-            }
-            Err(error) => tracing::debug!(volume = %volume.id, %error, "its errors cannot be read"),
-        },
+        Condition::Ready => note_pool_errors(volume),
     }
+
+    // While a guest has the volume, only its kernel knows the current figures.
     let is_marked = pool.is_marked(volume.id);
     let holdfast_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
         pool.usage(volume.id).ok()?;
     if is_marked && let Some(space) = volume.context.runtime.volume_space(volume.id) {
-        [used, free] = [space.used, space.free].map(|bytes| ByteSize::from_bytes(bytes).min(size));
-        (inodes_used, inodes_free) = space.inodes.unwrap_or((inodes_used, inodes_free));
+        used = ByteSize::from_bytes(space.used).min(size);
+        free = ByteSize::from_bytes(space.free).min(size);
+        if let Some(inodes) = space.inodes {
+            (inodes_used, inodes_free) = inodes;
+        }
         if space.errors > 0 {
-            volume
-                .note_damage(format!("the kernel of its microVM has found errors in it ({})", space.errors));
+            let why = format!("the kernel of its microVM has found errors in it ({})", space.errors);
+            volume.note_damage(why);
         }
     }
+
     if record.samples.is_due(now)
         && let Err(error) = volume.update_blocking(|record| record.samples.add(now, used))
     {
         tracing::debug!(volume = %volume.id, %error, "its usage cannot be stored");
     }
+
     Some(Usage {
         used,
         free,
@@ -285,4 +315,20 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         memory_wait,
         database: archive_state::database_usage(volume),
     })
+}
+
+/// Damage of the file system stops the volume for good. A fault of the pool counts only while it lasts.
+fn note_pool_errors(volume: &Volume) {
+    match volume.context.pool.errors(volume.id) {
+        Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.note_damage(why),
+        Ok(fault) => {
+            let fault = fault.map(|fault| fault.to_string());
+            volume.state.send_if_modified(|state| {
+                let is_changed = state.pool_fault != fault;
+                state.pool_fault = fault;
+                is_changed
+            });
+        }
+        Err(error) => tracing::debug!(volume = %volume.id, %error, "its errors cannot be read"),
+    }
 }

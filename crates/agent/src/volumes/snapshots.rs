@@ -96,35 +96,44 @@ pub(crate) async fn freeze(
 /// Makes the report list the snapshots that the pool has.
 pub(crate) async fn reconcile(volume: &Arc<Volume>) -> Result<(), SnapshotError> {
     let own = Arc::clone(volume);
-    let work = move || {
-        let pool = &own.context.pool;
-        // The image of a snapshot was last written before it was taken.
-        let written = |number| {
-            let path = pool.snapshot_path(own.id, holdfast_pool::Snapshot::Numbered(number));
-            let age = std::fs::metadata(path).and_then(|found| found.modified()).ok()?.elapsed().ok()?;
-            Some(SystemClock.now().minus(millis(age)))
-        };
-        let found = pool.snapshots(own.id)?.into_iter();
-        let found: Vec<_> =
-            found.map(|number| (number, written(number).unwrap_or(SystemClock.now()))).collect();
-        Ok(own.update_blocking(|record| adopt(record, &found))?)
-    };
-    blocking(work).await
+    blocking(move || {
+        let mut in_pool = Vec::new();
+        for number in own.context.pool.snapshots(own.id)? {
+            let taken_at = last_written(&own, number).unwrap_or(SystemClock.now());
+            in_pool.push((number, taken_at));
+        }
+        Ok(own.update_blocking(|record| adopt(record, &in_pool))?)
+    })
+    .await
+}
+
+/// When the image of a snapshot was last written, which was before it was taken.
+fn last_written(volume: &Volume, number: u32) -> Option<Timestamp> {
+    let path = volume.context.pool.snapshot_path(volume.id, holdfast_pool::Snapshot::Numbered(number));
+    let modified = std::fs::metadata(path).ok()?.modified().ok()?;
+    let age = modified.elapsed().ok()?;
+    Some(SystemClock.now().minus(millis(age)))
 }
 
 /// Adds the snapshots that the record does not know, with the result of their task, and drops those that are gone.
-fn adopt(record: &mut Record, found: &[(u32, Timestamp)]) {
+fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
     let report = &mut record.report;
     let state = &mut record.jobs.snapshots;
     let unfinished = state.unfinished.take();
-    report.snapshots.retain(|snapshot| found.iter().any(|(number, _)| *number == snapshot.number));
-    for &(number, at) in found {
+    report.snapshots.retain(|snapshot| in_pool.iter().any(|(number, _)| *number == snapshot.number));
+
+    for &(number, at) in in_pool {
         if report.snapshots.iter().any(|snapshot| snapshot.number == number) {
             continue;
         }
+
+        // Only the purpose of the last number is recorded.
+        let purpose = if number == state.last { unfinished } else { None };
         let mut before_release = None;
-        match unfinished.filter(|_| number == state.last) {
-            Some(Purpose::Task(task)) => drop(report.results.insert(task, TaskResult::Snapshot(number))),
+        match purpose {
+            Some(Purpose::Task(task)) => {
+                report.results.insert(task, TaskResult::Snapshot(number));
+            }
             Some(Purpose::BeforeRelease(release)) => before_release = Some(release),
             None => {}
         }
@@ -136,8 +145,9 @@ fn adopt(record: &mut Record, found: &[(u32, Timestamp)]) {
             pause: DurationMs::default(),
         });
     }
+
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
-    state.last = found.iter().map(|(number, _)| *number).fold(state.last, u32::max);
+    state.last = in_pool.iter().map(|(number, _)| *number).fold(state.last, u32::max);
 }
 
 #[cfg(test)]

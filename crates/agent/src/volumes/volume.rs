@@ -118,6 +118,22 @@ pub(crate) struct Claim {
 #[error("its microVM has not frozen the volume: {0}")]
 pub(crate) struct FreezeError(std::io::Error);
 
+/// Why a copy cannot have a volume now.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClaimError {
+    #[error(
+        "the volume is in use by an instance or another copy; stop its process with `holdfast stop PROCESS`, \
+         or detach it first"
+    )]
+    InUse,
+    #[error(transparent)]
+    Pool(#[from] holdfast_pool::Error),
+    #[error("{}", .0.detail)]
+    Unusable(StartError),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
 impl Volume {
     pub(super) fn new(id: VolumeId, context: Arc<Context>, plan: VolumePlan, record: RecordStore) -> Self {
         Self {
@@ -205,27 +221,24 @@ impl Volume {
         self.context.runtime.freeze(self.id).await.map_err(FreezeError)
     }
 
-    /// Claims it for a copy, and mounts it unless it has the mark of guests. The error says, for users, why it cannot be had now.
-    pub(crate) async fn claim_for_copy(self: &Arc<Self>) -> Result<Claim, String> {
+    /// Claims it for a copy, and mounts it unless it has the mark of guests.
+    pub(crate) async fn claim_for_copy(self: &Arc<Self>) -> Result<Claim, ClaimError> {
         let mut claim = self.claim();
         if !claim.take_if(Holder::Copy, |claim| !claim.has_rivals()) {
-            return Err(
-                "the volume is in use by an instance or another copy; stop its process with `holdfast stop PROCESS`, \
-                 or detach it first"
-                    .into(),
-            );
+            return Err(ClaimError::InUse);
         }
+
         if self.context.pool.is_plain(Image::Wal(self.id)) {
-            claim.arrange(Storage::Pooled).await.map_err(|error| error.to_string())?;
+            claim.arrange(Storage::Pooled).await?;
         }
-        let usable = if self.context.pool.is_marked(self.id) {
-            claim.give_to_guest().await
+        if self.context.pool.is_marked(self.id) {
+            claim.give_to_guest().await.map_err(ClaimError::Unusable)?;
         } else {
-            claim.mount().await
-        };
-        usable.map_err(|error| error.detail)?;
-        let used = self.update(|record| record.jobs.mark_used(SystemClock.now())).await;
-        used.map(|()| claim).map_err(|error| error.to_string())
+            claim.mount().await.map_err(ClaimError::Unusable)?;
+        }
+
+        self.update(|record| record.jobs.mark_used(SystemClock.now())).await?;
+        Ok(claim)
     }
 
     /// A claim that is not held.
@@ -239,15 +252,17 @@ impl Volume {
 
     /// Why nothing may start to write to it now, with or without a claim.
     pub(crate) fn blocker(&self) -> Option<StartError> {
-        self.revocation().or_else(|| {
-            let why = match &self.record().report.condition {
-                Condition::Ready => return None,
-                Condition::Failed(why) => format!("cannot be created: {why}"),
-                Condition::Creating => "is being created or restored".to_owned(),
-                Condition::Damaged(_) | Condition::Deleted => return self.revocation(),
-            };
-            Some(self.error(Reason::VolumeUnavailable, &why))
-        })
+        if let Some(revocation) = self.revocation() {
+            return Some(revocation);
+        }
+
+        let why = match &self.record().report.condition {
+            Condition::Ready => return None,
+            Condition::Failed(why) => format!("cannot be created: {why}"),
+            Condition::Creating => "is being created or restored".to_owned(),
+            Condition::Damaged(_) | Condition::Deleted => return self.revocation(),
+        };
+        Some(self.error(Reason::VolumeUnavailable, &why))
     }
 
     /// Why its writer has to stop. A lost record is no reason.
@@ -258,32 +273,37 @@ impl Volume {
             let state = self.state.borrow();
             (state.damage.clone(), state.pool_fault.clone())
         };
-        let why = match (&record.report.condition, &damage) {
-            (condition, _) if desired == DesiredVolume::Deleted || *condition == Condition::Deleted => {
-                "was deleted".to_owned()
-            }
-            _ if desired == DesiredVolume::Fenced || record.is_fenced => {
-                "was replaced by a restore".to_owned()
-            }
-            (Condition::Damaged(why), _) | (_, Some(why)) => {
-                let text = format!(
-                    "is damaged and kept as it is; `holdfast volumes restore NAME` replaces it: {why}"
-                );
-                return Some(self.error(Reason::VolumeDamaged, &text));
-            }
-            _ if record.held_for.is_some_and(|upgrade| self.is_active(upgrade)) => {
-                "is being upgraded".to_owned()
-            }
-            _ => format!("cannot be written: {}", pool_fault?),
+
+        let condition = &record.report.condition;
+        if desired == DesiredVolume::Deleted || *condition == Condition::Deleted {
+            return Some(self.error(Reason::VolumeUnavailable, "was deleted"));
+        }
+        if desired == DesiredVolume::Fenced || record.is_fenced {
+            return Some(self.error(Reason::VolumeUnavailable, "was replaced by a restore"));
+        }
+
+        let damage = match condition {
+            Condition::Damaged(why) => Some(why),
+            _ => damage.as_ref(),
         };
-        Some(self.error(Reason::VolumeUnavailable, &why))
+        if let Some(why) = damage {
+            let text =
+                format!("is damaged and kept as it is; `holdfast volumes restore NAME` replaces it: {why}");
+            return Some(self.error(Reason::VolumeDamaged, &text));
+        }
+
+        if record.held_for.is_some_and(|upgrade| self.is_active(upgrade)) {
+            return Some(self.error(Reason::VolumeUnavailable, "is being upgraded"));
+        }
+        let fault = pool_fault?;
+        Some(self.error(Reason::VolumeUnavailable, &format!("cannot be written: {fault}")))
     }
 
     fn is_active(&self, other: VolumeId) -> bool {
         let plan = self.context.plans.borrow();
         plan.as_ref()
             .and_then(|plan| plan.volumes.get(&other))
-            .is_some_and(|it| it.desired == DesiredVolume::Active)
+            .is_some_and(|planned| planned.desired == DesiredVolume::Active)
     }
 
     /// Waits until its writer has to stop.
@@ -337,11 +357,13 @@ impl Volume {
             planned.desired == Desired::Running
                 && planned.spec.volumes.iter().any(|mount| mount.volume == self.id)
         });
+
         let pool = &self.context.pool;
         if (is_wanted && self.blocker().is_none()) || !pool.is_mounted(self.id) || self.load() == Load::InUse
         {
             return Ok(());
         }
+
         self.state.send_if_modified(|state| state.handed_over.take().is_some());
         pool.unmount(self.id)
     }
@@ -388,10 +410,12 @@ impl Volume {
         if let Some(blocker) = self.blocker() {
             return Err(blocker);
         }
+
         let Err(error) = how(&self.context.pool) else { return Ok(()) };
         if let holdfast_pool::Error::Damaged(why) = &error {
             self.note_damage(why.clone());
         }
+
         let label = self.plan.borrow().label.clone();
         let why = match error {
             holdfast_pool::Error::WrittenByGuest => format!(
@@ -467,8 +491,10 @@ impl Claim {
             plan.admits(id) && plan.writer.is_none() == self.is_shared
         };
         let state = self.volume.state.borrow();
-        let is_free =
-            state.holder.as_ref().is_none_or(|it| self.is_shared && matches!(it, Holder::Shared { .. }));
+        let is_free = state
+            .holder
+            .as_ref()
+            .is_none_or(|holder| self.is_shared && matches!(holder, Holder::Shared { .. }));
         is_named && is_free && !state.is_unplanned
     }
 
@@ -494,7 +520,9 @@ impl Claim {
             if is_held {
                 return false;
             }
-            if let (true, Some(Holder::Shared { claims, .. })) = (self.is_shared, &mut state.holder) {
+            if self.is_shared
+                && let Some(Holder::Shared { claims, .. }) = &mut state.holder
+            {
                 *claims += 1;
                 is_held = true;
             } else if state.holder.is_none() && is_free(self) {
@@ -531,5 +559,5 @@ impl Drop for Claim {
 
 /// Identifies a directory while it is mounted somewhere.
 pub(super) fn inode(dir: &Path) -> Option<u64> {
-    std::fs::symlink_metadata(dir).ok().map(|found| std::os::unix::fs::MetadataExt::ino(&found))
+    std::fs::symlink_metadata(dir).ok().map(|metadata| std::os::unix::fs::MetadataExt::ino(&metadata))
 }

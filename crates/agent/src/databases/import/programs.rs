@@ -43,12 +43,16 @@ impl Program<'_> {
     /// Runs it with these ends of pipes.
     pub(super) async fn run(&self, stdin: Option<OwnedFd>, stdout: Option<OwnedFd>) -> Result<(), Error> {
         let name = format!("import-{:x}", OsRandom.u128());
-        let start = |streams: Streams| {
-            let exec =
-                Exec { name: &name, command: &self.command, streams: streams.redirected(stdin, stdout) };
-            self.instance.runtime.exec(self.instance.id, exec)
-        };
-        run_step(self.name, start, IMPORT_TIMEOUT).await.map_err(Error::Program)
+        let step = run_step(
+            self.name,
+            |streams: Streams| {
+                let exec =
+                    Exec { name: &name, command: &self.command, streams: streams.redirected(stdin, stdout) };
+                self.instance.runtime.exec(self.instance.id, exec)
+            },
+            IMPORT_TIMEOUT,
+        );
+        step.await.map_err(|error| Error::Program(error.to_string()))
     }
 
     /// Runs it with this input, and gives all of its output to `consume`, also if it fails.

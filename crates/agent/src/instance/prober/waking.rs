@@ -15,13 +15,8 @@ impl Prober<'_> {
     /// The TCP ports that the app listens on, without those that the kernel has chosen; none if they cannot be read.
     pub(crate) fn listening_ports(&self) -> Option<BTreeSet<u16>> {
         let routed = self.routed_ports();
-        Some(
-            self.tcp_ports()
-                .ok()?
-                .open()
-                .filter(|port| *port < FIRST_EPHEMERAL_PORT || routed.contains(port))
-                .collect(),
-        )
+        let ports = self.tcp_ports().ok()?;
+        Some(ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT || routed.contains(port)).collect())
     }
 
     fn routed_ports(&self) -> BTreeSet<u16> {

@@ -157,7 +157,7 @@ impl Supervisor {
 
     /// Goes on with what an earlier agent was doing to an adopted instance. Returns the run unless it was stopping.
     pub(super) async fn resume_sleeper(&self, run: Option<Run>) -> Option<Run> {
-        let Some(sleeper) = self.sleeper.as_ref().filter(|_| run.is_some()) else { return run };
+        let (Some(sleeper), Some(_)) = (&self.sleeper, &run) else { return run };
         if self.sleep_mark_path(Mark::Stopping).exists() {
             self.stop_for_sleep(run).await;
             return None;

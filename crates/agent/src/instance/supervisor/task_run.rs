@@ -81,7 +81,7 @@ impl Supervisor {
             LogEnding::Failed(end.detail.clone())
         };
         self.shared.logs.ended(self.id, how, SystemClock.now());
-        self.ended();
+        self.mark_ended();
         self.report(Change::Ended(end));
         let shared = Arc::clone(&self.shared);
         if let Ok(Ok(())) = tokio::task::spawn_blocking(move || shared.journal.store()).await {
@@ -113,7 +113,10 @@ impl Supervisor {
         match std::fs::read(self.mark_path()) {
             Ok(bytes) => Some(serde_json::from_slice(&bytes).unwrap_or_else(|_| Mark::now())),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(_) => self.shared.started_with(self.id).and_then(|it| it.spec.run).map(|_| Mark::now()),
+            Err(_) => {
+                let started = self.shared.started_with(self.id)?;
+                started.spec.run.is_some().then(Mark::now)
+            }
         }
     }
 
@@ -121,11 +124,11 @@ impl Supervisor {
         let path = self.mark_path();
         let instances = self.shared.paths.instances.clone();
         let bytes = serde_json::to_vec(mark).expect("a mark is a number and a text");
-        let store = move || {
+        let stored = tokio::task::spawn_blocking(move || {
             RealDisk.sync_dir(&instances)?;
             replace_file(&RealDisk, &path, &bytes)
-        };
-        tokio::task::spawn_blocking(store).await.expect("writing a file does not panic")
+        });
+        stored.await.expect("writing a file does not panic")
     }
 
     async fn start_once(&mut self) -> Option<Run> {
@@ -161,6 +164,7 @@ impl Supervisor {
                 None => shared.discard(id).await,
             }
         }
+
         self.status.lock().update_oom_kills(shared.runtime.usage(id).oom_kills);
         self.report(Change::Booting);
         let volumes = shared.started_with(id).map(|started| shared.volumes.adopt(id, &started.spec));
@@ -174,7 +178,7 @@ impl Supervisor {
         }
         match self.shared.builds.serve(self.id, &*self.shared.runtime).await {
             Ok(reported) => *failure = reported,
-            Err(why) => return why,
+            Err(error) => return error.to_string(),
         }
         std::future::pending().await
     }
@@ -186,19 +190,24 @@ impl Supervisor {
         let mut mark = self.mark().unwrap_or_else(Mark::now);
         let spec = self.shared.started_with(id).map(|started| started.spec);
         let build = spec.as_ref().filter(|spec| spec.builds_for().is_some());
-        let mut build_failure = None;
+
+        // The timeout counts from the mark, so a restart of the agent does not extend it.
         let timeout = spec.as_ref().and_then(|spec| spec.run).map_or(Task::TIMEOUT, |run| run.timeout);
-        let left = Duration::from_millis((mark.at + timeout.as_ms()).saturating_sub(since_boot()));
+        let time_left = Duration::from_millis((mark.at + timeout.as_ms()).saturating_sub(since_boot()));
+
+        let mut build_failure = None;
         let revoked = OptionFuture::from(run.volumes.as_ref().map(Attachment::revoked));
-        self.running(Vec::new());
+        self.mark_running(Vec::new());
         let interrupted = tokio::select! {
             biased;
             () = runtime.wait(id) => None,
             () = self.told_to_stop() => Some("stopped".to_owned()),
-            () = tokio::time::sleep(left) => Some(format!("stopped at its timeout of {timeout}")),
+            () = tokio::time::sleep(time_left) => Some(format!("stopped at its timeout of {timeout}")),
             Some(why) = revoked => Some(format!("stopped: {}", why.detail)),
             why = self.serve_build(&run, &mut build_failure), if build.is_some() => Some(why),
         };
+
+        // The reason is stored before the stop, so that the next agent knows it too.
         if interrupted.is_some() {
             mark.interrupted = interrupted;
             if let Err(error) = self.store_mark(&mark).await {
@@ -206,21 +215,32 @@ impl Supervisor {
             }
             runtime.stop(id).await;
         }
-        let survived = self.status.lock().oom_kills;
-        let was_short = survived.max(runtime.usage(id).oom_kills) > 0;
-        let mut exit = runtime.exit(id, survived).await;
-        if let Some(build) = build.filter(|_| !exit.is_clean() && exit.code.is_some()) {
-            let lost = run.cache.is_none().then(|| AGENT_RESTARTED.to_owned());
-            let short = was_short.then(|| {
+
+        let survived_kills = self.status.lock().oom_kills;
+        let has_lacked_memory = survived_kills.max(runtime.usage(id).oom_kills) > 0;
+        let mut exit = runtime.exit(id, survived_kills).await;
+
+        // The exit code of a builder tells a user little, so the best known cause replaces it.
+        if let Some(build) = build
+            && !exit.is_clean()
+            && exit.code.is_some()
+        {
+            let cause = if let Some(why) = mark.interrupted.take() {
+                why
+            } else if run.cache.is_none() {
+                AGENT_RESTARTED.to_owned()
+            } else if has_lacked_memory {
                 format!(
                     "it needed more than its {} of memory; a build gets what its host and quota have left, up to the \
                      agent's --build-memory",
                     build.memory
                 )
-            });
-            exit.detail =
-                detail(&mark.interrupted.take().or(lost).or(short).or(build_failure).unwrap_or(exit.detail));
+            } else {
+                build_failure.unwrap_or(exit.detail)
+            };
+            exit.detail = detail(&cause);
         }
+
         let code = exit.code.map(|code| code.0);
         let (outcome, detail) = match (code, mark.interrupted) {
             (None, _) if self.shared.journal.is_new_boot() => {
