@@ -52,5 +52,5 @@ pub use holdfast_agent_network::{
     overlay::{OVERLAY_RETRY, Overlay, OverlayConfig, SilentHosts},
 };
 pub use holdfast_guest::shared::archive;
-pub use runtime::{MicroVmConfig, WithoutUserNamespaces, check_user_namespaces};
+pub use runtime::{MicroVmConfig, UserNamespaceError, WithoutUserNamespaces, check_user_namespaces};
 pub use state::{journal::JournalError, plan_store::OpenError};

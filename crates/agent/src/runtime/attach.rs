@@ -3,7 +3,7 @@
 //! The monitor owns the pipes or the terminal, so the program outlives the agent. It waits for a slow reader, and drops
 //! the output while there is none.
 
-use super::{Execution, ExitCode, SessionStreams, container::Container};
+use super::{Execution, ExitCode, Resize, SessionStreams, container::Container};
 use async_trait::async_trait;
 use bytes::Bytes;
 use holdfast_api::exec::Size;
@@ -17,7 +17,7 @@ use std::{
     },
     os::fd::{AsRawFd as _, OwnedFd},
     path::Path,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 use tokio::{
     io::AsyncRead,
@@ -45,18 +45,21 @@ pub(super) struct Attachment {
 }
 
 impl Attachment {
-    /// Connects to the monitor of a container that is not started yet. `size`: that of its terminal, if it has one.
+    /// Connects to the monitor of a container that is not started yet. `size` is the first size of its terminal, if it
+    /// has one.
     ///
     /// # Errors
     /// The container has ended.
     pub(super) fn new(container: Arc<Container>, bundle: &Path, size: Option<Size>) -> io::Result<Self> {
-        // The path of a bundle may be too long for a socket.
+        // The socket is reached through the open directory, because the path of a bundle may be too long for a socket.
         let dir = File::open(bundle)?;
         let socket = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
         socket.set_nonblocking(true)?;
         socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()))?)?;
         let (packets, input) = UnixStream::from_std(OwnedFd::from(socket).into())?.into_split();
-        // This is the container's standard input, or its terminal. The monitor spins on a pipe without a reader.
+
+        // The container's standard input is held open until the container ends: the monitor spins on a pipe without a
+        // reader. If there is a terminal, this file is that terminal.
         let path = format!("/proc/{}/fd/0", container.process.pid());
         let flags = OFlags::NOCTTY | OFlags::NONBLOCK;
         let stdin = Arc::new(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
@@ -66,44 +69,61 @@ impl Attachment {
             own.process.ended().await;
             drop(stdin);
         });
-        let resize = size.map(|first| {
-            let resize = move |size| terminal.upgrade().into_iter().for_each(|it| super::resize(&it, size));
-            resize(first);
-            Box::new(resize) as _
-        });
-        let [(to_output, output), (to_errors, errors)] = [queue(), queue()];
+        let resize = size.map(|first_size| resizer(terminal, first_size));
+
+        let (to_output, output) = queue();
+        let (to_errors, errors) = queue();
         let drained = CancellationToken::new();
         let own = Arc::clone(&container);
         let guard = drained.clone().drop_guard();
         tokio::spawn(async move {
-            let _ended = sort(packets, [to_output, to_errors], &own).await;
+            let _ended = split_streams(packets, [to_output, to_errors], &own).await;
             drop(guard);
         });
+
         let streams = SessionStreams { input: Box::new(input), output, errors: Some(errors), resize };
         Ok(Self { container, streams: Some(streams), drained, is_detached: false })
     }
 }
 
+/// Gives a terminal its first size, and returns the function that resizes it for as long as it is open.
+fn resizer(terminal: Weak<OwnedFd>, first_size: Size) -> Resize {
+    let resize: Resize = Box::new(move |size| {
+        if let Some(terminal) = terminal.upgrade() {
+            super::resize(&terminal, size);
+        }
+    });
+    resize(first_size);
+    resize
+}
+
 fn queue() -> (mpsc::Sender<Bytes>, Box<dyn AsyncRead + Send + Unpin>) {
     let (sender, mut receiver) = mpsc::channel(PACKETS_AHEAD + PACKETS_LEFT);
-    let chunks =
-        futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|it| it.map(io::Result::Ok)));
+    let chunks = futures_util::stream::poll_fn(move |cx| {
+        receiver.poll_recv(cx).map(|chunk| chunk.map(io::Result::Ok))
+    });
     (sender, Box::new(StreamReader::new(chunks)))
 }
 
 /// Passes each packet to the queue of its stream, until the monitor or the session has ended.
-async fn sort(from: OwnedReadHalf, to: [mpsc::Sender<Bytes>; 2], container: &Container) -> Option<()> {
+async fn split_streams(
+    from: OwnedReadHalf,
+    queues: [mpsc::Sender<Bytes>; 2],
+    container: &Container,
+) -> Option<()> {
+    let [output, errors] = &queues;
     let mut packet = vec![0; PACKET_BYTES];
     loop {
-        // Not `read`, which takes a short packet for the last one that has arrived.
+        // `read` cannot be used here: after a short packet it assumes that no other has arrived.
         from.readable().await.ok()?;
         let length = match from.try_read(&mut packet) {
             // A reset means that the monitor has ended with unread input. Its output is still there.
             Err(error) if matches!(error.kind(), WouldBlock | ConnectionReset) => continue,
             read => read.ok()?,
         };
+
         let (stream, bytes) = packet[..length].split_first()?;
-        let to = &to[usize::from(*stream == STDERR)];
+        let to = if *stream == STDERR { errors } else { output };
         tokio::select! {
             biased;
             _room = to.reserve_many(PACKETS_LEFT) => {}

@@ -46,9 +46,9 @@ pub(crate) struct Bind {
 pub(crate) enum Access {
     /// The instance is the writer of its volumes, or one of those that share them.
     Writer,
-    /// The same, but no files may pass to a new owner: there is no snapshot from before that.
+    /// The instance is a writer, but no files may pass to a new owner, because there is no snapshot from before that.
     WriterWithoutSnapshot,
-    /// Another one may have them.
+    /// Another instance may have the volumes.
     Waiting,
 }
 
@@ -64,23 +64,34 @@ pub(crate) fn prepare(
     spec: &InstanceSpec,
     user: &Identity,
 ) -> Result<Vec<Bind>, StartError> {
+    // While another instance writes, a volume may be mounted only if no other mount can lie in it.
+    let may_mount = access != Access::Waiting || are_disjoint(&binds, root, spec);
+
     let mut prepared = Vec::new();
-    let is_disjoint = access != Access::Waiting || are_disjoint(&binds, root, spec);
     for bind in binds {
         let top = VolumeRoot {
             seed: seeds.get(&bind.mount.path).cloned(),
             ..volume_root(&bind, root, spec, user)?
         };
-        let is_prepared = || match access {
-            Access::Waiting => top.is_prepared(),
-            Access::WriterWithoutSnapshot if top.exclusive_ownership()?.needs_snapshot()? => Ok(false),
-            Access::Writer | Access::WriterWithoutSnapshot => top.prepare().map(|()| true),
-        };
-        if is_prepared().map_err(|error| unavailable(&bind.mount.path, &error))? && is_disjoint {
+        let is_prepared =
+            prepare_root(&top, access).map_err(|error| unavailable(&bind.mount.path, &error))?;
+        if is_prepared && may_mount {
             prepared.push(bind);
         }
     }
     Ok(prepared)
+}
+
+/// Prepares the top directory of a volume as far as `access` allows. Returns whether it is ready for the instance.
+fn prepare_root(top: &VolumeRoot<'_>, access: Access) -> io::Result<bool> {
+    match access {
+        Access::Waiting => top.is_prepared(),
+        Access::WriterWithoutSnapshot if top.exclusive_ownership()?.needs_snapshot()? => Ok(false),
+        Access::Writer | Access::WriterWithoutSnapshot => {
+            top.prepare()?;
+            Ok(true)
+        }
+    }
 }
 
 /// Whether no mount of the container can lie in a volume. Otherwise the runtime, as root, would work in directories that
@@ -90,13 +101,24 @@ fn are_disjoint(binds: &[Bind], root: &Path, spec: &InstanceSpec) -> bool {
     if folders::mounted(spec).any(|folder| folder.source.is_some()) {
         return false;
     }
-    let declared = spec.tmpfs.keys().chain(folders::mounted(spec).map(|folder| &folder.path));
-    let declared: Vec<&str> = declared.map(String::as_str).collect();
-    let others = || OTHER_MOUNTS.iter().copied().chain(declared.iter().copied());
-    let is_plain = |path: &str| open_in(root, path, OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_ok();
-    binds.iter().map(|bind| &bind.mount.path).all(|path| {
-        is_plain(path) && others().all(|other| is_plain(other) && !Path::new(other).starts_with(path))
+
+    let mut others = OTHER_MOUNTS.to_vec();
+    others.extend(spec.tmpfs.keys().map(String::as_str));
+    others.extend(folders::mounted(spec).map(|folder| folder.path.as_str()));
+
+    binds.iter().all(|bind| {
+        let path = &bind.mount.path;
+        has_no_links(root, path)
+            && others.iter().all(|other| has_no_links(root, other) && !Path::new(other).starts_with(path))
     })
+}
+
+fn has_no_links(root: &Path, path: &str) -> bool {
+    open_in(root, path, OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_ok()
+}
+
+fn invalid_volume(path: &str, why: &str) -> StartError {
+    StartError::new(Reason::ImageInvalid, &format!("the volume at {path}: {why}"))
 }
 
 fn unavailable(path: &str, error: &io::Error) -> StartError {
@@ -111,15 +133,22 @@ pub(super) fn volume_root<'a>(
     user: &Identity,
 ) -> Result<VolumeRoot<'a>, StartError> {
     let path = &bind.mount.path;
-    let invalid = |why: &str| StartError::new(Reason::ImageInvalid, &format!("the volume at {path}: {why}"));
-    let owner = bind.mount.owner.as_ref().map(|owner| {
-        user::resolve(root, owner).map_err(|_| {
-            invalid(&format!("its owner {owner:?} is not a user or group of the image; use numbers"))
-        })
-    });
-    let declared = owner.transpose()?.map(|owner| Owner { uid: owner.uid, gid: owner.gid });
+    let mut declared = None;
+    if let Some(owner) = &bind.mount.owner {
+        let identity = user::resolve(root, owner).map_err(|_| {
+            invalid_volume(
+                path,
+                &format!("its owner {owner:?} is not a user or group of the image; use numbers"),
+            )
+        })?;
+        declared = Some(Owner { uid: identity.uid, gid: identity.gid });
+    }
+
     let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
-        invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
+        invalid_volume(
+            path,
+            &format!("the path is not a directory in the image ({error}); choose another path"),
+        )
     })?;
     let owners = Owners {
         declared,

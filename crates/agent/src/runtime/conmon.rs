@@ -37,6 +37,12 @@ pub(crate) enum CreateError {
     Refused(String),
 }
 
+impl From<io::Error> for CreateError {
+    fn from(error: io::Error) -> Self {
+        Self::Monitor(error.to_string())
+    }
+}
+
 /// The message of `conmon` over its pipe: the process id, or -1 and the error.
 #[derive(Deserialize)]
 struct Created {
@@ -45,8 +51,10 @@ struct Created {
     message: String,
 }
 
-/// Creates the container of a prepared bundle. Its first process waits until the container is started. At `log_limit`
-/// the monitor begins a new log file without being told. An `attached` run has no log: see `attach.rs`.
+/// Creates the container of a prepared bundle, and returns the id of its first process, which waits until the container
+/// is started.
+///
+/// The monitor begins a new log file by itself at `log_limit`. An `attached` run has no log: see `attach.rs`.
 pub(crate) async fn create(
     tools: &Tools,
     paths: &AgentPaths,
@@ -54,30 +62,19 @@ pub(crate) async fn create(
     log_limit: ByteSize,
     attached: Option<Attached>,
 ) -> Result<i32, CreateError> {
-    let broken = |error: io::Error| CreateError::Monitor(error.to_string());
-    let (reader, writer) = io::pipe().map_err(broken)?;
-    let mut child = spawn(tools, paths, id, log_limit, attached, OwnedFd::from(writer)).map_err(broken)?;
-    // Reaps the monitor, which ends with its instance.
-    let waiting = tokio::spawn(async move { child.wait().await });
-    let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader)).map_err(broken)?;
-    let mut text = Vec::new();
-    let read = async {
-        let mut chunk = [0; 4096];
-        // The message is one line. The pipe stays open as long as the monitor runs.
-        while !text.contains(&b'\n') && text.len() < 64 << 10 {
-            match reader.read(&mut chunk).await? {
-                0 => break,
-                count => text.extend_from_slice(&chunk[..count]),
-            }
-        }
-        io::Result::Ok(())
+    let (reader, writer) = io::pipe()?;
+    let mut monitor = spawn(tools, paths, id, log_limit, attached, OwnedFd::from(writer))?;
+    // This task reaps the monitor, which ends with its instance.
+    let waiting = tokio::spawn(async move { monitor.wait().await });
+
+    let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
+    let Ok(line) = tokio::time::timeout(Duration::from(AGENT_COMMAND_TIMEOUT), read_line(&mut reader)).await
+    else {
+        return Err(CreateError::Monitor(format!("no answer within {}", AGENT_COMMAND_TIMEOUT)));
     };
-    match tokio::time::timeout(Duration::from(AGENT_COMMAND_TIMEOUT), read).await {
-        Err(_) => return Err(CreateError::Monitor(format!("no answer within {}", AGENT_COMMAND_TIMEOUT))),
-        Ok(Err(error)) => return Err(broken(error)),
-        Ok(Ok(())) => {}
-    }
-    let Ok(created) = serde_json::from_slice::<Created>(&text) else {
+    let line = line?;
+
+    let Ok(created) = serde_json::from_slice::<Created>(&line) else {
         let status = tokio::time::timeout(Duration::from_secs(1), waiting).await;
         return Err(CreateError::Monitor(format!("ended without a message: {status:?}")));
     };
@@ -87,6 +84,20 @@ pub(crate) async fn create(
     }
 }
 
+/// Reads the monitor's message, which is one line. The pipe stays open as long as the monitor runs.
+async fn read_line(reader: &mut pipe::Receiver) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    let mut chunk = [0; 4096];
+    while !line.contains(&b'\n') && line.len() < 64 << 10 {
+        match reader.read(&mut chunk).await? {
+            0 => break,
+            count => line.extend_from_slice(&chunk[..count]),
+        }
+    }
+    Ok(line)
+}
+
+/// Starts the monitor of an instance. The monitor writes its message to `pipe`.
 fn spawn(
     tools: &Tools,
     paths: &AgentPaths,
@@ -99,13 +110,14 @@ fn spawn(
     let bundle = &own.bundle;
     let name = id.to_string();
     let max_size = log_limit.bytes().to_string();
-    let number = pipe.as_raw_fd();
+    let pipe_fd = pipe.as_raw_fd();
     let log = format!("--log-path=k8s-file:{}", own.log.display());
     let streams: &[&str] = match attached {
         None => &[&log],
         Some(Attached::Pipes) => &["--log-path=none", "--stdin"],
         Some(Attached::Terminal) => &["--log-path=none", "--terminal"],
     };
+
     let mut command = detached::command(&tools.conmon);
     command
         .args(["--api-version", "1", "--sync", "--cid", &name, "--cuuid", &name, "--name", &name])
@@ -119,31 +131,29 @@ fn spawn(
         .arg(bundle.join("pid"))
         .args(streams)
         .args(["--log-size-max", &max_size, "--no-sync-log", "--full-attach"])
-        // A user may have 200 keys, which would be the limit of containers of one environment. They cannot use keys.
+        // A user may have 200 keyrings, which would limit the containers of one environment. They cannot use keys anyway.
         .arg("--no-new-keyring")
         .args(["--runtime-arg", "--root", "--runtime-arg"])
         .arg(&paths.runtime)
         .args(["--runtime-arg", "--log", "--runtime-arg"])
         .arg(bundle.join("runc.log"))
-        .env("_OCI_SYNCPIPE", number.to_string())
+        .env("_OCI_SYNCPIPE", pipe_fd.to_string())
         .current_dir(bundle)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     user_namespaces::allow_setting_limits(&mut command, &paths.exposed_root(id));
-    let keep_open = move || {
-        // SAFETY of the descriptor: `pipe` is alive in the parent until after the fork.
-        if unsafe { libc::fcntl(number, libc::F_SETFD, 0) } == 0 {
-            Ok(())
-        } else {
-            Err(io::Error::last_os_error())
-        }
-    };
+
     // SAFETY: between fork and exec only `fcntl` is called, which is async-signal-safe.
-    unsafe { command.pre_exec(keep_open) };
+    unsafe { command.pre_exec(move || keep_open_across_exec(pipe_fd)) };
     let child = command.spawn();
     drop(pipe);
     child
+}
+
+fn keep_open_across_exec(fd: std::os::fd::RawFd) -> io::Result<()> {
+    // SAFETY: the call touches no memory, and the parent keeps the descriptor open until after the fork.
+    if unsafe { libc::fcntl(fd, libc::F_SETFD, 0) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Waits up to a second for the exit status, which the monitor writes after the instance has ended. `None` if the monitor

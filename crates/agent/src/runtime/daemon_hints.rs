@@ -55,21 +55,26 @@ const SLOW: [(&str, &str); 3] = [
 
 /// How to keep one of these programs in the foreground, by the names of its processes.
 pub(crate) fn foreground<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<&'static str> {
-    names.into_iter().find_map(|name| {
-        let known = |program: &str| name == program || (program == "php-fpm" && name.starts_with(program));
-        FOREGROUND.iter().find(|(program, _)| known(program)).map(|(_, how)| *how)
-    })
+    for name in names {
+        for (program, advice) in FOREGROUND {
+            // The process of PHP has its version in its name.
+            if name == program || (program == "php-fpm" && name.starts_with(program)) {
+                return Some(advice);
+            }
+        }
+    }
+    None
 }
 
 /// The signal that stops a program cleanly, if it is not SIGTERM.
 pub(crate) fn stop_signal(program: &str) -> Option<StopSignal> {
-    let (_, signal) = STOPPED_BY.iter().find(|(known, _)| *known == program)?;
+    let (_, signal) = STOPPED_BY.iter().find(|(name, _)| *name == program)?;
     Some(signal.parse().expect("a test parses all of them"))
 }
 
 /// Advice for a program that did not stop within the grace period.
 pub(crate) fn slow_stop(names: &[String]) -> Option<&'static str> {
-    SLOW.iter().find(|(known, _)| names.iter().any(|name| name == known)).map(|(_, hint)| *hint)
+    SLOW.iter().find(|(program, _)| names.iter().any(|name| name == program)).map(|(_, hint)| *hint)
 }
 
 #[cfg(test)]

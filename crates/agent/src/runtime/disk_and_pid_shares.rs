@@ -89,6 +89,13 @@ struct ScratchLimit {
     effective: u64,
 }
 
+/// What the containers of one environment use together.
+#[derive(Clone, Copy, Default)]
+struct EnvUsage {
+    used: u64,
+    containers: u64,
+}
+
 impl Shares {
     pub(crate) fn new(dir: PathBuf, cgroups: &Cgroups) -> Self {
         Self {
@@ -116,6 +123,7 @@ impl Shares {
         } else {
             Scratch::create(&paths.disk, size).map(Some)
         };
+
         let scratch = match made {
             Ok(scratch) => scratch,
             // A tenant may cause these, and must not get rid of its limit that way.
@@ -130,8 +138,11 @@ impl Shares {
                 None
             }
         };
+
         self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
+
+        // The new container gets its first limits from a full round.
         let mut balanced = self.balanced.lock();
         *balanced = Balanced::default();
         self.move_limits(&mut balanced);
@@ -183,11 +194,19 @@ impl Shares {
     pub(crate) fn notes(&self, paths: &InstancePaths) -> Vec<InstanceNote> {
         let holders = self.holders.lock();
         let Some(holder) = holders.get(&paths.dir) else { return Vec::new() };
-        let unlimited = holder.scratch.is_none().then(|| {
-            "its scratch space has no limit: the host needs loop devices and e2fsprogs; see the agent's log".to_owned()
-        });
-        let full = holder.scratch_note.iter().map(|text| InstanceNote::new(NoteKind::ScratchFull, text));
-        full.chain(holder.pids_note.iter().cloned().chain(unlimited).map(InstanceNote::info)).collect()
+
+        let mut notes = Vec::new();
+        if let Some(text) = &holder.scratch_note {
+            notes.push(InstanceNote::new(NoteKind::ScratchFull, text));
+        }
+        if let Some(text) = &holder.pids_note {
+            notes.push(InstanceNote::info(text.clone()));
+        }
+        if holder.scratch.is_none() {
+            let text = "its scratch space has no limit: the host needs loop devices and e2fsprogs; see the agent's log";
+            notes.push(InstanceNote::info(text.to_owned()));
+        }
+        notes
     }
 
     /// Moves the limits if the usage has changed. On an idle host this is one system call for each container. Blocks.
@@ -199,29 +218,39 @@ impl Shares {
         self.move_limits(&mut balanced);
     }
 
-    /// Measures the containers, and moves the kinds of limits that were made for another usage.
+    /// Measures the containers. Moves their limits of scratch space, and of process ids, if that usage has changed.
     fn move_limits(&self, balanced: &mut Balanced) {
         let mut holders = self.holders.lock();
         if holders.is_empty() {
             return;
         }
         balanced.at.get_or_insert_with(Instant::now);
-        let used = |holder: &Holder| holder.scratch.as_ref().and_then(|scratch| scratch.used().ok());
-        let mut scratch: Vec<u64> =
-            holders.values().filter(|holder| !holder.is_asleep).filter_map(used).collect();
-        // Logs and other programs change the free space a little all the time.
-        scratch.extend(disk_pressure::space(&self.dir).map(|space| space.free >> 24));
+
+        let mut scratch = Vec::new();
+        for holder in holders.values().filter(|holder| !holder.is_asleep) {
+            if let Some(file_system) = &holder.scratch
+                && let Ok(used) = file_system.used()
+            {
+                scratch.push(used);
+            }
+        }
+        // The free space counts in steps of 16 MiB, because logs and other programs change it a little all the time.
+        if let Some(space) = disk_pressure::space(&self.dir) {
+            scratch.push(space.free >> 24);
+        }
         if balanced.scratch != scratch {
             balanced.scratch = scratch;
             self.balance_scratch(&mut holders);
         }
+
         if let Some(group) = &self.pids_group {
-            let all = number(&group.join("pids.current")).unwrap_or(0);
+            let all = current_pids(group);
             if !balanced.pids.contains(&all) {
                 let awake = holders.values_mut().filter(|holder| !holder.is_asleep).collect();
                 balanced.pids = tolerated(all, balance_pids(group, awake));
             }
         }
+
         for holder in holders.values_mut().filter(|holder| !holder.is_named) {
             if let Some(note) = holder.scratch_note.as_ref().or(holder.pids_note.as_ref()) {
                 tracing::warn!(holder = %holder.name, "{note}");
@@ -246,14 +275,17 @@ impl Shares {
                 }
             }
         }
-        // After the containers: what is written in between then counts twice, and not as room.
+
+        // The disk is measured after the containers: what is written in between then counts twice, and not as room.
         let Some(Space { free, .. }) = disk_pressure::space(&self.dir) else { return };
         let limits = scratch_limits(free.saturating_add(written), &usage, &asleep);
+
         for ((holder, (_, used)), limit) in measured.into_iter().zip(usage).zip(limits) {
             let Some(limit) = holder.limit_scratch(rounded(limit, used)) else {
                 continue;
             };
-            holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES.min(limit / 4)).then(|| {
+            let is_full = limit < used + SCRATCH_FULL_BYTES.min(limit / 4);
+            holder.scratch_note = is_full.then(|| {
                 let used = ByteSize::from_mib(used.div_ceil(1 << 20));
                 format!("its scratch space is full at {used}; delete files, or write them to a volume")
             });
@@ -263,9 +295,11 @@ impl Shares {
 
 impl Holder {
     fn new(id: InstanceId, spec: &InstanceSpec, scratch: Option<Scratch>, cgroups: &Cgroups) -> Self {
-        // A guest counts those of its app. On the host it has the threads of QEMU.
-        let declared_pids =
-            u64::from(spec.pids_limit.filter(|_| spec.microvm.is_none()).unwrap_or(limits::INSTANCE_PIDS));
+        // A guest limits the processes of its app itself. On the host it has only the threads of QEMU.
+        let declared_pids = match spec.pids_limit {
+            Some(limit) if spec.microvm.is_none() => u64::from(limit),
+            _ => u64::from(limits::INSTANCE_PIDS),
+        };
         Self {
             tenant: Tenant::of(spec),
             name: format!("{}/{} {id}", spec.app, spec.env),
@@ -309,45 +343,63 @@ fn number(path: &Path) -> Option<u64> {
     kernel_file::read(path).trim().parse().ok()
 }
 
-/// Gives all containers together half of the host's process ids, and each its part of that. Returns the least
-/// room that its share leaves any container.
+fn current_pids(group: &Path) -> u64 {
+    number(&group.join("pids.current")).unwrap_or(0)
+}
+
+/// The most process ids that the host's kernel gives out.
+fn host_pids() -> Option<u64> {
+    let bounds = ["pid_max", "threads-max"].into_iter();
+    bounds.filter_map(|name| number(&Path::new("/proc/sys/kernel").join(name))).min()
+}
+
+/// Limits all containers together to half of the host's process ids, and gives each container its share of that half.
+///
+/// Returns how many more processes the container with the least room may start.
 fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
-    let current = |group: &Path| number(&group.join("pids.current")).unwrap_or(0);
-    let of_host = ["pid_max", "threads-max"].map(|name| number(&Path::new("/proc/sys/kernel").join(name)));
-    let Some(pool) = of_host.into_iter().flatten().min().map(|all| all / 2) else { return 0 };
+    let Some(host_pids) = host_pids() else { return 0 };
+    let pool = host_pids / 2;
     if number(&group.join("pids.max")) != Some(pool) {
         // Before the first container, the group or its controller may be missing.
-        let set =
+        let written =
             fs::create_dir_all(group).and_then(|()| fs::write(group.join("pids.max"), pool.to_string()));
-        if let Err(error) = set {
+        if let Err(error) = written {
             tracing::debug!(%error, "cannot limit the process ids of all instances; retrying");
         }
     }
-    let usage: Vec<(Tenant, u64)> = holders
-        .iter()
-        .map(|holder| (holder.tenant.clone(), holder.pids_group.as_deref().map_or(0, current)))
-        .collect();
-    let limits = pids_limits(pool.saturating_sub(current(group)), &usage);
-    let least_room = limits.iter().zip(&usage).map(|(limit, (_, used))| limit.saturating_sub(*used)).min();
+
+    let mut usage = Vec::new();
+    for holder in &holders {
+        let used = holder.pids_group.as_deref().map_or(0, current_pids);
+        usage.push((holder.tenant.clone(), used));
+    }
+    let shares = pids_limits(pool.saturating_sub(current_pids(group)), &usage);
+    let least_room = shares.iter().zip(&usage).map(|(share, (_, used))| share.saturating_sub(*used)).min();
+
     let apps = by_app(&usage);
-    let all = usage.iter().map(|(_, used)| used).sum::<u64>();
-    for ((holder, &(_, used)), limit) in holders.into_iter().zip(&usage).zip(limits) {
-        let limit = if limit < holder.declared_pids { rounded(limit, used) } else { holder.declared_pids };
-        if let Some(own) = holder.pids_group.as_ref().filter(|_| limit != holder.pids) {
-            // A container that is not created yet gets the limit from its specification.
-            let _ = fs::write(own.join("pids.max"), limit.to_string());
+    let all_used = usage.iter().map(|(_, used)| used).sum::<u64>();
+    for ((holder, &(_, used)), share) in holders.into_iter().zip(&usage).zip(shares) {
+        let limit = if share < holder.declared_pids { rounded(share, used) } else { holder.declared_pids };
+        if limit != holder.pids
+            && let Some(own_group) = &holder.pids_group
+        {
+            // This fails for a container that is not created yet. It gets the limit from its specification.
+            let _ = fs::write(own_group.join("pids.max"), limit.to_string());
         }
         holder.pids = limit;
-        holder.pids_note = (limit < holder.declared_pids && used >= limit).then(|| {
-            let envs = &apps[holder.tenant.app()];
-            if envs[&holder.tenant].0 * (apps.len() * envs.len()) as u64 >= all {
-                format!(
-                    "its environment has its share of the host's process ids, with {used} in this instance"
-                )
-            } else {
-                "other environments leave it no more of the host's process ids".to_owned()
-            }
-        });
+
+        let is_at_share = limit < holder.declared_pids && used >= limit;
+        let envs = &apps[holder.tenant.app()];
+        let parts = (apps.len() * envs.len()) as u64;
+        holder.pids_note = if !is_at_share {
+            None
+        } else if envs[&holder.tenant].used * parts >= all_used {
+            Some(format!(
+                "its environment has its share of the host's process ids, with {used} in this instance"
+            ))
+        } else {
+            Some("other environments leave it no more of the host's process ids".to_owned())
+        };
     }
     least_room.unwrap_or(0)
 }
@@ -359,13 +411,13 @@ fn tolerated(all: u64, least_room: u64) -> Range<u64> {
     all.saturating_sub(margin)..all + margin + 1
 }
 
-/// For each app: what each of its environments uses, and the number of its containers.
-fn by_app(usage: &[(Tenant, u64)]) -> BTreeMap<&str, BTreeMap<&Tenant, (u64, u64)>> {
-    let mut apps: BTreeMap<&str, BTreeMap<&Tenant, (u64, u64)>> = BTreeMap::new();
+/// Sums up the usage of containers by app, and within each app by environment.
+fn by_app(usage: &[(Tenant, u64)]) -> BTreeMap<&str, BTreeMap<&Tenant, EnvUsage>> {
+    let mut apps: BTreeMap<&str, BTreeMap<&Tenant, EnvUsage>> = BTreeMap::new();
     for (tenant, used) in usage {
-        let (held, count) = apps.entry(tenant.app()).or_default().entry(tenant).or_default();
-        *held += used;
-        *count += 1;
+        let env = apps.entry(tenant.app()).or_default().entry(tenant).or_default();
+        env.used += used;
+        env.containers += 1;
     }
     apps
 }
@@ -388,29 +440,38 @@ fn scratch_limits(room: u64, usage: &[(Tenant, u64)], asleep: &[(Tenant, u64)]) 
     let all: u64 = with_asleep.iter().map(|(_, used)| used).sum();
     let free = (room / 2).saturating_sub(all);
     let minimum = room.saturating_sub(all) / 8;
-    let limit = |(tenant, used): &(Tenant, u64)| {
+
+    let mut limits = Vec::new();
+    for (tenant, used) in usage {
         let envs = &apps[tenant.app()];
-        let (held, count) = envs[tenant];
-        let parts = (apps.len() * envs.len()) as u64;
+        let env = envs[tenant];
+        let awake_parts = (apps.len() * envs.len()) as u64;
         let all_parts = (all_apps.len() * all_apps[tenant.app()].len()) as u64;
-        (used + more(held, free).min(free / parts) / count).max(minimum / all_parts / count)
-    };
-    usage.iter().map(limit).collect()
+
+        let growth = more(env.used, free).min(free / awake_parts) / env.containers;
+        let own_minimum = minimum / all_parts / env.containers;
+        limits.push((used + growth).max(own_minimum));
+    }
+    limits
 }
 
 /// The limit of each container's process ids. Up to the default limit, what is `free` is offered to every app, so that a
 /// burst of threads need not wait: the group of all containers bounds the sum. Above that it is handed out only once.
 fn pids_limits(free: u64, usage: &[(Tenant, u64)]) -> Vec<u64> {
     let apps = by_app(usage);
-    let limit = |(tenant, used): &(Tenant, u64)| {
+
+    let mut shares = Vec::new();
+    for (tenant, used) in usage {
         let envs = &apps[tenant.app()];
-        let (held, count) = envs[tenant];
-        let of_app = more(envs.values().map(|(held, _)| held).sum(), free);
-        let offered = more(held, of_app) / envs.len() as u64 / count;
-        let at_once = (used + offered).min(u64::from(limits::INSTANCE_PIDS));
-        (used + offered / apps.len() as u64).max(at_once).max(PIDS_MIN)
-    };
-    usage.iter().map(limit).collect()
+        let env = envs[tenant];
+        let free_for_app = more(envs.values().map(|env| env.used).sum(), free);
+        let offered = more(env.used, free_for_app) / envs.len() as u64 / env.containers;
+
+        let for_burst = (used + offered).min(u64::from(limits::INSTANCE_PIDS));
+        let exclusive = used + offered / apps.len() as u64;
+        shares.push(exclusive.max(for_burst).max(PIDS_MIN));
+    }
+    shares
 }
 
 #[cfg(test)]

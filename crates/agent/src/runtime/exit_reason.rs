@@ -84,7 +84,7 @@ pub(crate) fn classify(run: Run<'_>) -> Exit {
         (_, Some(signal)) => (Reason::Killed, format!("killed by signal {signal}")),
         _ if is_success && !survivors.is_empty() => (Reason::Exited, in_background(survivors)),
         (Some(code), None) => {
-            let hint = replaces(replaced).filter(|_| !is_success);
+            let hint = if is_success { None } else { replaces(replaced) };
             (Reason::Exited, format!("{code}{}", hint.unwrap_or_default()))
         }
     };
@@ -127,7 +127,11 @@ pub(crate) fn killed_after_grace(programs: &[String], signal: StopSignal, grace:
 pub(crate) fn cut_off(programs: &[String], survivors: &[String], signal: StopSignal) -> Option<String> {
     const SHELLS: [&str; 5] = ["sh", "dash", "bash", "busybox", "ash"];
     let is_shell = programs.first().is_some_and(|name| SHELLS.contains(&name.as_str()));
-    let lost = survivors.iter().find(|name| !SHELLS.contains(&name.as_str())).filter(|_| is_shell)?;
+    if !is_shell {
+        return None;
+    }
+
+    let lost = survivors.iter().find(|name| !SHELLS.contains(&name.as_str()))?;
     Some(format!(
         "had a shell that did not pass {signal} on, so `{lost}` was killed in the middle of its work: start the \
          program with `exec PROGRAM`, or trap the signal"
@@ -137,8 +141,9 @@ pub(crate) fn cut_off(programs: &[String], survivors: &[String], signal: StopSig
 /// Notes for users about the configuration of an instance.
 pub(crate) fn notes(spec: &InstanceSpec, stop_signal: Option<&str>, max_open_files: u64) -> Vec<String> {
     let mut notes = Vec::new();
-    if let (None, Some(unknown)) =
-        (spec.stop_signal, stop_signal.filter(|name| name.parse::<StopSignal>().is_err()))
+    if spec.stop_signal.is_none()
+        && let Some(unknown) = stop_signal
+        && unknown.parse::<StopSignal>().is_err()
     {
         notes.push(format!(
             "its image has an unknown STOPSIGNAL, {unknown:?}: it is stopped with SIGTERM; set stop_signal"

@@ -49,7 +49,7 @@ pub(super) struct StagedFolder {
     pub(super) is_layer: bool,
 }
 
-/// The host's ids for the files that the agent makes for a container. With other ids they would belong to nobody there.
+/// The host's ids for the files that the agent makes for a container. Other ids would have no owner in the container.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HostIds {
     /// The user and group of the container's root.
@@ -61,12 +61,17 @@ pub(super) struct HostIds {
 
 impl HostIds {
     pub(super) fn new(user: &Identity, map: Option<&IdMap>) -> Self {
-        let on_host = |id| map.map_or(id, |map| map.on_host(id));
-        Self { root: on_host(0), uid: on_host(user.uid), gid: on_host(user.gid) }
+        match map {
+            Some(map) => {
+                Self { root: map.on_host(0), uid: map.on_host(user.uid), gid: map.on_host(user.gid) }
+            }
+            None => Self { root: 0, uid: user.uid, gid: user.gid },
+        }
     }
 }
 
-/// Mounts the tmpfs if it is needed, and writes the files. The image must be mounted. Blocks.
+/// Mounts the tmpfs if it is needed, and writes the secrets and the manifest's files to it. Returns the files that need a
+/// mount of their own. The image must be mounted. Blocks.
 ///
 /// # Errors
 /// The image has no place for a file, or it cannot be written.
@@ -79,42 +84,46 @@ pub(super) fn prepare(
     if secrets.is_none() && spec.files.is_empty() && spec.folders.is_empty() && spec.microvm.is_none() {
         return Ok(Vec::new());
     }
+
     mount(&own.secrets).map_err(|error| failed(&error))?;
     if let Some(secrets) = secrets {
         let file = File { path: secret_file::PATH.into(), content: secrets.text().into(), executable: false };
         write(&source(own, &file.path), &file, ids).map_err(|error| failed(&error))?;
     }
-    let stage = |file: &File| {
-        // A folder hides the image, so the image needs no place for a file in one.
-        let path = match folders::around(spec, &file.path) {
-            Some(_) => Ok(file.path.clone()),
-            None => mount_point(&own.root, spec, file, ids),
-        };
-        let staged = path.and_then(|path| {
-            let source = source(own, &path);
-            write(&source, file, ids).map(|()| Staged { source, path, is_executable: file.executable })
-        });
-        staged.map_err(|error| {
-            let what = format!("the file {}", file.path);
-            match error.kind() {
-                ErrorKind::InvalidInput => StartError::new(Reason::ImageInvalid, &format!("{what}: {error}")),
-                ErrorKind::NotADirectory | ErrorKind::IsADirectory | ErrorKind::AlreadyExists => {
-                    let text =
-                        format!("{what}: the image has no place for it ({error}); choose another path");
-                    StartError::new(Reason::ImageInvalid, &text)
-                }
-                _ => StartError::io(&what, &error),
-            }
-        })
-    };
+
     let mut mounted = Vec::new();
     for file in &spec.files {
-        let staged = stage(file)?;
+        let staged = stage(own, spec, file, ids).map_err(|error| file_error(file, &error))?;
         if !folders::carries(spec, file) {
             mounted.push(staged);
         }
     }
     Ok(mounted)
+}
+
+/// Writes one file of the manifest to the tmpfs.
+fn stage(own: &InstancePaths, spec: &InstanceSpec, file: &File, ids: HostIds) -> io::Result<Staged> {
+    // A folder hides the image, so the image needs no place for a file in one.
+    let path = match folders::around(spec, &file.path) {
+        Some(_) => file.path.clone(),
+        None => mount_point(&own.root, spec, file, ids)?,
+    };
+    let source = source(own, &path);
+    write(&source, file, ids)?;
+    Ok(Staged { source, path, is_executable: file.executable })
+}
+
+/// Tells a path that does not fit the image from a failure of the host.
+fn file_error(file: &File, error: &io::Error) -> StartError {
+    let what = format!("the file {}", file.path);
+    match error.kind() {
+        ErrorKind::InvalidInput => StartError::new(Reason::ImageInvalid, &format!("{what}: {error}")),
+        ErrorKind::NotADirectory | ErrorKind::IsADirectory | ErrorKind::AlreadyExists => {
+            let text = format!("{what}: the image has no place for it ({error}); choose another path");
+            StartError::new(Reason::ImageInvalid, &text)
+        }
+        _ => StartError::io(&what, error),
+    }
 }
 
 /// Makes the directories of the folders after [`prepare`], and returns the folders to mount. Blocks.
@@ -127,9 +136,10 @@ pub(super) fn prepare_folders(
     layers: &Layers,
     ids: HostIds,
 ) -> Result<Vec<StagedFolder>, StartError> {
-    let volumes = spec.volumes.iter().map(|mount| &mount.path);
-    let mounts: Vec<&String> =
-        volumes.chain(spec.tmpfs.keys()).chain(spec.folders.iter().map(|it| &it.path)).collect();
+    let mut mounts: Vec<&String> = spec.volumes.iter().map(|mount| &mount.path).collect();
+    mounts.extend(spec.tmpfs.keys());
+    mounts.extend(spec.folders.iter().map(|folder| &folder.path));
+
     for folder in &spec.folders {
         // The runtime cannot make a mount point in a read-only folder.
         let inner = mounts.iter().copied().filter(|path| folder.below(path).is_some());
@@ -137,6 +147,7 @@ pub(super) fn prepare_folders(
             make_dirs(&source(own, path), ids).map_err(|error| failed(&error))?;
         }
     }
+
     let mut staged = Vec::new();
     for folder in folders::mounted(spec) {
         let path = folder.path.clone();
@@ -144,6 +155,8 @@ pub(super) fn prepare_folders(
             staged.push(StagedFolder { source: source(own, &path), path, is_layer: false });
             continue;
         };
+
+        // A layer cannot be changed, so it must have the mount points already.
         let inner = mounts.iter().copied().chain(spec.files.iter().map(|file| &file.path));
         for rest in inner.filter_map(|inner| folder.below(inner)) {
             if !matches!(open_in(layer, rest, OFlags::empty(), ResolveFlags::NO_SYMLINKS), Ok(Some(_))) {
@@ -217,25 +230,33 @@ fn make_dir(dir: &Path, ids: HostIds) -> io::Result<()> {
     fs::set_permissions(dir, Permissions::from_mode(0o755))
 }
 
-/// Makes an empty file for a file to be bound over, and returns its path in the container. Links to directories are
-/// followed within the image, as the program will follow them. A link at the path itself is replaced.
+/// Makes an empty file in the image for a file to be bound over, and returns its path in the container.
+///
+/// Links to directories are followed within the image, as the program will follow them. A link at the path itself is
+/// replaced.
 fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> io::Result<String> {
-    let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
-    File::path_problem(&file.path).map_or(Ok(()), |problem| Err(invalid(problem)))?;
+    if let Some(problem) = File::path_problem(&file.path) {
+        return Err(io::Error::new(ErrorKind::InvalidInput, problem));
+    }
+
     let (parent, name) = file.path.rsplit_once('/').expect("the path is absolute");
     let top = directory(root, "/")?.ok_or(ErrorKind::NotFound)?;
     let mut dir = top.clone();
     let mut declared = String::new();
     for part in parent.split('/').skip(1) {
         declared.extend(["/", part]);
-        dir = match directory(root, &declared)? {
-            Some(found) => found,
-            None => make_dir(&dir.join(part), ids).map(|()| dir.join(part))?,
-        };
+        if let Some(existing) = directory(root, &declared)? {
+            dir = existing;
+        } else {
+            dir = dir.join(part);
+            make_dir(&dir, ids)?;
+        }
     }
+
+    // Links may have led to a path at which the manifest could not have declared a file.
     let target = dir.join(name);
-    let path = target.strip_prefix(&top).ok().and_then(Path::to_str).ok_or(ErrorKind::NotADirectory)?;
-    let path = format!("/{path}");
+    let relative = target.strip_prefix(&top).ok().and_then(Path::to_str).ok_or(ErrorKind::NotADirectory)?;
+    let path = format!("/{relative}");
     let mut problem = File::path_problem(&path);
     for volume in &spec.volumes {
         if directory(root, &volume.path)?.is_some_and(|dir| target.starts_with(dir)) {
@@ -243,13 +264,16 @@ fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> i
         }
     }
     if let Some(problem) = problem {
-        return Err(invalid(format!("a link in the image leads to {path}: {problem}")));
+        let text = format!("a link in the image leads to {path}: {problem}");
+        return Err(io::Error::new(ErrorKind::InvalidInput, text));
     }
-    match fs::remove_file(&target) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
+
+    if let Err(error) = fs::remove_file(&target)
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(error);
     }
-    // With its mode, for the check of the program.
+    // The empty file gets the real file's mode, because the check of the instance's program looks at it.
     fs::File::create_new(&target)?.set_permissions(Permissions::from_mode(mode(file)))?;
     Ok(path)
 }

@@ -60,11 +60,12 @@ pub(super) fn around<'a>(spec: &'a InstanceSpec, path: &str) -> Option<&'a Folde
 
 /// Whether a file comes with its folder, and so needs no mount of its own.
 pub(super) fn carries(spec: &InstanceSpec, file: &File) -> bool {
-    around(spec, &file.path).is_some_and(|folder| {
-        let hides =
-            |tmpfs: &String| folder.below(tmpfs).is_some() && Path::new(&file.path).starts_with(tmpfs);
-        folder.source.is_none() && !spec.tmpfs.keys().any(hides)
-    })
+    let Some(folder) = around(spec, &file.path) else { return false };
+    let is_hidden_by_tmpfs = spec
+        .tmpfs
+        .keys()
+        .any(|tmpfs| folder.below(tmpfs).is_some() && Path::new(&file.path).starts_with(tmpfs));
+    folder.source.is_none() && !is_hidden_by_tmpfs
 }
 
 /// The directory of the host that has the files of a folder with a `source`.
@@ -74,26 +75,38 @@ pub(super) fn layer_of<'a>(layers: &'a Layers, folder: &Folder) -> Option<&'a Pa
 
 /// The content of each folder. `spec` has the values of its secrets.
 pub(super) fn seeds(spec: &InstanceSpec, layers: &Layers) -> Seeds {
-    let seed = |folder: &Folder| {
-        if let Some(layer) = layer_of(layers, folder) {
-            return Seed::Directory(layer.clone());
+    spec.folders.iter().map(|folder| (folder.path.clone(), seed_of(folder, spec, layers))).collect()
+}
+
+fn seed_of(folder: &Folder, spec: &InstanceSpec, layers: &Layers) -> Seed {
+    if let Some(layer) = layer_of(layers, folder) {
+        return Seed::Directory(layer.clone());
+    }
+
+    let directories =
+        folder.directories.iter().filter_map(|path| folder.below(path)).map(PathBuf::from).collect();
+    let mut files = Vec::new();
+    for file in &spec.files {
+        if let Some(path) = folder.below(&file.path) {
+            files.push(SeedFile {
+                path: path.into(),
+                content: file.content.to_string(),
+                is_executable: file.executable,
+            });
         }
-        let file = |file: &File| {
-            let path = folder.below(&file.path)?.into();
-            Some(SeedFile { path, content: file.content.to_string(), is_executable: file.executable })
-        };
-        let directories = folder.directories.iter().filter_map(|path| folder.below(path)).map(PathBuf::from);
-        Seed::Listed {
-            directories: directories.collect(),
-            files: spec.files.iter().filter_map(file).collect(),
-        }
-    };
-    spec.folders.iter().map(|folder| (folder.path.clone(), seed(folder))).collect()
+    }
+    Seed::Listed { directories, files }
 }
 
 /// Whether a program may be found in a folder, where the image does not show it. `search_path` is the value of `PATH`.
 pub(super) fn may_have_program(spec: &InstanceSpec, program: &str, cwd: &Path, search_path: &str) -> bool {
-    let is_in_folder =
-        |path: &str| spec.folders.iter().any(|folder| cwd.join(path).starts_with(&folder.path));
-    if program.contains('/') { is_in_folder(program) } else { search_path.split(':').any(is_in_folder) }
+    if program.contains('/') {
+        is_in_folder(spec, &cwd.join(program))
+    } else {
+        search_path.split(':').any(|dir| is_in_folder(spec, &cwd.join(dir)))
+    }
+}
+
+fn is_in_folder(spec: &InstanceSpec, path: &Path) -> bool {
+    spec.folders.iter().any(|folder| path.starts_with(&folder.path))
 }

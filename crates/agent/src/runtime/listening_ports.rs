@@ -39,9 +39,9 @@ impl Ports {
     /// The process has ended.
     pub(crate) fn of_tcp(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
         let mut ports = Self { own, all: BTreeMap::new() };
-        listeners(Some(pid), Transport::Tcp)?
-            .iter()
-            .for_each(|found| ports.add(found.local, found.has_backlog));
+        for listener in listeners(Some(pid), Transport::Tcp)? {
+            ports.add(listener.local, listener.has_backlog);
+        }
         Ok(ports)
     }
 
@@ -62,17 +62,20 @@ impl Ports {
     }
 
     fn with_udp(mut self, pid: i32) -> io::Result<Self> {
-        listeners(Some(pid), Transport::Udp)?.iter().for_each(|found| self.add(found.local, false));
+        for listener in listeners(Some(pid), Transport::Udp)? {
+            self.add(listener.local, false);
+        }
         Ok(self)
     }
 
-    /// From rows of a guest's tables of sockets.
+    /// Reads the ports from rows of a guest's tables of sockets.
     pub(crate) fn of_rows(tcp: &[String], udp: &[String], own: InstanceAddresses) -> Self {
         let mut ports = Self { own, all: BTreeMap::new() };
-        for (row, is_tcp) in tcp.iter().map(|row| (row, true)).chain(udp.iter().map(|row| (row, false))) {
-            holdfast_rt::parse_socket_row(row)
-                .iter()
-                .for_each(|(_, it)| ports.add(it.local, is_tcp && it.has_backlog));
+        for (_, socket) in tcp.iter().filter_map(|row| holdfast_rt::parse_socket_row(row)) {
+            ports.add(socket.local, socket.has_backlog);
+        }
+        for (_, socket) in udp.iter().filter_map(|row| holdfast_rt::parse_socket_row(row)) {
+            ports.add(socket.local, false);
         }
         ports
     }
@@ -126,8 +129,10 @@ impl Ports {
 
     /// The given ports that are open only for IPv4.
     pub(crate) fn by_ipv4_only(&self, ports: impl IntoIterator<Item = u16>) -> BTreeSet<u16> {
-        let is_ipv4_only = |port: &u16| self.all.get(port).is_some_and(|reach| reach.ipv4 && !reach.ipv6);
-        ports.into_iter().filter(is_ipv4_only).collect()
+        ports
+            .into_iter()
+            .filter(|port| self.all.get(port).is_some_and(|reach| reach.ipv4 && !reach.ipv6))
+            .collect()
     }
 
     /// Whether a translated port needs no translation any more: these TCP ports or the `udp` ports have it open for IPv6,

@@ -46,7 +46,7 @@ pub use microvm::MicroVmConfig;
 pub(crate) use microvm::MicroVms;
 pub(crate) use namespace::Namespace;
 pub(crate) use user_namespaces::UserNamespaces;
-pub use user_namespaces::{WithoutUserNamespaces, check_user_namespaces};
+pub use user_namespaces::{UserNamespaceError, WithoutUserNamespaces, check_user_namespaces};
 
 use crate::runtime::secrets_file::SecretsFile;
 use async_trait::async_trait;

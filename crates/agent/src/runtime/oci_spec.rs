@@ -185,16 +185,17 @@ pub(crate) fn environment(
     all
 }
 
-/// The content of `config.json`.
+/// Builds the content of a container's `config.json`.
 pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let mut namespaces = vec!["pid", "ipc", "uts", "mount", "network"];
     if input.features.unified {
         namespaces.push("cgroup");
     }
     let namespaces: Vec<Value> = namespaces.iter().map(|kind| json!({"type": kind})).collect();
+
     // Low ports need no protection in a separate network namespace.
     let mut sysctl = json!({"net.ipv4.ip_unprivileged_port_start": "0"});
-    // Allows `ping` without raw sockets. The kernel refuses a group that the container does not have.
+    // These groups may use `ping` without raw sockets. The kernel refuses a group that the container does not have.
     let highest_group = match input.namespace {
         Some(namespace) => Some(namespace.map().highest_up_to(PING_GROUP_MAX)),
         None => input.features.groups.then_some(PING_GROUP_MAX),
@@ -202,6 +203,7 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     if let Some(highest) = highest_group {
         sysctl["net.ipv4.ping_group_range"] = json!(format!("0 {highest}"));
     }
+
     let mut config = json!({
         "ociVersion": "1.0.2",
         "hostname": host_name(input.id, input.spec),
@@ -218,6 +220,7 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
             "sysctl": sysctl,
         }
     });
+
     if let Some(namespace) = input.namespace {
         join(&mut config["linux"], namespace);
         if input.spec.builds_for().is_some() {
@@ -231,8 +234,9 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 /// creates the other namespaces inside that one, as `/sys` and the sysctls need it.
 fn join(linux: &mut Value, namespace: &UserNamespace) {
     let extents = namespace.map().extents();
-    let map: Vec<Value> =
-        extents.map(|it| json!({"containerID": it.inside, "hostID": it.outside, "size": it.count})).collect();
+    let map: Vec<Value> = extents
+        .map(|extent| json!({"containerID": extent.inside, "hostID": extent.outside, "size": extent.count}))
+        .collect();
     linux["uidMappings"] = json!(map);
     linux["gidMappings"] = json!(map);
     let namespaces = linux["namespaces"].as_array_mut().expect("it was made as one");
@@ -246,20 +250,24 @@ fn masked() -> Vec<PathBuf> {
     MASKED.iter().map(PathBuf::from).chain(throttling).collect()
 }
 
+/// Builds the `process` part of the specification: the command, its user, variables and limits.
 fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let Identity { uid, gid, groups } = input.identity;
     // Only root has capabilities.
     let capabilities: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
+
     let mut args = command(input.spec, input.image)?;
     if input.init.is_some() {
         args.splice(..0, [INIT.to_owned(), "--".to_owned()]);
     }
-    let mut env = environment(input.id, input.spec, input.image);
+
+    let mut variables = environment(input.id, input.spec, input.image);
     let has_terminal = input.spec.attached() == Some(Attached::Terminal);
     if has_terminal {
-        env.entry("TERM".into()).or_insert_with(|| "xterm".into());
+        variables.entry("TERM".into()).or_insert_with(|| "xterm".into());
     }
-    let env: Vec<String> = env.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let env: Vec<String> = variables.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+
     let mut process = json!({
         "terminal": has_terminal,
         "user": {"uid": uid, "gid": gid, "additionalGids": groups},
@@ -272,6 +280,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     if input.is_job {
         process["oomScoreAdj"] = json!(1000);
     }
+
     let (soft, hard) = open_files(input.spec, input.max_open_files);
     // Core dumps would fill the scratch layer.
     process["rlimits"] = json!([
@@ -287,61 +296,88 @@ fn shm(spec: &InstanceSpec) -> ByteSize {
     spec.shm.unwrap_or(SHM.max(half))
 }
 
+/// Builds the `mounts` part of the specification. The runtime mounts them in this order.
 fn mounts(input: &SpecInput<'_>) -> Value {
-    let given = |at: &str, source: &Path| {
-        json!({"destination": at, "type": "bind", "source": source,
-               "options": ["bind", "ro", "nosuid", "noexec", "nodev"]})
-    };
-    let shm = format!("size={}k", shm(input.spec).bytes().div_ceil(1024));
-    let bind = |name: &str| given(&format!("/etc/{name}"), &input.files.join(name));
-    let mut all = json!([
-        {"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid", "noexec", "nodev"]},
-        {"destination": "/dev", "type": "tmpfs", "source": "tmpfs",
-         "options": ["nosuid", "strictatime", "mode=755", "size=65536k"]},
-        {"destination": "/dev/pts", "type": "devpts", "source": "devpts",
-         "options": ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]},
-        {"destination": "/dev/shm", "type": "tmpfs", "source": "shm",
-         "options": ["nosuid", "noexec", "nodev", "mode=1777", shm]},
-        {"destination": "/dev/mqueue", "type": "mqueue", "source": "mqueue", "options": ["nosuid", "noexec", "nodev"]},
-        {"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": ["nosuid", "noexec", "nodev", "ro"]},
-        bind("hosts"),
-        bind("hostname"),
-    ]);
+    // The mounts of the manifest come first, so that they hide none of the others.
+    let mut mounts = declared_mounts(input);
+    mounts.extend(kernel_mounts(input.spec));
+    mounts.push(etc_file(input, "hosts"));
+    mounts.push(etc_file(input, "hostname"));
+
     // Java, Node.js and others read their memory limit there. Without it they would use the host's memory size.
-    let limits = json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
-                        "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]});
-    let secrets = input.secrets.iter().map(|source| given(secrets_file::FILES, source));
-    let config = input.config.iter().map(|source| given(CONFIG_DIR, source));
-    let init = input.init.iter().map(|source| {
-        json!({"destination": INIT, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"]})
-    });
-    let volumes = input.volumes.iter().map(|bind| {
-        let access = if bind.mount.sharing.as_ref().is_some_and(|it| it.read_only) { "ro" } else { "rw" };
-        json!({"destination": bind.mount.path, "type": "bind", "source": bind.source,
-               "options": ["bind", access, "nosuid", "nodev"]})
-    });
-    // The instance's user owns it: `runc` gives it the mode of the image's directory, if there is one.
-    let Identity { uid, gid, .. } = input.identity;
-    let tmpfs = input.spec.tmpfs.iter().map(|(at, size)| {
-        json!({"destination": at, "type": "tmpfs", "source": "tmpfs", "options":
-               ["nosuid", "nodev", format!("size={}", size.bytes()), format!("uid={uid}"), format!("gid={gid}")]})
-    });
-    let folders = input.folders.iter().map(|folder| {
-        json!({"destination": folder.path, "type": "bind", "source": folder.source,
-               "options": ["bind", "ro", "nosuid", "nodev"]})
-    });
-    let mut declared: Vec<Value> = tmpfs.chain(volumes).chain(folders).collect();
-    // First, and the outer before the inner, so that no mount hides another.
-    declared.sort_by_key(|mount| mount["destination"].as_str().map(str::len));
-    let list = all.as_array_mut().expect("it was made as one");
-    list.splice(..0, declared);
-    list.extend([limits].into_iter().chain(secrets).chain(config).chain(init).chain([bind("resolv.conf")]));
-    list.extend(input.staged.iter().map(|file| {
+    mounts.push(json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
+                       "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]}));
+
+    if let Some(source) = &input.secrets {
+        mounts.push(read_only_data(secrets_file::FILES, source));
+    }
+    if let Some(source) = &input.config {
+        mounts.push(read_only_data(CONFIG_DIR, source));
+    }
+    if let Some(source) = input.init {
+        mounts.push(bind(INIT, source, &["bind", "ro", "nosuid", "nodev"]));
+    }
+    mounts.push(etc_file(input, "resolv.conf"));
+
+    for file in input.staged {
         let exec = if file.is_executable { "exec" } else { "noexec" };
-        json!({"destination": file.path, "type": "bind", "source": file.source,
-               "options": ["bind", "ro", "nosuid", "nodev", exec]})
-    }));
-    all
+        mounts.push(bind(&file.path, &file.source, &["bind", "ro", "nosuid", "nodev", exec]));
+    }
+    mounts.into()
+}
+
+/// The file systems of the kernel that every container has.
+fn kernel_mounts(spec: &InstanceSpec) -> [Value; 6] {
+    let shm = format!("size={}k", shm(spec).bytes().div_ceil(1024));
+    [
+        json!({"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid", "noexec", "nodev"]}),
+        json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs",
+               "options": ["nosuid", "strictatime", "mode=755", "size=65536k"]}),
+        json!({"destination": "/dev/pts", "type": "devpts", "source": "devpts",
+               "options": ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]}),
+        json!({"destination": "/dev/shm", "type": "tmpfs", "source": "shm",
+               "options": ["nosuid", "noexec", "nodev", "mode=1777", shm]}),
+        json!({"destination": "/dev/mqueue", "type": "mqueue", "source": "mqueue",
+               "options": ["nosuid", "noexec", "nodev"]}),
+        json!({"destination": "/sys", "type": "sysfs", "source": "sysfs",
+               "options": ["nosuid", "noexec", "nodev", "ro"]}),
+    ]
+}
+
+/// The `tmpfs` mounts, volumes and folders of the manifest.
+fn declared_mounts(input: &SpecInput<'_>) -> Vec<Value> {
+    let mut mounts = Vec::new();
+
+    // The instance's user owns a tmpfs, because `runc` gives it the mode of the image's directory, if there is one.
+    let Identity { uid, gid, .. } = input.identity;
+    for (path, size) in &input.spec.tmpfs {
+        mounts.push(json!({"destination": path, "type": "tmpfs", "source": "tmpfs", "options":
+            ["nosuid", "nodev", format!("size={}", size.bytes()), format!("uid={uid}"), format!("gid={gid}")]}));
+    }
+    for volume in input.volumes {
+        let is_read_only = volume.mount.sharing.as_ref().is_some_and(|sharing| sharing.read_only);
+        let access = if is_read_only { "ro" } else { "rw" };
+        mounts.push(bind(&volume.mount.path, &volume.source, &["bind", access, "nosuid", "nodev"]));
+    }
+    for folder in input.folders {
+        mounts.push(bind(&folder.path, &folder.source, &["bind", "ro", "nosuid", "nodev"]));
+    }
+
+    // Outer mounts come before inner ones, so that no mount hides another.
+    mounts.sort_by_key(|mount| mount["destination"].as_str().map(str::len));
+    mounts
+}
+
+fn etc_file(input: &SpecInput<'_>, name: &str) -> Value {
+    read_only_data(&format!("/etc/{name}"), &input.files.join(name))
+}
+
+fn read_only_data(destination: &str, source: &Path) -> Value {
+    bind(destination, source, &["bind", "ro", "nosuid", "noexec", "nodev"])
+}
+
+fn bind(destination: &str, source: &Path, options: &[&str]) -> Value {
+    json!({"destination": destination, "type": "bind", "source": source, "options": options})
 }
 
 fn resources(input: &SpecInput<'_>) -> Value {

@@ -43,8 +43,8 @@ enum Event {
 
 /// Watches process 1 of an instance that is about to be started or stopped. `others` lists the processes of the instance.
 pub(crate) async fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'static) -> Survivors {
-    let found = Survivors::default();
-    let names = Arc::clone(&found);
+    let survivors = Survivors::default();
+    let names = Arc::clone(&survivors);
     let (ready, attached) = oneshot::channel();
     // All calls about a traced process must come from one thread.
     let spawned = thread().spawn(move || {
@@ -66,7 +66,7 @@ pub(crate) async fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'stat
     if spawned.is_ok() {
         let _ = timeout(ATTACH_TIMEOUT, attached).await;
     }
-    found
+    survivors
 }
 
 fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
@@ -77,21 +77,27 @@ fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
     }
 }
 
-/// Calls `on_exit` while the process exits, if that happens within its window.
+/// Traces a process until its window ends, and calls `on_exit` if the process exits before that.
 fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
-    let mut until = Some(Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW));
-    // There is room for one event of each kind.
+    let window_end = Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW);
+
+    // The channel has room for one event of each kind.
     let (sender, events) = sync_channel(2);
     let sender = Arc::new(sender);
     displace_oldest(&sender);
     // `waitpid` has no timeout, so another thread calls it.
     thread().spawn(move || send_events(pid, &sender))?;
+
+    // A tracer can detach only from a stopped process. So it interrupts the process first, and waits for that stop.
+    let mut is_leaving = false;
     let mut signals = 0;
     loop {
-        let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
-        let has_ended = match events.recv_timeout(left) {
+        let wait =
+            if is_leaving { Duration::MAX } else { window_end.saturating_duration_since(Instant::now()) };
+        let must_interrupt = match events.recv_timeout(wait) {
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Err(RecvTimeoutError::Timeout) | Ok(Event::WindowEnded) => true,
+            // The upper bits of a status name the event of `ptrace`. They are zero for a signal.
             Ok(Event::Stopped(status)) => match status >> 16 {
                 libc::PTRACE_EVENT_EXIT => {
                     on_exit();
@@ -101,16 +107,17 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
                 0 => {
                     call(libc::PTRACE_CONT, pid, libc::WSTOPSIG(status))?;
                     signals += 1;
-                    // The stop for a signal may have taken the place of an interruption.
-                    signals >= SIGNALS_MAX || until.is_none()
+                    // The stop for a signal may have taken the place of an interruption, which is then repeated.
+                    signals >= SIGNALS_MAX || is_leaving
                 }
-                // The interruption, or a stop by another program.
+                // The process was stopped by the interruption, or by another program.
                 _ => return call(libc::PTRACE_DETACH, pid, 0),
             },
         };
-        if has_ended {
+
+        if must_interrupt {
             call(libc::PTRACE_INTERRUPT, pid, 0)?;
-            until = None;
+            is_leaving = true;
         }
     }
 }
@@ -133,17 +140,19 @@ fn send_events(pid: i32, events: &SyncSender<Event>) {
     let mut status = 0;
     loop {
         // SAFETY: `status` outlives the call.
-        match unsafe { libc::waitpid(pid, &raw mut status, libc::__WALL) } {
-            -1 if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted => {}
-            -1 => return,
-            _ if !libc::WIFSTOPPED(status)
-                || events.send(Event::Stopped(status)).is_err()
-                || status >> 16 != 0 =>
-            {
-                return;
+        if unsafe { libc::waitpid(pid, &raw mut status, libc::__WALL) } == -1 {
+            if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted {
+                continue;
             }
-            _ if is_at_fault(status) => return,
-            _ => {}
+            return;
+        }
+        if !libc::WIFSTOPPED(status) || events.send(Event::Stopped(status)).is_err() {
+            return;
+        }
+
+        let is_signal = status >> 16 == 0;
+        if !is_signal || is_at_fault(status) {
+            return;
         }
     }
 }

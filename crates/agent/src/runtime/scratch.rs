@@ -13,10 +13,7 @@ const SEARCHED_ENTRIES_MAX: usize = 1000;
 /// Marks the scratch layer as kept, unless it has only the mount points that the runtime made before it wrote `pid_file`.
 /// A kept file system stays mounted. Blocks on the disk.
 pub(crate) fn keep(paths: &InstancePaths, pid_file: &Path) -> std::io::Result<()> {
-    let changed_at = |file: &Metadata| (file.ctime(), file.ctime_nsec());
     let created = pid_file.metadata().ok().as_ref().map(changed_at);
-    // The clock may have been set back, so content counts whatever its time.
-    let is_written = |file: &Metadata| Some(changed_at(file)) > created || (file.is_file() && file.len() > 0);
     let mut folders = vec![paths.scratch.clone()];
     let mut searched = 0;
     while let Some(folder) = folders.pop() {
@@ -24,30 +21,49 @@ pub(crate) fn keep(paths: &InstancePaths, pid_file: &Path) -> std::io::Result<()
             searched += 1;
             // This does not follow links.
             let Ok(metadata) = entry.metadata() else { continue };
-            if searched > SEARCHED_ENTRIES_MAX || is_written(&metadata) {
+
+            // The clock may have been set back, so content counts whatever its time.
+            let has_content = metadata.is_file() && metadata.len() > 0;
+            let is_newer = Some(changed_at(&metadata)) > created;
+            if searched > SEARCHED_ENTRIES_MAX || is_newer || has_content {
                 return std::fs::write(&paths.scratch_kept, "");
             }
-            folders.extend(metadata.is_dir().then(|| entry.path()));
+            if metadata.is_dir() {
+                folders.push(entry.path());
+            }
         }
     }
     Ok(())
 }
 
+/// When a file was last changed, in seconds and nanoseconds.
+fn changed_at(file: &Metadata) -> (i64, i64) {
+    (file.ctime(), file.ctime_nsec())
+}
+
 /// What the scratch file system at `disk` holds; zero if none is mounted there.
 pub(crate) fn used(disk: &Path) -> ByteSize {
-    let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
-    let space = rustix::fs::statvfs(disk).ok().filter(|_| device(disk) != disk.parent().and_then(device));
-    ByteSize::from_bytes(
-        space.map_or(0, |space| space.f_blocks.saturating_sub(space.f_bfree) * space.f_frsize),
-    )
+    let Ok(space) = rustix::fs::statvfs(disk) else { return ByteSize::from_bytes(0) };
+    let is_mounted = device(disk) != disk.parent().and_then(device);
+    let blocks = if is_mounted { space.f_blocks.saturating_sub(space.f_bfree) } else { 0 };
+    ByteSize::from_bytes(blocks * space.f_frsize)
+}
+
+fn device(path: &Path) -> Option<u64> {
+    std::fs::metadata(path).map(|metadata| metadata.dev()).ok()
 }
 
 /// A message about data that a restart would delete, and where most of it is; `None` if there is little.
-pub(crate) fn lost_at_restart((sum, folder): (u64, String)) -> Option<String> {
-    (sum >= SCRATCH_REPORT_MIN_BYTES.bytes()).then(|| {
-        let size = ByteSize::from_bytes(sum.next_multiple_of(1 << if sum < 1 << 20 { 10 } else { 20 }));
-        format!("a restart or a deploy loses what it has written: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data")
-    })
+pub(crate) fn lost_at_restart((bytes, folder): (u64, String)) -> Option<String> {
+    if bytes < SCRATCH_REPORT_MIN_BYTES.bytes() {
+        return None;
+    }
+
+    let unit = if bytes < 1 << 20 { 1 << 10 } else { 1 << 20 };
+    let size = ByteSize::from_bytes(bytes.next_multiple_of(unit));
+    Some(format!(
+        "a restart or a deploy loses what it has written: {size} of files, most of them in /{folder}; [[volumes]] in the manifest keeps data"
+    ))
 }
 
 #[cfg(test)]

@@ -80,11 +80,6 @@ pub(crate) fn build_profile() -> Value {
 /// The `linux.seccomp` part of a runtime specification.
 pub(crate) fn profile() -> Value {
     let names: Vec<&str> = ALLOWED.split_whitespace().collect();
-    // The personalities that C libraries and emulators use, and queries.
-    let personality = |value: u64| {
-        json!({"names": ["personality"], "action": "SCMP_ACT_ALLOW",
-               "args": [{"index": 0, "value": value, "op": "SCMP_CMP_EQ"}]})
-    };
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "defaultErrnoRet": libc::EPERM,
@@ -97,8 +92,15 @@ pub(crate) fn profile() -> Value {
             {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": libc::ENOSYS},
             {"names": ["socket"], "action": "SCMP_ACT_ALLOW",
              "args": [{"index": 0, "value": AF_VSOCK, "op": "SCMP_CMP_NE"}]},
+            // These are the personalities that C libraries and emulators use. The last one only queries.
             personality(0x0), personality(0x0008), personality(0x2_0000), personality(0x2_0008),
             personality(0xFFFF_FFFF),
         ]
     })
+}
+
+/// The rule that allows `personality` with one value.
+fn personality(value: u64) -> Value {
+    json!({"names": ["personality"], "action": "SCMP_ACT_ALLOW",
+           "args": [{"index": 0, "value": value, "op": "SCMP_CMP_EQ"}]})
 }

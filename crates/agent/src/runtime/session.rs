@@ -57,11 +57,13 @@ pub(super) fn process(
     let mut process = config["process"].take();
     let mut env: Vec<String> = serde_json::from_value(process["env"].take())?;
     let program = command.first().ok_or(io::ErrorKind::InvalidInput)?;
+
     let path = env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
-    // `runc` exits with 255 for all of these, like a command that has failed.
-    let checked =
-        program_check::check(root, program, Path::new(process["cwd"].as_str().unwrap_or("/")), path);
-    checked.map_err(io::Error::other)?;
+    let cwd = Path::new(process["cwd"].as_str().unwrap_or("/"));
+
+    // The program is checked here, because `runc` exits with 255 if it cannot run it, like a command that has failed.
+    program_check::check(root, program, cwd, path).map_err(io::Error::other)?;
+
     process["args"] = json!(command);
     if let Some(Terminal { term, size }) = terminal {
         env.retain(|pair| !pair.starts_with("TERM="));
@@ -74,11 +76,11 @@ pub(super) fn process(
 }
 
 impl Session {
-    /// Creates a control group, adds options and the container's id to a `runc exec`, and waits until that has started
-    /// `process`.
+    /// Starts `process` in the container `id`, in a new control group. `runc` is a `runc exec` that lacks only the last
+    /// options and the id.
     ///
     /// # Errors
-    /// It has not.
+    /// `runc` has not started the process.
     pub(super) async fn start(
         mut runc: Command,
         id: &str,
@@ -88,10 +90,12 @@ impl Session {
     ) -> io::Result<Self> {
         std::fs::create_dir(&group)?;
         let mut session = Self { monitor: None, streams: None, group };
-        // Not a file on a disk: the variables hold secrets.
+
+        // The process is described in a file in memory, because its variables hold secrets.
         let mut file = File::from(rustix::fs::memfd_create("process", MemfdFlags::CLOEXEC)?);
         file.write_all(process.to_string().as_bytes())?;
         runc.args(["--detach", "--process"]).arg(path_of(&file));
+
         let (errors, stderr) = open_pipe()?;
         let (started, on_start) = open_pipe()?;
         let ends = if process["terminal"] == true {
@@ -104,18 +108,24 @@ impl Session {
             runc.stdin(stdin).stdout(stdout);
             Ends::Pipes { input, output }
         };
-        let number = on_start.as_raw_fd();
+
+        let on_start_fd = on_start.as_raw_fd();
+        runc.arg(id).stderr(stderr);
         // SAFETY: between fork and exec only system calls are made, and nothing is allocated or freed.
-        unsafe { runc.arg(id).stderr(stderr).pre_exec(move || fork_monitor(number)) };
+        unsafe { runc.pre_exec(move || fork_monitor(on_start_fd)) };
         session.monitor = Some(runc.spawn()?);
-        // Closes this process's copies of the other ends.
+        // This closes the agent's copies of the ends that the command and the monitor have.
         drop((runc, on_start));
+
+        // The monitor writes one byte once the command runs. If `runc` fails, the pipe ends without it.
         let mut errors = pipe::Receiver::from_owned_fd(errors)?;
-        if pipe::Receiver::from_owned_fd(started)?.read(&mut [0]).await? == 0 {
+        let has_started = pipe::Receiver::from_owned_fd(started)?.read(&mut [0]).await? > 0;
+        if !has_started {
             let mut text = [0; 4096];
             let length = errors.read(&mut text).await?;
             return Err(refusal(&String::from_utf8_lossy(&text[..length]), process));
         }
+
         session.streams = Some(ends.into_streams(errors)?);
         Ok(session)
     }
@@ -202,12 +212,14 @@ fn receive_terminal(listener: &UnixListener) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
-    rustix::net::recvmsg(listener.accept()?.0, &mut [IoSliceMut::new(&mut [0; 64])], &mut control, flags)?;
-    match control.drain().next() {
+    let (connection, _) = listener.accept()?;
+    rustix::net::recvmsg(connection, &mut [IoSliceMut::new(&mut [0; 64])], &mut control, flags)?;
+
+    let terminal = match control.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(mut files)) => files.next(),
         _ => None,
-    }
-    .ok_or_else(|| io::Error::other("runc has sent no terminal"))
+    };
+    terminal.ok_or_else(|| io::Error::other("runc has sent no terminal"))
 }
 
 /// The error for what `runc` has printed.
@@ -219,33 +231,42 @@ fn refusal(text: &str, process: &Value) -> io::Error {
     io::Error::other(detail(text))
 }
 
-/// Called between fork and exec. Forks again: the child goes on to become `runc`, and this process is the monitor. It
-/// writes a byte to `on_start` if `runc` succeeds, and exits with the code of the command, as a shell gives it.
+/// Forks again, between fork and exec: the child goes on to become `runc`, and this process stays as the monitor.
+///
+/// The monitor writes a byte to `on_start` if `runc` succeeds. It exits with the code of the command, as a shell gives it.
 fn fork_monitor(on_start: RawFd) -> io::Result<()> {
     detached::detach()?;
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+
     // SAFETY: this process has one thread.
     let runc = unsafe { libc::fork() };
     if runc < 0 {
         return Err(io::Error::last_os_error());
     }
     if runc == 0 {
-        // Inherited by the command: at the memory limit the kernel kills it, and not the app.
+        // The command inherits this score, so at the memory limit the kernel kills it, and not the app.
         let score =
             rustix::fs::open(c"/proc/self/oom_score_adj", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
-        return Ok(rustix::io::write(&score, b"1000").map(drop)?);
+        rustix::io::write(&score, b"1000")?;
+        return Ok(());
     }
+
     let _only_for_ps = rustix::thread::set_name(c"exec-monitor");
     let mut status = 0;
     // SAFETY: plain system calls. No code that owns one of the closed files runs again.
     unsafe {
         libc::signal(libc::SIGPIPE, libc::SIG_IGN);
+
+        // The monitor keeps only `on_start` open, as descriptor 0.
         libc::dup2(on_start, 0);
         libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0);
+
         if libc::waitpid(runc, &raw mut status, 0) == runc && status == 0 {
             libc::write(0, c"1".as_ptr().cast(), 1);
         }
         libc::close(0);
+
+        // The detached `runc` has left the command to this process, which is the nearest subreaper.
         while libc::wait(&raw mut status) > 0 {}
         libc::_exit(if libc::WIFEXITED(status) {
             libc::WEXITSTATUS(status)

@@ -55,39 +55,52 @@ pub(super) fn account_ids(root: &Path) -> Vec<u32> {
     rows(&accounts).flat_map(|row| [field(&row, 2), field(&row, 3)]).flatten().collect()
 }
 
+/// Looks up the user and the group of `configured` in the texts of an image's `/etc/passwd` and `/etc/group`.
 fn find(configured: &str, passwd: &str, group: &str) -> Result<Identity, UnknownUser> {
-    let unknown = |file| UnknownUser { user: configured.to_owned(), file };
-    let (user, own_group) = match configured.split_once(':') {
+    let (user, named_group) = match configured.split_once(':') {
         Some((user, group)) => (user, Some(group)),
         None => (configured, None),
     };
+
+    // A number is a valid user also without an account.
     let number = user.parse::<u32>().ok();
-    let entry =
+    let account =
         rows(passwd).find(|row| row.first() == Some(&user) || (number.is_some() && field(row, 2) == number));
-    let uid = match (number, &entry) {
-        (Some(uid), _) => uid,
-        (None, Some(row)) => field(row, 2).ok_or_else(|| unknown("/etc/passwd"))?,
-        (None, None) => return Err(unknown("/etc/passwd")),
+    let account_uid = account.as_ref().and_then(|row| field(row, 2));
+    let Some(uid) = number.or(account_uid) else {
+        return Err(UnknownUser { user: configured.to_owned(), file: "/etc/passwd" });
     };
-    let gid = match own_group {
-        Some(name) => match name.parse().ok() {
-            Some(gid) => gid,
-            None => rows(group)
-                .find(|row| row.first() == Some(&name))
-                .and_then(|row| field(&row, 2))
-                .ok_or_else(|| unknown("/etc/group"))?,
-        },
-        None => entry.as_ref().and_then(|row| field(row, 3)).unwrap_or(0),
-    };
-    let name = entry.as_ref().and_then(|row| row.first().copied());
-    let groups = match (own_group, name) {
-        (None, Some(name)) => rows(group)
-            .filter(|row| row.get(3).is_some_and(|members| members.split(',').any(|member| member == name)))
-            .filter_map(|row| field(&row, 2))
-            .collect(),
-        _ => Vec::new(),
-    };
-    Ok(Identity { uid, gid, groups })
+
+    // A group that is named replaces all groups of the account.
+    if let Some(name) = named_group {
+        let Some(gid) = group_id(name, group) else {
+            return Err(UnknownUser { user: configured.to_owned(), file: "/etc/group" });
+        };
+        return Ok(Identity { uid, gid, groups: Vec::new() });
+    }
+
+    match account {
+        Some(row) => {
+            Ok(Identity { uid, gid: field(&row, 3).unwrap_or(0), groups: groups_with_member(row[0], group) })
+        }
+        None => Ok(Identity { uid, gid: 0, groups: Vec::new() }),
+    }
+}
+
+/// The id of a group that is given by its number or its name.
+fn group_id(name: &str, group: &str) -> Option<u32> {
+    if let Ok(gid) = name.parse() {
+        return Some(gid);
+    }
+    let row = rows(group).find(|row| row.first() == Some(&name))?;
+    field(&row, 2)
+}
+
+fn groups_with_member(name: &str, group: &str) -> Vec<u32> {
+    rows(group)
+        .filter(|row| row.get(3).is_some_and(|members| members.split(',').any(|member| member == name)))
+        .filter_map(|row| field(&row, 2))
+        .collect()
 }
 
 fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
@@ -98,17 +111,16 @@ fn field(row: &[&str], index: usize) -> Option<u32> {
     row.get(index)?.trim().parse().ok()
 }
 
+/// The start of a file of the image; empty if it is no regular file or cannot be read.
 fn read(root: &Path, path: &str) -> String {
-    let open = || -> std::io::Result<String> {
-        let file = holdfast_guest::shared::open_to_read(root, Path::new(path))?;
-        if !file.metadata()?.is_file() {
-            return Ok(String::new());
-        }
-        let mut text = Vec::new();
-        file.take(FILE_BYTES).read_to_end(&mut text)?;
-        Ok(String::from_utf8_lossy(&text).into_owned())
-    };
-    open().unwrap_or_default()
+    let mut bytes = Vec::new();
+    if let Ok(file) = holdfast_guest::shared::open_to_read(root, Path::new(path))
+        && file.metadata().is_ok_and(|metadata| metadata.is_file())
+        && file.take(FILE_BYTES).read_to_end(&mut bytes).is_ok()
+    {
+        return String::from_utf8_lossy(&bytes).into_owned();
+    }
+    String::new()
 }
 
 #[cfg(test)]

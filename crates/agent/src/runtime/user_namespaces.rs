@@ -41,6 +41,28 @@ pub enum WithoutUserNamespaces {
     Allow,
 }
 
+/// Why containers cannot run in user namespaces on a host, and what to do about it.
+#[derive(Debug, thiserror::Error)]
+pub enum UserNamespaceError {
+    /// No range of ids is left for containers.
+    #[error(
+        "it has no free user ids above 600 million; it may be a container itself, or /etc/subuid may give them all away"
+    )]
+    NoFreeIds,
+    /// The kernel's limit of user namespaces is reached.
+    #[error("the kernel allows no more of them; raise the limit with: sysctl user.max_user_namespaces=65536")]
+    LimitReached,
+    /// The kernel has refused a user namespace for another reason.
+    #[error("the kernel refuses to create one ({0})")]
+    Refused(io::Error),
+    /// The kernel or the file system has no mounts with mapped ids.
+    #[error(
+        "its images cannot be mounted with mapped ids; that needs Linux 5.19 or later, and a data directory on ext4, \
+         XFS or btrfs"
+    )]
+    NoMappedMounts,
+}
+
 /// The user namespaces of one agent.
 #[derive(Debug)]
 pub(crate) struct UserNamespaces {
@@ -68,8 +90,9 @@ impl UserNamespaces {
 
     /// Checks the host again. Blocks.
     pub(crate) fn check(&self) {
-        let found = check_user_namespaces(&self.images).err();
-        if std::mem::replace(&mut *self.obstacle.lock(), found.clone()) != found {
+        let obstacle = check_user_namespaces(&self.images).err().map(|error| error.to_string());
+        let previous = std::mem::replace(&mut *self.obstacle.lock(), obstacle.clone());
+        if previous != obstacle {
             match self.missing() {
                 Some(missing) => tracing::warn!("this host {missing}"),
                 None => tracing::info!("new containers get user namespaces"),
@@ -103,23 +126,15 @@ impl UserNamespaces {
 ///
 /// # Errors
 /// They cannot. The text says why, and what to do.
-pub fn check_user_namespaces(images: &Path) -> Result<(), String> {
-    let first = *id_ranges::usable().first().ok_or(
-        "it has no free user ids above 600 million; it may be a container itself, or /etc/subuid may give them all away",
-    )?;
+pub fn check_user_namespaces(images: &Path) -> Result<(), UserNamespaceError> {
+    let first = *id_ranges::usable().first().ok_or(UserNamespaceError::NoFreeIds)?;
     let namespace = UserNamespace::create(IdMap::new(first, [])).map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull => {
-            "the kernel allows no more of them; raise the limit with: sysctl user.max_user_namespaces=65536"
-                .into()
-        }
-        _ => format!("the kernel refuses to create one ({error})"),
+        io::ErrorKind::StorageFull => UserNamespaceError::LimitReached,
+        _ => UserNamespaceError::Refused(error),
     })?;
+
     let existing = images.ancestors().find(|dir| dir.exists()).unwrap_or(images);
-    rootfs::check_idmap(existing, &namespace).map_err(|_| {
-        "its images cannot be mounted with mapped ids; that needs Linux 5.19 or later, and a data directory on ext4, \
-         XFS or btrfs"
-            .to_owned()
-    })
+    rootfs::check_idmap(existing, &namespace).map_err(|_| UserNamespaceError::NoMappedMounts)
 }
 
 /// The ids that a container may need, the most important first: those of its user, of the owners in its volumes, of
@@ -135,19 +150,34 @@ pub(super) fn wanted_ids(
 ) -> Vec<u32> {
     let mut ids = vec![identity.uid, identity.gid];
     ids.extend(&identity.groups);
+
     for bind in volumes {
-        let entries = fs::read_dir(&bind.source).into_iter().flatten().flatten().take(VOLUME_ENTRIES_MAX);
-        let found = [fs::metadata(&bind.source)].into_iter().chain(entries.map(|entry| entry.metadata()));
-        ids.extend(found.flatten().flat_map(|file| [file.uid(), file.gid()]));
+        if let Ok(top) = fs::metadata(&bind.source) {
+            ids.extend([top.uid(), top.gid()]);
+        }
+        let Ok(entries) = fs::read_dir(&bind.source) else { continue };
+        for entry in entries.flatten().take(VOLUME_ENTRIES_MAX) {
+            if let Ok(file) = entry.metadata() {
+                ids.extend([file.uid(), file.gid()]);
+            }
+        }
     }
-    let names_an_id =
-        |name: &str| ["UID", "GID", "USER_ID", "GROUP_ID"].iter().any(|end| name.ends_with(end));
-    let values = variables.iter().filter(|(name, _)| names_an_id(name));
-    ids.extend(values.filter_map(|(_, value)| value.parse::<u32>().ok()));
+
+    for (name, value) in variables {
+        let names_an_id = ["UID", "GID", "USER_ID", "GROUP_ID"].iter().any(|end| name.ends_with(end));
+        if names_an_id && let Ok(id) = value.parse() {
+            ids.push(id);
+        }
+    }
+
     ids.extend(user::account_ids(image_root));
     ids.extend(image.large_ids());
-    let numbers =
-        spec.command.iter().chain(&spec.args).flat_map(|word| word.split(|it: char| !it.is_ascii_digit()));
+
+    let numbers = spec
+        .command
+        .iter()
+        .chain(&spec.args)
+        .flat_map(|word| word.split(|char: char| !char.is_ascii_digit()));
     ids.extend(numbers.filter_map(|number| number.parse::<u32>().ok()));
     ids
 }
@@ -160,10 +190,10 @@ pub(super) fn stage(
     source: &Path,
     name: &str,
 ) -> io::Result<PathBuf> {
-    let at = own.staged_mounts.join(name);
-    fs::create_dir_all(&at)?;
-    namespace.mount_idmapped(source, &at, MountAccess::ReadWrite)?;
-    Ok(at)
+    let target = own.staged_mounts.join(name);
+    fs::create_dir_all(&target)?;
+    namespace.mount_idmapped(source, &target, MountAccess::ReadWrite)?;
+    Ok(target)
 }
 
 /// Mounts the root file system of a container also at `at`, where only its own root can reach it. The runtime resolves
@@ -195,12 +225,14 @@ pub(super) fn allow_setting_limits(command: &mut tokio::process::Command, expose
         return;
     }
     let root = private.gid();
-    let set_real_ids = move || {
-        rustix::thread::set_thread_res_gid(Gid::from_raw(root), Gid::ROOT, Gid::ROOT)?;
-        Ok(rustix::thread::set_thread_res_uid(Uid::from_raw(root), Uid::ROOT, Uid::ROOT)?)
-    };
     // SAFETY: between fork and exec only two system calls are made.
-    unsafe { command.pre_exec(set_real_ids) };
+    unsafe { command.pre_exec(move || set_real_ids(root)) };
+}
+
+/// Sets the real user and group of this thread. The effective ones stay those of root.
+fn set_real_ids(id: u32) -> io::Result<()> {
+    rustix::thread::set_thread_res_gid(Gid::from_raw(id), Gid::ROOT, Gid::ROOT)?;
+    Ok(rustix::thread::set_thread_res_uid(Uid::from_raw(id), Uid::ROOT, Uid::ROOT)?)
 }
 
 /// Whether the agent has `CAP_SYS_RESOURCE`.
@@ -209,7 +241,7 @@ pub(super) fn can_raise_limits() -> bool {
 }
 
 /// Gives the pipes of a created container's standard streams to its user, who could not open `/dev/stdout` otherwise. The
-/// runtime tries that too, but from inside the namespace, where the monitor's pipes belong to nobody.
+/// runtime tries that too, but from inside the namespace, where the owner of the monitor's pipes has no id.
 pub(super) fn give_streams(pid: i32, user_on_host: u32) -> io::Result<()> {
     for number in 0..3 {
         let path = format!("/proc/{pid}/fd/{number}");

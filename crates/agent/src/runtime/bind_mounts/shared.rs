@@ -62,11 +62,14 @@ pub(crate) fn prepare(
     if !binds.is_empty() {
         check_apart(root, spec).map_err(|why| StartError::new(Reason::ImageInvalid, &why))?;
     }
+
     let mut prepared = Vec::new();
     for (index, mut bind) in binds.into_iter().enumerate() {
         let Some(sharing) = bind.mount.sharing.clone() else { continue };
         // A reader changes no owner, so its image need not know that user.
-        bind.mount.owner.take_if(|_| sharing.read_only);
+        if sharing.read_only {
+            bind.mount.owner = None;
+        }
         let top = VolumeRoot {
             seed: seeds.get(&bind.mount.path).cloned(),
             ..volume_root(&bind, root, spec, user)?
@@ -74,59 +77,77 @@ pub(crate) fn prepare(
         if access == Access::Waiting {
             continue;
         }
-        let failed = |error: io::Error| unavailable(&bind.mount.path, &error);
-        let Some(dir) = prepare_shared(&top, &sharing, access).map_err(failed)? else { continue };
-        let source = match sharing.subdir {
-            Some(_) => {
-                mount_dir(&dir, paths.staged_mounts.join(format!("subdir-{index}"))).map_err(failed)?
-            }
-            None => bind.source.clone(),
+
+        let path = &bind.mount.path;
+        let dir = prepare_shared(&top, &sharing, access).map_err(|error| unavailable(path, &error))?;
+        let Some(dir) = dir else { continue };
+        let source = if sharing.subdir.is_some() {
+            let target = paths.staged_mounts.join(format!("subdir-{index}"));
+            mount_dir(&dir, target).map_err(|error| unavailable(path, &error))?
+        } else {
+            bind.source.clone()
         };
         prepared.push(Bind { source, ..bind });
     }
     Ok(prepared)
 }
 
-fn mount_dir(dir: &File, at: PathBuf) -> io::Result<PathBuf> {
-    fs::create_dir_all(&at)?;
-    rustix::mount::mount_bind(format!("/proc/self/fd/{}", dir.as_raw_fd()), &at)?;
-    Ok(at)
+fn mount_dir(dir: &File, target: PathBuf) -> io::Result<PathBuf> {
+    fs::create_dir_all(&target)?;
+    rustix::mount::mount_bind(format!("/proc/self/fd/{}", dir.as_raw_fd()), &target)?;
+    Ok(target)
 }
 
-/// Opens the directory to mount, and makes it if it is missing. A writer gives it its owner, and fills it from the
-/// image if it has no files. `None` if a snapshot has to be taken first.
+/// Opens the directory to mount, and makes it if it is missing. For a writer, it also sets the directory's owner, and
+/// fills a directory without files from the image. Returns `None` if a snapshot has to be taken first.
 fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io::Result<Option<File>> {
+    // Instances that start at the same time prepare the volume one after another.
     let lock = File::open(top.dir.parent().expect("it is in the volume's file system"))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
+
     let mut dir = open_dir(CWD, top.dir)?;
     if let Some(seed) = &top.seed
         && dirs_without_files(&dir)?.is_some()
     {
         fill_from_folder(top, seed, sharing, &dir)?;
     }
+
     let mut is_new = false;
-    for name in sharing.subdir.iter().flat_map(|subdir| subdir.split('/')) {
-        (dir, is_new) = make_dir(&dir, name)?;
+    if let Some(subdir) = &sharing.subdir {
+        for name in subdir.split('/') {
+            (dir, is_new) = make_dir(&dir, name)?;
+        }
     }
     if sharing.read_only {
         return Ok(Some(dir));
     }
+
     let is_unowned = is_new || owner_of(&dir)? == Owner::ROOT;
     let empty_dirs = dirs_without_files(&dir)?;
-    let ownership =
-        top.ownership(dir.try_clone()?, if sharing.is_first { Role::First } else { Role::Other })?;
-    if access == Access::WriterWithoutSnapshot && empty_dirs.is_none() && ownership.needs_snapshot()? {
+    let has_files = empty_dirs.is_none();
+    let role = if sharing.is_first { Role::First } else { Role::Other };
+    let ownership = top.ownership(dir.try_clone()?, role)?;
+    if access == Access::WriterWithoutSnapshot && has_files && ownership.needs_snapshot()? {
         return Ok(None);
     }
     ownership.settle()?;
-    let content = top.content_path().filter(|_| top.seed.is_none());
+
     let current = owner_of(&dir)?;
-    let wanted = top.owners.declared.unwrap_or(if is_unowned { top.usual_owner()? } else { current });
-    if let Some(below) = empty_dirs {
-        for other in below.iter().filter(|other| owner_of(other).is_ok_and(|owner| owner == Owner::ROOT)) {
-            fchown(other, Some(wanted.uid), Some(wanted.gid))?;
+    let default_owner = if is_unowned { top.usual_owner()? } else { current };
+    let wanted = top.owners.declared.unwrap_or(default_owner);
+
+    if let Some(empty_dirs) = empty_dirs {
+        // Readers that started first have left their directories to root.
+        for empty_dir in &empty_dirs {
+            if owner_of(empty_dir).is_ok_and(|owner| owner == Owner::ROOT) {
+                fchown(empty_dir, Some(wanted.uid), Some(wanted.gid))?;
+            }
         }
-        if let Some(content) = content {
+
+        // A folder of the manifest takes the place of the image's content.
+        if top.seed.is_none()
+            && let Some(content) = top.content_path()
+        {
             let new = top.dir.with_file_name(UNFINISHED);
             let filled = fill(&content, &new, &dir);
             remove_tree(&new).and(filled)?;
@@ -135,6 +156,7 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
             }
         }
     }
+
     if wanted != current {
         fchown(&dir, Some(wanted.uid), Some(wanted.gid))?;
     }
@@ -163,7 +185,7 @@ fn open_dir(parent: impl AsFd, name: impl Arg) -> rustix::io::Result<File> {
 }
 
 fn owner_of(dir: &File) -> io::Result<Owner> {
-    dir.metadata().map(|found| Owner::of(&found))
+    dir.metadata().map(|metadata| Owner::of(&metadata))
 }
 
 /// Opens a directory in another, and says whether it had to be made. A new one has the owner of its parent.
@@ -172,8 +194,9 @@ fn make_dir(parent: &File, name: &str) -> io::Result<(File, bool)> {
         return Err(io::ErrorKind::InvalidInput.into());
     }
     let is_new = match rustix::fs::mkdirat(parent, name, Mode::RWXU) {
+        Ok(()) => true,
         Err(Errno::EXIST) => false,
-        made => made.map(|()| true)?,
+        Err(error) => return Err(error.into()),
     };
     let dir = open_dir(parent, name).map_err(|error| match error {
         Errno::NOTDIR | Errno::LOOP => io::Error::other(format!("{name} in its subdir is a file or a link")),
@@ -190,7 +213,7 @@ fn make_dir(parent: &File, name: &str) -> io::Result<(File, bool)> {
 /// A directory and all below it, if there is nothing else in them.
 fn dirs_without_files(top: &File) -> io::Result<Option<Vec<File>>> {
     let mut pending = vec![top.try_clone()?];
-    let mut found = Vec::new();
+    let mut visited = Vec::new();
     while let Some(dir) = pending.pop() {
         for entry in Dir::read_from(&dir)? {
             let entry = entry?;
@@ -198,13 +221,13 @@ fn dirs_without_files(top: &File) -> io::Result<Option<Vec<File>>> {
                 continue;
             }
             match open_dir(&dir, entry.file_name()) {
-                Ok(below) if pending.len() + found.len() < EMPTY_DIRS_MAX => pending.push(below),
+                Ok(below) if pending.len() + visited.len() < EMPTY_DIRS_MAX => pending.push(below),
                 _ => return Ok(None),
             }
         }
-        found.push(dir);
+        visited.push(dir);
     }
-    Ok(Some(found))
+    Ok(Some(visited))
 }
 
 /// Copies a directory of the image to `new`, which no instance sees, and moves into `to` what that does not have.
@@ -225,7 +248,9 @@ fn move_into(new: &Path, to: &File) -> io::Result<()> {
             let name = entry.file_name();
             match rustix::fs::renameat_with(CWD, &path, &to, &name, RenameFlags::NOREPLACE) {
                 Err(Errno::EXIST) if entry.file_type()?.is_dir() => {
-                    pending.extend(open_dir(&to, &name).ok().map(|below| (path, below)));
+                    if let Ok(below) = open_dir(&to, &name) {
+                        pending.push((path, below));
+                    }
                 }
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
@@ -247,22 +272,23 @@ struct Resolved {
 
 /// Follows links as the runtime does, within `root`. What does not exist is taken as it is written.
 fn resolve(root: &Path, path: &str) -> Result<Resolved, String> {
-    let parts = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
-    let mut rest = parts(path.as_ref());
+    let mut rest = parts_in_reverse(path.as_ref());
     let mut resolved = Resolved::default();
     for _ in 0..PATH_STEPS_MAX {
         let Some(part) = rest.pop() else { return Ok(resolved) };
         match part.to_str() {
             Some("/") => resolved.end.clear(),
             Some(".") => {}
-            Some("..") => drop(resolved.end.pop()),
+            Some("..") => {
+                resolved.end.pop();
+            }
             _ => {
                 resolved.end.push(part);
                 resolved.passed.push(resolved.end.clone());
                 if let Ok(target) = fs::read_link(root.join(&resolved.end)) {
                     resolved.links.push(resolved.end.clone());
                     resolved.end.pop();
-                    rest.extend(parts(&target));
+                    rest.extend(parts_in_reverse(&target));
                 }
             }
         }
@@ -270,28 +296,43 @@ fn resolve(root: &Path, path: &str) -> Result<Resolved, String> {
     Err(format!("{path} leads through too many links in the image; choose another path"))
 }
 
+fn parts_in_reverse(path: &Path) -> Vec<OsString> {
+    path.iter().rev().map(OsString::from).collect()
+}
+
+/// The paths at which an instance gets a mount.
+fn mount_paths(spec: &InstanceSpec) -> Vec<&str> {
+    let mut paths: Vec<&str> = spec.volumes.iter().map(|mount| mount.path.as_str()).collect();
+    for file in &spec.files {
+        // Files beside the secrets are in that mount.
+        if !folders::carries(spec, file) && !Path::new(&file.path).starts_with(secrets_file::FILES) {
+            paths.push(&file.path);
+        }
+    }
+    paths.extend(OTHER_MOUNTS);
+    paths.extend(spec.tmpfs.keys().map(String::as_str));
+    paths.extend(folders::mounted(spec).map(|folder| folder.path.as_str()));
+    paths
+}
+
+/// Whether the mount at a path is a `tmpfs` or a folder without a layer. Neither has links in it.
+fn is_free_of_links(spec: &InstanceSpec, path: &str) -> bool {
+    spec.tmpfs.contains_key(path)
+        || folders::mounted(spec).any(|folder| folder.path == path && folder.source.is_none())
+}
+
 /// Rejects mounts of which one leads through another, unless that is a `tmpfs` that hides no link on the way. The
 /// runtime, as root, could be led into a shared volume there.
 fn check_apart(root: &Path, spec: &InstanceSpec) -> Result<(), String> {
-    let volumes = spec.volumes.iter().map(|mount| mount.path.as_str());
-    // Files beside the secrets are in that mount.
-    let files = spec
-        .files
-        .iter()
-        .filter(|file| !folders::carries(spec, file))
-        .map(|file| file.path.as_str())
-        .filter(|it| !Path::new(it).starts_with(secrets_file::FILES));
-    let paths = volumes.chain(files).chain(OTHER_MOUNTS).chain(spec.tmpfs.keys().map(String::as_str));
-    let paths = paths.chain(folders::mounted(spec).map(|folder| folder.path.as_str()));
-    // Like a tmpfs, a folder without a layer has no links.
-    let has_no_links = |path: &str| {
-        spec.tmpfs.contains_key(path)
-            || folders::mounted(spec).any(|it| it.path == path && it.source.is_none())
-    };
-    let all = paths.map(|path| Ok((path, resolve(root, path)?))).collect::<Result<Vec<_>, String>>()?;
-    for (path, Resolved { passed, links, .. }) in &all {
-        for (outer, Resolved { end, .. }) in &all {
-            let on_the_way = if has_no_links(outer) { links } else { passed };
+    let mut mounts = Vec::new();
+    for path in mount_paths(spec) {
+        mounts.push((path, resolve(root, path)?));
+    }
+
+    for (path, Resolved { passed, links, .. }) in &mounts {
+        for (outer, Resolved { end, .. }) in &mounts {
+            let on_the_way = if is_free_of_links(spec, outer) { links } else { passed };
+            // A mount's own end does not count as lying in that mount.
             if on_the_way.iter().any(|step| step.starts_with(end) && (step != end || path != outer)) {
                 return Err(format!(
                     "{path} lies in {outer}, and with a shared volume no mount may lie in another; choose a path beside it"

@@ -61,59 +61,85 @@ pub(super) struct GuestExec {
     streams: Option<SessionStreams>,
 }
 
+/// The ends of a command's pipes that the agent's threads read and write for the guest.
+struct CommandEnds {
+    stdin: Option<OwnedFd>,
+    stdout: OwnedFd,
+    stderr: OwnedFd,
+}
+
 impl GuestExec {
+    /// Starts a command in a guest, and the threads that pass its input and output.
     pub(super) async fn start(shim: Process, namespace: &Namespace, exec: Exec<'_>) -> io::Result<Self> {
         let mut command =
             Command { name: exec.name.to_owned(), args: exec.command.to_vec(), ..Command::default() };
-        let (stdin, stdout, stderr, mut streams) = match exec.streams {
-            Streams::Pipes { stdin, stdout, stderr } => (stdin, stdout, stderr, None),
+        let (ends, mut streams) = match exec.streams {
+            Streams::Pipes { stdin, stdout, stderr } => (CommandEnds { stdin, stdout, stderr }, None),
             Streams::Session(terminal) => {
                 command.is_session = true;
-                (command.terminal, command.term) =
-                    terminal.map(|it| ((it.size.rows, it.size.columns), it.term)).unzip();
-                let (input, stdin) = pipe::pipe()?;
-                let (stdout, output) = pipe::pipe()?;
-                let (stderr, errors) = pipe::pipe()?;
-                let input = Box::new(input);
-                let output = Box::new(output);
-                let errors = Box::new(errors);
-                let streams = SessionStreams { input, output, errors: Some(errors), resize: None };
-                (
-                    Some(stdin.into_blocking_fd()?),
-                    stdout.into_blocking_fd()?,
-                    stderr.into_blocking_fd()?,
-                    Some(streams),
-                )
+                if let Some(terminal) = terminal {
+                    command.terminal = Some((terminal.size.rows, terminal.size.columns));
+                    command.term = Some(terminal.term);
+                }
+                let (ends, streams) = session_pipes()?;
+                (ends, Some(streams))
             }
         };
+        let CommandEnds { stdin, stdout, stderr } = ends;
         command.has_input = stdin.is_some();
         let has_terminal = command.terminal.is_some();
+
         let connection = blocking(open(namespace, &Request::Exec(command)).await?)?;
-        if let Some(streams) = streams.as_mut().filter(|_| has_terminal) {
+        if has_terminal && let Some(streams) = &mut streams {
             let connection = Arc::clone(&connection);
-            streams.resize = Some(Box::new(move |Size { rows, columns }| {
-                let mut bytes = Vec::new();
-                let _ = protocol::send(&mut bytes, &Request::Resize(rows, columns));
-                // A guest that does not read must not hold up the agent.
-                let _ = rustix::net::send(&*connection, &bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
-            }));
+            streams.resize = Some(Box::new(move |size| send_resize(&connection, size)));
         }
+
         let (exited, exit) = watch::channel(None);
         let mut started = Self { shim, connections: vec![Arc::clone(&connection)], exit, streams };
         thread().spawn(move || exited.send(Some(relay(&connection, stdout, stderr))))?;
+
         if let Some(stdin) = stdin {
-            let to = blocking(send(namespace, &Request::Input(exec.name.to_owned())).await?)?;
-            // If the agent is killed, the command must not take that for the end of its input.
-            SockRef::from(&*to).set_linger(Some(Duration::ZERO))?;
-            started.connections.push(Arc::clone(&to));
-            thread().spawn(move || copy(stdin, &to).and_then(|()| to.shutdown(Shutdown::Write)))?;
+            let input = blocking(send(namespace, &Request::Input(exec.name.to_owned())).await?)?;
+            // If the agent is killed, the command must see a reset, and not the end of its input.
+            SockRef::from(&*input).set_linger(Some(Duration::ZERO))?;
+            started.connections.push(Arc::clone(&input));
+            thread().spawn(move || copy(stdin, &input).and_then(|()| input.shutdown(Shutdown::Write)))?;
         }
         Ok(started)
     }
 
     fn close(&self) {
-        self.connections.iter().for_each(|connection| _ = connection.shutdown(Shutdown::Both));
+        for connection in &self.connections {
+            let _ = connection.shutdown(Shutdown::Both);
+        }
     }
+}
+
+/// Makes the pipes between a session and its command.
+fn session_pipes() -> io::Result<(CommandEnds, SessionStreams)> {
+    let (input, stdin) = pipe::pipe()?;
+    let (stdout, output) = pipe::pipe()?;
+    let (stderr, errors) = pipe::pipe()?;
+    let ends = CommandEnds {
+        stdin: Some(stdin.into_blocking_fd()?),
+        stdout: stdout.into_blocking_fd()?,
+        stderr: stderr.into_blocking_fd()?,
+    };
+    let streams = SessionStreams {
+        input: Box::new(input),
+        output: Box::new(output),
+        errors: Some(Box::new(errors)),
+        resize: None,
+    };
+    Ok((ends, streams))
+}
+
+fn send_resize(connection: &std::net::TcpStream, Size { rows, columns }: Size) {
+    let mut bytes = Vec::new();
+    let _ = protocol::send(&mut bytes, &Request::Resize(rows, columns));
+    // A guest that does not read must not hold up the agent.
+    let _ = rustix::net::send(connection, &bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
 }
 
 fn thread() -> std::thread::Builder {

@@ -19,6 +19,7 @@ use holdfast_pool::GUEST_OWNER;
 use holdfast_types::{limits, microvm, plan::InstanceSpec};
 use serde_json::{Value, json};
 use std::{
+    collections::BTreeMap,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
@@ -59,14 +60,24 @@ pub(super) struct Machine {
     pub(super) is_tool: bool,
 }
 
+/// A block device of a guest.
+struct Disk {
+    name: String,
+    /// The path of its image in QEMU's container.
+    file: String,
+    /// Options for QEMU's `-drive`.
+    options: &'static str,
+}
+
 /// The commands of `ip` for the two interfaces of a guest.
 pub(super) fn taps() -> String {
-    let tap = |name| {
-        format!(
-            "tuntap add {name} mode tap user {GUEST_OWNER} vnet_hdr\nlink set {name} addrgenmode none\nlink set {name} up\n"
-        )
-    };
-    format!("{}{}address add {}/30 dev control\n", tap("app"), tap("control"), protocol::HOST.ip())
+    format!("{}{}address add {}/30 dev control\n", add_tap("app"), add_tap("control"), protocol::HOST.ip())
+}
+
+fn add_tap(name: &str) -> String {
+    format!(
+        "tuntap add {name} mode tap user {GUEST_OWNER} vnet_hdr\nlink set {name} addrgenmode none\nlink set {name} up\n"
+    )
 }
 
 /// Joins the guest's interface to the one that a container would have. A guest can send any frame, which an app in a
@@ -100,26 +111,30 @@ fn rules(Network { ipv6, ipv4, .. }: Network) -> String {
 impl Machine {
     /// Writes the files of the machine, and returns the specification of the container that runs it. Blocks.
     pub(super) fn wrap(self, mut config: Value, user: &Identity) -> Result<Value, StartError> {
-        let volume = |bind: &Bind| {
-            let owners = bind_mounts::volume_root(bind, &self.own.root, &self.spec, user)?.owners;
-            let path = bind.mount.path.clone();
-            let has_folder = self.spec.folders.iter().any(|folder| folder.path == path);
-            let seed = has_folder.then(|| Path::new(protocol::FILES).join(path.trim_start_matches('/')));
-            Ok(Volume { id: bind.mount.volume.to_string(), path, owners, seed })
-        };
-        let volumes =
-            self.volumes.iter().filter(|_| !self.is_tool).map(volume).collect::<Result<_, StartError>>()?;
-        let written = self.app(&config, volumes).and_then(|app| self.write(app));
-        written
-            .and_then(|()| self.confine(&mut config))
-            .map_err(|error| StartError::io("its microVM", &error))?;
+        let mut volumes = Vec::new();
+        if !self.is_tool {
+            for bind in &self.volumes {
+                volumes.push(self.guest_volume(bind, user)?);
+            }
+        }
+
+        let app = self.app(&config, volumes).map_err(machine_failed)?;
+        self.write(app).map_err(machine_failed)?;
+        self.confine(&mut config).map_err(machine_failed)?;
         Ok(config)
     }
 
+    /// Describes a volume for the guest, which mounts and prepares it.
+    fn guest_volume(&self, bind: &Bind, user: &Identity) -> Result<Volume, StartError> {
+        let owners = bind_mounts::volume_root(bind, &self.own.root, &self.spec, user)?.owners;
+        let path = bind.mount.path.clone();
+        let has_folder = self.spec.folders.iter().any(|folder| folder.path == path);
+        let seed = has_folder.then(|| Path::new(protocol::FILES).join(path.trim_start_matches('/')));
+        Ok(Volume { id: bind.mount.volume.to_string(), path, owners, seed })
+    }
+
+    /// Describes the app for the guest, from the `config.json` that it would have as a container.
     fn app(&self, config: &Value, volumes: Vec<Volume>) -> io::Result<App> {
-        fn part<T: serde::de::DeserializeOwned>(value: &Value) -> io::Result<T> {
-            Ok(T::deserialize(value)?)
-        }
         let mut app = App {
             hostname: part(&config["hostname"])?,
             process: part(&config["process"])?,
@@ -129,23 +144,31 @@ impl Machine {
             memory: self.spec.memory.bytes(),
             pids: self.spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS),
             volumes,
-            network: self.network.map(|it| Network {
+            network: self.network.map(|settings| Network {
                 ipv6: self.spec.address,
-                ipv4: it.ipv4,
-                gateway: it.nameserver,
+                ipv4: settings.ipv4,
+                gateway: settings.nameserver,
             }),
         };
+
         if self.spec.builds_for().is_some() {
-            // A guest allows none by default, and Buildah runs in one.
+            // A guest allows no user namespaces by default, and Buildah runs in one.
             app.sysctl.insert("user.max_user_namespaces".to_owned(), "1024".to_owned());
         }
+
+        // A tool mounts and checks its disk itself, so it needs more capabilities and the guest's devices.
         if self.is_tool {
             app.process.capabilities.bounding.extend(["CAP_SYS_ADMIN", "CAP_SYS_RESOURCE"].map(String::from));
             app.mounts.retain(|mount| ["/proc", "/sys"].map(Path::new).contains(&&*mount.destination));
-            let (source, options) = <_>::default();
-            app.mounts.push(Mount { destination: "/dev".into(), r#type: "devtmpfs".into(), source, options });
+            app.mounts.push(Mount {
+                destination: "/dev".into(),
+                r#type: "devtmpfs".into(),
+                source: PathBuf::new(),
+                options: Vec::new(),
+            });
             app.process.args.retain(|word| word != INIT && word != "--");
         }
+
         for mount in app.mounts.iter_mut().filter(|mount| mount.r#type == "bind") {
             mount.source = self.in_guest(mount)?;
         }
@@ -177,30 +200,46 @@ impl Machine {
         let files = files::source(&self.own, "");
         let dir = memory.join(SHIM_DIR);
         let scratch = self.own.disk.join("guest");
-        [&dir, &scratch, &files].into_iter().try_for_each(fs::create_dir_all)?;
-        app.network.map_or(Ok(()), |network| fs::write(memory.join(RULES), rules(network)))?;
+        for path in [&dir, &scratch, &files] {
+            fs::create_dir_all(path)?;
+        }
+        if let Some(network) = app.network {
+            fs::write(memory.join(RULES), rules(network))?;
+        }
         if self.hypervisor.config.emulate {
             fs::write(memory.join(EMULATED), "")?;
         }
+
         archive::pack(&File::open(&files)?, Path::new(""), &mut File::create(dir.join(shim::FILES))?)?;
         fs::remove_dir_all(files)?;
-        let growing = self.volumes.iter().enumerate().filter(|_| !self.is_tool);
+
+        let mut growing_volumes = BTreeMap::new();
+        if !self.is_tool {
+            for index in 0..self.volumes.len() {
+                growing_volumes.insert(format!("volume{index}"), disk(index).into());
+            }
+        }
         let machine = shim::Machine {
             qemu: self.qemu(),
-            volumes: growing.map(|(index, _)| (format!("volume{index}"), disk(index).into())).collect(),
+            volumes: growing_volumes,
             app: Box::new(app),
             is_attached: self.spec.attached().is_some(),
         };
         fs::write(dir.join(shim::MACHINE), serde_json::to_vec(&machine)?)?;
+
         let image = scratch.join(Path::new(shim::SCRATCH).file_name().unwrap_or_default());
         holdfast_pool::Scratch::create_inner(&image).map_err(|error| match error {
             holdfast_pool::Error::Io { error, .. } => error,
             other => io::Error::other(other),
         })?;
-        let given = [dir.join(shim::MACHINE), dir.join(shim::FILES), dir, image, scratch];
-        given.iter().try_for_each(|path| chown(path, Some(GUEST_OWNER), None))
+
+        for path in [dir.join(shim::MACHINE), dir.join(shim::FILES), dir, image, scratch] {
+            chown(path, Some(GUEST_OWNER), None)?;
+        }
+        Ok(())
     }
 
+    /// Builds the command line of QEMU.
     fn qemu(&self) -> Vec<String> {
         let (accelerator, clock) = if self.hypervisor.config.emulate {
             // With `erms` an emulated guest copies memory at half the speed. It cannot measure its own clock on a busy
@@ -210,12 +249,17 @@ impl Machine {
             // Nested guests and performance counters would give a guest much more of the host's kernel to attack.
             ("-accel kvm -cpu host,vmx=off,svm=off,pmu=off", String::new())
         };
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+
         // A build has next to no share of the processors, and uses what the others leave.
-        let wanted =
-            self.spec.builds_for().map_or(self.spec.cpu.get().div_ceil(1000) as usize, |_| BUILD_CPUS);
-        let cpus = wanted.clamp(1, cores.min(CPUS_MAX));
+        let wanted_cpus = if self.spec.builds_for().is_some() {
+            BUILD_CPUS
+        } else {
+            self.spec.cpu.get().div_ceil(1000) as usize
+        };
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let cpus = wanted_cpus.clamp(1, cores.min(CPUS_MAX));
         let mib = microvm::guest_memory(self.spec.memory).bytes() >> 20;
+
         let mut line = format!(
             "{QEMU} -M microvm,acpi=on,rtc=on {accelerator} -smp {cpus} -m {mib} -nodefaults -no-user-config -no-reboot \
              -display none -serial stdio -qmp unix:{}/{},server=on,wait=off -global virtio-mmio.force-legacy=false \
@@ -229,21 +273,7 @@ impl Machine {
                 " -netdev tap,id={tap},ifname={tap},script=no,downscript=no -device virtio-net-device,netdev={tap},mac={mac}"
             );
         }
-        // Guests of one image share the host's cache of its root disk. What a guest writes is cached only there.
-        let mut disks = vec![
-            ("root".to_owned(), "/disks/root".to_owned(), "readonly=on"),
-            (
-                "scratch".to_owned(),
-                shim::SCRATCH.to_owned(),
-                "cache.direct=on,cache.no-flush=on,discard=unmap",
-            ),
-        ];
-        disks.extend(self.volumes.iter().enumerate().map(|(index, bind)| {
-            // The journal of a read-only image is replayed into a file beside the scratch disk.
-            let options = if is_read_only(bind) { "snapshot=on" } else { "cache=none" };
-            (format!("volume{index}"), disk(index), options)
-        }));
-        for (name, file, options) in disks {
+        for Disk { name, file, options } in self.disks() {
             // The pool frees only whole extents, so holes in a volume would take room that is not reserved.
             let holes = if name == "scratch" { "on" } else { "off" };
             // By default a full disk of the host would pause the guest.
@@ -253,7 +283,29 @@ impl Machine {
                  logical_block_size=4096,physical_block_size=4096"
             );
         }
-        line.split(' ').map(String::from).chain(["-append".to_owned(), format!("{KERNEL}{clock}")]).collect()
+
+        // The kernel's command line has spaces, and must stay one word.
+        let mut words: Vec<String> = line.split(' ').map(String::from).collect();
+        words.extend(["-append".to_owned(), format!("{KERNEL}{clock}")]);
+        words
+    }
+
+    fn disks(&self) -> Vec<Disk> {
+        // Guests of one image share the host's cache of its root disk. What a guest writes is cached only in the guest.
+        let mut disks = vec![
+            Disk { name: "root".to_owned(), file: "/disks/root".to_owned(), options: "readonly=on" },
+            Disk {
+                name: "scratch".to_owned(),
+                file: shim::SCRATCH.to_owned(),
+                options: "cache.direct=on,cache.no-flush=on,discard=unmap",
+            },
+        ];
+        for (index, bind) in self.volumes.iter().enumerate() {
+            // The journal of a read-only image is replayed into a file beside the scratch disk.
+            let options = if is_read_only(bind) { "snapshot=on" } else { "cache=none" };
+            disks.push(Disk { name: format!("volume{index}"), file: disk(index), options });
+        }
+        disks
     }
 
     /// Replaces the program, root, mounts and limits of a container by those of the shim and QEMU.
@@ -272,34 +324,23 @@ impl Machine {
             // A core dump of QEMU would hold the secrets.
             "rlimits": [{"type": "RLIMIT_CORE", "soft": 0, "hard": 0}],
         });
-        let bind = |source: &Path, at: &str, access: &str| json!({"destination": at, "type": "bind", "source": source, "options": ["bind", access, "nosuid", "nodev"]});
-        let is_kept =
-            |mount: &&Value| ["/proc", "/dev", "/dev/pts"].map(Value::from).contains(&mount["destination"]);
-        let mut mounts: Vec<Value> =
-            config["mounts"].as_array().into_iter().flatten().filter(is_kept).cloned().collect();
-        mounts.extend(["/usr", "/lib", "/lib64"].map(|dir| bind(dir.as_ref(), dir, "ro")));
-        mounts.extend([
-            bind(&self.hypervisor.config.dir, "/boot", "ro"),
-            bind(&self.own.secrets.join(SHIM_DIR), shim::DIR, "rw"),
-            bind(&self.own.disk.join("guest"), "/var/tmp", "rw"),
-            bind(&self.root_disk, "/disks/root", "ro"),
-        ]);
-        mounts.extend(self.config.iter().map(|dir| bind(dir, shim::CONFIG, "ro")));
-        let access = |volume| if is_read_only(volume) { "ro" } else { "rw" };
-        mounts.extend(
-            self.volumes.iter().enumerate().map(|(index, it)| bind(&it.source, &disk(index), access(it))),
-        );
-        config["mounts"] = mounts.into();
+        config["mounts"] = self.qemu_mounts(config).into();
 
+        // The container's memory is that of the guest, and what QEMU needs beside it.
         let linux = &mut config["linux"];
         let limit = microvm::host_memory(self.spec.memory).bytes();
-        linux["resources"]["memory"]
-            .as_object_mut()
-            .into_iter()
-            .flatten()
-            .for_each(|(_, it)| *it = limit.into());
+        if let Some(memory_limits) = linux["resources"]["memory"].as_object_mut() {
+            for value in memory_limits.values_mut() {
+                *value = limit.into();
+            }
+        }
+
+        let mut device_paths = vec!["/dev/net/tun"];
+        if !self.hypervisor.config.emulate {
+            device_paths.push(KVM);
+        }
         let mut devices = Vec::new();
-        for path in ["/dev/net/tun"].into_iter().chain((!self.hypervisor.config.emulate).then_some(KVM)) {
+        for path in device_paths {
             let number = fs::metadata(path)?.rdev();
             let major = rustix::fs::major(number);
             let minor = rustix::fs::minor(number);
@@ -313,6 +354,45 @@ impl Machine {
         linux["devices"] = devices.into();
         Ok(())
     }
+
+    /// The mounts of QEMU's container. Of those in the app's `config`, it keeps only `/proc`, `/dev` and `/dev/pts`.
+    fn qemu_mounts(&self, config: &Value) -> Vec<Value> {
+        let mut mounts = Vec::new();
+        for mount in config["mounts"].as_array().into_iter().flatten() {
+            if matches!(mount["destination"].as_str(), Some("/proc" | "/dev" | "/dev/pts")) {
+                mounts.push(mount.clone());
+            }
+        }
+
+        mounts.extend(["/usr", "/lib", "/lib64"].map(|dir| bind_mount(dir.as_ref(), dir, "ro")));
+        mounts.extend([
+            bind_mount(&self.hypervisor.config.dir, "/boot", "ro"),
+            bind_mount(&self.own.secrets.join(SHIM_DIR), shim::DIR, "rw"),
+            bind_mount(&self.own.disk.join("guest"), "/var/tmp", "rw"),
+            bind_mount(&self.root_disk, "/disks/root", "ro"),
+        ]);
+        if let Some(dir) = &self.config {
+            mounts.push(bind_mount(dir, shim::CONFIG, "ro"));
+        }
+        for (index, volume) in self.volumes.iter().enumerate() {
+            let access = if is_read_only(volume) { "ro" } else { "rw" };
+            mounts.push(bind_mount(&volume.source, &disk(index), access));
+        }
+        mounts
+    }
+}
+
+fn machine_failed(error: io::Error) -> StartError {
+    StartError::io("its microVM", &error)
+}
+
+/// Reads a part of a `config.json`.
+fn part<T: serde::de::DeserializeOwned>(value: &Value) -> io::Result<T> {
+    Ok(T::deserialize(value)?)
+}
+
+fn bind_mount(source: &Path, destination: &str, access: &str) -> Value {
+    json!({"destination": destination, "type": "bind", "source": source, "options": ["bind", access, "nosuid", "nodev"]})
 }
 
 /// Where QEMU has the image of a volume.
@@ -326,18 +406,27 @@ fn is_read_only(bind: &Bind) -> bool {
 
 /// The rate of the processor's time stamp counter, which an emulated guest reads as its own.
 static TSC_KHZ: LazyLock<u128> = LazyLock::new(|| {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: every such processor has the instruction.
-    let counter = || unsafe { std::arch::x86_64::_rdtsc() };
-    #[cfg(not(target_arch = "x86_64"))]
-    let counter = || 0_u64;
-    // Of several readings the one that was not interrupted.
-    let read = || {
-        let readings = (0..16).map(|_| (counter(), Instant::now(), counter()));
-        readings.min_by_key(|(before, _, after)| after.wrapping_sub(*before)).expect("there are some")
-    };
-    let (first, began, _) = read();
+    let (first, began) = read_counter_and_clock();
     std::thread::sleep(Duration::from_millis(50));
-    let (last, ended, _) = read();
+    let (last, ended) = read_counter_and_clock();
     u128::from(last.wrapping_sub(first)) * 1_000_000 / (ended - began).as_nanos()
 });
+
+/// Reads the time stamp counter and the clock at the same moment. Of several tries, the fastest was not interrupted.
+fn read_counter_and_clock() -> (u64, Instant) {
+    let readings = (0..16).map(|_| (time_stamp_counter(), Instant::now(), time_stamp_counter()));
+    let (counter, clock, _) =
+        readings.min_by_key(|(before, _, after)| after.wrapping_sub(*before)).expect("there are some");
+    (counter, clock)
+}
+
+#[cfg(target_arch = "x86_64")]
+fn time_stamp_counter() -> u64 {
+    // SAFETY: every such processor has the instruction.
+    unsafe { std::arch::x86_64::_rdtsc() }
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn time_stamp_counter() -> u64 {
+    0
+}

@@ -42,7 +42,7 @@ use std::{
     fs::File,
     io::{self, Read as _},
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -96,19 +96,15 @@ impl MicroVms {
 
     /// The status of a guest; `None` for a container. QEMU can write to its directory, so the file is not trusted.
     fn status(&self, id: InstanceId) -> Option<Status> {
-        let may_have_guest = || self.in_memory(id, machine::SHIM_DIR).try_exists().unwrap_or(true);
-        if self.containers.get(id).is_ok_and(|container| !container.has_guest.get_or_init(may_have_guest)) {
-            return None;
-        }
         let dir = self.in_memory(id, machine::SHIM_DIR);
-        let read = || {
-            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let file = rustix::fs::open(dir.join(shim::STATUS), flags, Mode::empty()).ok()?;
-            let mut bytes = Vec::new();
-            File::from(file).take(2 * protocol::FROM_GUEST_BYTES as u64).read_to_end(&mut bytes).ok()?;
-            Status::parse(&bytes)
-        };
-        dir.exists().then(|| read().unwrap_or_default())
+        if let Ok(container) = self.containers.get(id) {
+            let has_guest = *container.has_guest.get_or_init(|| dir.try_exists().unwrap_or(true));
+            if !has_guest {
+                return None;
+            }
+        }
+
+        if dir.exists() { Some(read_status(&dir).unwrap_or_default()) } else { None }
     }
 
     /// The shim and the network namespace of a guest whose app has started. The jobs of volumes ask before it is adopted.
@@ -162,6 +158,14 @@ impl MicroVms {
     }
 }
 
+fn read_status(shim_dir: &Path) -> Option<Status> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::open(shim_dir.join(shim::STATUS), flags, Mode::empty()).ok()?;
+    let mut bytes = Vec::new();
+    File::from(file).take(2 * protocol::FROM_GUEST_BYTES as u64).read_to_end(&mut bytes).ok()?;
+    Status::parse(&bytes)
+}
+
 const fn reason(cause: Cause) -> Reason {
     match cause {
         Cause::Panic => Reason::GuestPanicked,
@@ -192,10 +196,13 @@ impl Runtime for MicroVms {
         if parts.spec.microvm.is_none() {
             return self.containers.create(id, parts).await;
         }
+
         let is_tool = parts.image.layers == [self.hypervisor.tools()];
-        if !(is_tool && id == support::PROBE) {
+        let is_probe = is_tool && id == support::PROBE;
+        if !is_probe {
             self.prepare(&parts.spec, &parts.image).await?;
         }
+
         let machine = Machine {
             hypervisor: Arc::clone(&self.hypervisor),
             own: self.containers.paths.instance(id),
@@ -208,15 +215,18 @@ impl Runtime for MicroVms {
         };
         let created =
             self.containers.create_wrapped(id, parts, |config, user| machine.wrap(config, user)).await?;
+
         let namespace = self.namespace(id).map_err(|error| StartError::io("its process", &error))?;
         let taps = self.containers.tools.ip_in_namespace(namespace.pid(), &machine::taps()).await;
-        taps.map(|()| created).map_err(|error| StartError::new(Reason::NetworkFailed, &error))
+        taps.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
+        Ok(created)
     }
 
     async fn start(&self, id: InstanceId, spec: &InstanceSpec) -> Result<(), StartError> {
         if spec.microvm.is_none() {
             return self.containers.start(id, spec).await;
         }
+
         let rules = self.in_memory(id, machine::RULES);
         let tools = &self.containers.tools;
         if rules.exists() {
@@ -229,18 +239,21 @@ impl Runtime for MicroVms {
                 tools.ip(&format!("neigh flush dev {}\n", holdfast_agent_network::veth::host_end(id))).await;
             flushed.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
         }
+
         let tenant = Tenant::of(spec);
         let _turn = self.boots.take(tenant.holders()).await;
         self.containers.start(id, spec).await?;
         if spec.attached().is_some() {
             return Ok(());
         }
-        self.booted(id).await.map(drop).map_err(|Failure { cause, text }| {
-            if let Some(image) = self.images.cached(&spec.image.digest).filter(|_| cause == Cause::RootDisk) {
-                let _made_again_by_the_next_start = std::fs::remove_file(&image.disk);
-            }
-            StartError::new(reason(cause), &text)
-        })
+
+        let Err(Failure { cause, text }) = self.booted(id).await else { return Ok(()) };
+        if cause == Cause::RootDisk
+            && let Some(image) = self.images.cached(&spec.image.digest)
+        {
+            let _made_again_by_the_next_start = std::fs::remove_file(&image.disk);
+        }
+        Err(StartError::new(reason(cause), &text))
     }
 
     fn adopt(&self, id: InstanceId) -> io::Result<()> {
@@ -259,7 +272,7 @@ impl Runtime for MicroVms {
         self.signal(id, signal);
         if timeout(grace.into(), self.wait(id)).await.is_err() {
             self.kill(id).await;
-            // Otherwise the app had ended, and the guest was writing out its volumes.
+            // With any other exit code the app had ended in time, and the guest was still writing out its volumes.
             let was_killed =
                 container.exit_code().await.is_none_or(|code| code.signal() == Some(libc::SIGKILL));
             return was_killed.then(|| exit_reason::killed_after_grace(&programs, signal, grace));
@@ -389,22 +402,28 @@ impl Runtime for MicroVms {
     }
 
     fn volume_space(&self, volume: VolumeId) -> Option<Space> {
-        self.writer(volume)?.1.sample.volumes.remove(&volume.to_string())
+        let (_, mut status) = self.writer(volume)?;
+        status.sample.volumes.remove(&volume.to_string())
     }
 
     fn start_notes(&self, id: InstanceId) -> Vec<String> {
-        let is_emulated = self.in_memory(id, machine::EMULATED).exists();
-        let emulated = is_emulated
-            .then(|| "its microVM is emulated: that is slow, and promises no isolation".to_owned());
-        emulated.into_iter().chain(self.containers.start_notes(id)).collect()
+        let mut notes = Vec::new();
+        if self.in_memory(id, machine::EMULATED).exists() {
+            notes.push("its microVM is emulated: that is slow, and promises no isolation".to_owned());
+        }
+        notes.extend(self.containers.start_notes(id));
+        notes
     }
 
     fn limit_notes(&self, id: InstanceId) -> Vec<InstanceNote> {
         let scratch = self.status(id).map(|status| status.sample.scratch);
-        let is_full = scratch.is_some_and(|it| it.free < SCRATCH_FULL_BYTES.min(it.used));
-        let text = "its scratch space is full; delete files, or write them to a volume";
-        let full = is_full.then(|| InstanceNote::new(NoteKind::ScratchFull, text));
-        full.into_iter().chain(self.containers.limit_notes(id)).collect()
+        let mut notes = Vec::new();
+        if scratch.is_some_and(|space| space.free < SCRATCH_FULL_BYTES.min(space.used)) {
+            let text = "its scratch space is full; delete files, or write them to a volume";
+            notes.push(InstanceNote::new(NoteKind::ScratchFull, text));
+        }
+        notes.extend(self.containers.limit_notes(id));
+        notes
     }
 
     fn lost_at_restart(&self, id: InstanceId) -> Option<String> {
