@@ -36,6 +36,27 @@ struct Hierarchy {
     controllers: Vec<String>,
 }
 
+impl Hierarchy {
+    fn has(&self, controller: &str) -> bool {
+        self.controllers.iter().any(|name| name == controller)
+    }
+
+    /// Parses a line of `mountinfo`: `… mountpoint … - cgroup source rw,memory`. `None` for other file systems.
+    fn parse(line: &str) -> Option<Self> {
+        let (before, after) = line.split_once(" - ")?;
+        let root = PathBuf::from(before.split(' ').nth(4)?);
+        let mut words = after.split(' ');
+        let listed = match words.next()? {
+            "cgroup" => words.next_back()?,
+            // The version 2 tree beside the others: `runc` makes groups in it too.
+            "cgroup2" => "",
+            _ => return None,
+        };
+        let controllers = listed.split(',').filter(|word| *word != "rw").map(str::to_owned).collect();
+        Some(Self { root, controllers })
+    }
+}
+
 /// Which limits can be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CgroupFeatures {
@@ -61,7 +82,7 @@ impl Cgroups {
     /// # Errors
     /// There is no memory controller.
     pub fn detect(parent: String) -> Result<Self, PreflightError> {
-        let is_unified = rustix::fs::statfs(ROOT).is_ok_and(|found| found.f_type as u64 == 0x6367_7270);
+        let is_unified = rustix::fs::statfs(ROOT).is_ok_and(|root| root.f_type as u64 == 0x6367_7270);
         let hierarchies = if is_unified {
             let listed =
                 std::fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).unwrap_or_default();
@@ -70,8 +91,12 @@ impl Cgroups {
         } else {
             hierarchies(&std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
         };
-        let found = Self { is_unified, hierarchies, parent };
-        found.root_of("memory").is_some().then_some(found).ok_or(PreflightError::NoMemoryController)
+
+        let cgroups = Self { is_unified, hierarchies, parent };
+        if cgroups.root_of("memory").is_none() {
+            return Err(PreflightError::NoMemoryController);
+        }
+        Ok(cgroups)
     }
 
     /// The groups of other containers than instances, in a group of this name.
@@ -80,20 +105,27 @@ impl Cgroups {
     }
 
     fn root_of(&self, controller: &str) -> Option<&Path> {
-        let has_it = |found: &&Hierarchy| found.controllers.iter().any(|name| name == controller);
-        self.hierarchies.iter().find(has_it).map(|found| found.root.as_path())
+        let hierarchy = self.hierarchies.iter().find(|hierarchy| hierarchy.has(controller))?;
+        Some(&hierarchy.root)
+    }
+
+    fn has(&self, controller: &str) -> bool {
+        self.root_of(controller).is_some()
+    }
+
+    /// Whether the memory controller of version 1 can limit swap.
+    fn counts_swap(&self) -> bool {
+        self.root_of("memory").is_some_and(|root| root.join("memory.memsw.limit_in_bytes").exists())
     }
 
     /// Which limits this machine supports besides memory.
     pub fn features(&self) -> CgroupFeatures {
-        let has = |controller| self.root_of(controller).is_some();
-        let counts_swap = |root: &Path| root.join("memory.memsw.limit_in_bytes").exists();
         let mapped = std::fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
         CgroupFeatures {
-            swap: self.is_unified || self.root_of("memory").is_some_and(counts_swap),
-            cpu: has("cpu"),
-            pids: has("pids"),
-            devices: self.is_unified || has("devices"),
+            swap: self.is_unified || self.counts_swap(),
+            cpu: self.has("cpu"),
+            pids: self.has("pids"),
+            devices: self.is_unified || self.has("devices"),
             groups: mapped.split_whitespace().eq(["0", "0", "4294967295"]),
             unified: self.is_unified,
         }
@@ -151,11 +183,12 @@ impl Cgroups {
 
     /// The processes of this instance, from the first hierarchy that has its group.
     pub fn processes(&self, id: InstanceId) -> Vec<i32> {
-        let list = self.groups(id).find_map(|dir| {
-            let text = std::fs::read_to_string(dir.join("cgroup.procs")).ok()?;
-            Some(text.lines().filter_map(|line| line.trim().parse().ok()).collect())
-        });
-        list.unwrap_or_default()
+        for dir in self.groups(id) {
+            if let Ok(list) = std::fs::read_to_string(dir.join("cgroup.procs")) {
+                return list.lines().filter_map(|line| line.trim().parse().ok()).collect();
+            }
+        }
+        Vec::new()
     }
 
     /// The directory of a group below that of an instance, and its name for `runc exec --cgroup`. It has no limits of its
@@ -165,18 +198,21 @@ impl Cgroups {
     /// This machine has no hierarchy for that.
     pub fn subgroup(&self, id: InstanceId, name: &str) -> io::Result<(PathBuf, String)> {
         let controllers: &[&str] = if self.is_unified { &["memory"] } else { &["pids", "freezer"] };
-        let found = controllers.iter().find_map(|controller| Some((controller, self.root_of(controller)?)));
-        let (controller, root) =
-            found.ok_or_else(|| io::Error::other("this host has no control group for process ids"))?;
-        let argument = if self.is_unified { name.to_owned() } else { format!("{controller}:{name}") };
-        Ok((root.join(&self.parent).join(id.to_string()).join(name), argument))
+        for controller in controllers {
+            if let Some(root) = self.root_of(controller) {
+                let argument = if self.is_unified { name.to_owned() } else { format!("{controller}:{name}") };
+                return Ok((root.join(&self.parent).join(id.to_string()).join(name), argument));
+            }
+        }
+        Err(io::Error::other("this host has no control group for process ids"))
     }
 
     /// The directories of the groups below that of an instance.
     pub fn subgroups(&self, id: InstanceId) -> Vec<PathBuf> {
-        let entries =
-            self.subgroup(id, "").and_then(|(dir, _)| std::fs::read_dir(dir)).into_iter().flatten().flatten();
+        let Ok((dir, _)) = self.subgroup(id, "") else { return Vec::new() };
+        let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
         entries
+            .flatten()
             .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
             .map(|entry| entry.path())
             .collect()
@@ -200,7 +236,7 @@ impl Cgroups {
 
     /// The group of all instances in each hierarchy.
     fn parents(&self) -> impl Iterator<Item = PathBuf> {
-        self.hierarchies.iter().map(|found| found.root.join(&self.parent))
+        self.hierarchies.iter().map(|hierarchy| hierarchy.root.join(&self.parent))
     }
 
     fn groups(&self, id: InstanceId) -> impl Iterator<Item = PathBuf> {
@@ -209,14 +245,17 @@ impl Cgroups {
 
     /// Instances that have processes, independent of the runtime's state.
     pub fn populated(&self) -> Vec<InstanceId> {
-        let entries =
-            self.parents().flat_map(|parent| std::fs::read_dir(parent).into_iter().flatten().flatten());
-        let mut found: Vec<InstanceId> =
-            entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-        found.sort_unstable();
-        found.dedup();
-        found.retain(|id| !self.processes(*id).is_empty());
-        found
+        let mut ids: Vec<InstanceId> = Vec::new();
+        for parent in self.parents() {
+            let Ok(entries) = std::fs::read_dir(parent) else { continue };
+            ids.extend(
+                entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<InstanceId>().ok()),
+            );
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        ids.retain(|id| !self.processes(*id).is_empty());
+        ids
     }
 
     /// Removes the empty groups of an instance. `runc` does it too, unless its state was lost.
@@ -267,28 +306,15 @@ pub async fn destroy(group: PathBuf) {
 /// The roots of all hierarchies in which a process can get its own group. A new `cpuset` group accepts no processes.
 pub fn roots() -> Vec<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let accepts_processes = |found: &Hierarchy| {
-        found.root.starts_with(ROOT) && !found.controllers.iter().any(|name| name == "cpuset")
-    };
-    hierarchies(&mounts).into_iter().filter(accepts_processes).map(|found| found.root).collect()
+    hierarchies(&mounts)
+        .into_iter()
+        .filter(|hierarchy| hierarchy.root.starts_with(ROOT) && !hierarchy.has("cpuset"))
+        .map(|hierarchy| hierarchy.root)
+        .collect()
 }
 
-/// The hierarchies in a `mountinfo`: `… mountpoint … - cgroup source rw,memory`.
 fn hierarchies(mountinfo: &str) -> Vec<Hierarchy> {
-    let parse = |line: &str| {
-        let (before, after) = line.split_once(" - ")?;
-        let root = PathBuf::from(before.split(' ').nth(4)?);
-        let mut words = after.split(' ');
-        let listed = match words.next()? {
-            "cgroup" => words.next_back()?,
-            // The version 2 tree beside the others: `runc` makes groups in it too.
-            "cgroup2" => "",
-            _ => return None,
-        };
-        let controllers = listed.split(',').filter(|word| *word != "rw").map(str::to_owned).collect();
-        Some(Hierarchy { root, controllers })
-    };
-    mountinfo.lines().filter_map(parse).collect()
+    mountinfo.lines().filter_map(Hierarchy::parse).collect()
 }
 
 #[cfg(test)]

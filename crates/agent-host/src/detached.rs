@@ -6,7 +6,14 @@
 
 use crate::cgroup;
 use rustix::fs::{Mode, OFlags};
-use std::{ffi::OsStr, fs::File, io, io::Write as _, path::PathBuf, sync::OnceLock};
+use std::{
+    ffi::OsStr,
+    fs::File,
+    io,
+    io::Write as _,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 use tokio::process::Command;
 
 /// The control group of these processes, at the top of each hierarchy. It has no limits. All agents of a machine share it.
@@ -37,27 +44,29 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
 /// The hierarchies are looked up until they are found once, because the table of mounts grows with every instance.
 fn roots() -> &'static [PathBuf] {
     static ROOTS: OnceLock<Vec<PathBuf>> = OnceLock::new();
-    if let Some(known) = ROOTS.get() {
-        return known;
+    if let Some(roots) = ROOTS.get() {
+        return roots;
     }
-    let found = cgroup::roots();
-    if found.is_empty() { &[] } else { ROOTS.get_or_init(|| found) }
+    let roots = cgroup::roots();
+    if roots.is_empty() { &[] } else { ROOTS.get_or_init(|| roots) }
 }
 
 /// The lists of processes of [`GROUP`], one for each hierarchy, open for writing.
 fn groups() -> Vec<File> {
-    let open = |root: &PathBuf| {
-        let dir = root.join(GROUP);
-        match std::fs::create_dir(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-            _ => File::options().write(true).open(dir.join("cgroup.procs")),
-        }
-    };
-    let opened = roots().iter().map(open).collect::<Vec<_>>();
+    let opened: Vec<_> = roots().iter().map(|root| open_group(root)).collect();
     if let Some(Err(error)) = opened.iter().find(|opened| opened.is_err()) {
         tracing::warn!(%error, "cannot leave the control group of the service: stop it with KillMode=process");
     }
     opened.into_iter().flatten().collect()
+}
+
+/// Makes [`GROUP`] in one hierarchy unless it exists, and opens its list of processes.
+fn open_group(root: &Path) -> io::Result<File> {
+    let dir = root.join(GROUP);
+    match std::fs::create_dir(&dir) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => File::options().write(true).open(dir.join("cgroup.procs")),
+    }
 }
 
 /// Detaches a new process from the agent. Called between fork and exec.

@@ -90,11 +90,14 @@ impl Helper {
 
 /// Whether a process runs the same executable as this one, and not that of another release.
 pub fn is_same_program(process: &Process) -> bool {
-    let program = |of: &str| {
-        let found = std::fs::metadata(format!("/proc/{of}/exe")).ok()?;
-        Some((found.dev(), found.ino()))
-    };
-    program(&process.pid().to_string()).is_some_and(|other| Some(other) == program("self"))
+    let Some(program) = program_inode(&process.pid().to_string()) else { return false };
+    program_inode("self") == Some(program)
+}
+
+/// Returns the device and the inode of the executable of a process, given its name in `/proc`.
+fn program_inode(process: &str) -> Option<(u64, u64)> {
+    let metadata = std::fs::metadata(format!("/proc/{process}/exe")).ok()?;
+    Some((metadata.dev(), metadata.ino()))
 }
 
 /// Prepares this process for its role: it works in its directory and without root privileges.
@@ -129,7 +132,8 @@ pub async fn stop_requested() -> io::Result<()> {
             _ = terminate.recv() => return Ok(()),
             () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
         }
-        if std::fs::read_to_string(PID).map_or(true, |pid| pid != own) {
+        let is_current = std::fs::read_to_string(PID).is_ok_and(|pid| pid == own);
+        if !is_current {
             return Ok(());
         }
     }

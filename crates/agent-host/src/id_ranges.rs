@@ -71,15 +71,20 @@ impl IdRanges {
         usable.rotate_left(start);
         let held = self.held()?;
         usable.retain(|first| !held.contains(first));
+
         let mut records = Vec::new();
         for entry in entries(&self.paths.id_ranges)? {
             let made = fs::symlink_metadata(&entry)?.modified()?;
-            records.extend(read_link(&entry).map(|first| (made, first, entry)));
+            if let Some(first) = read_link(&entry) {
+                records.push((made, first, entry));
+            }
         }
         let given: BTreeSet<u32> = records.iter().map(|(_, first, _)| *first).collect();
         if let Some(first) = usable.iter().find(|first| !given.contains(first)) {
             return Ok(*first);
         }
+
+        // Every usable range was given out, so the oldest record loses its range.
         let oldest = records.into_iter().filter(|(_, first, _)| usable.contains(first)).min();
         let (_, first, record) =
             oldest.ok_or_else(|| io::Error::other("other environments use all of this host's user ids"))?;
@@ -96,35 +101,69 @@ impl IdRanges {
     }
 }
 
-/// The first ids of the ranges that this machine has and has given to nobody else, in ascending order.
+/// Returns the first ids of the ranges that this machine has and has not given out otherwise, in ascending order.
 pub fn usable() -> Vec<u32> {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let maps = ["/proc/self/uid_map", "/proc/self/gid_map"].map(read);
-    let accounts = ["/etc/passwd", "/etc/group"].map(read).join("\n");
-    let subordinate = ["/etc/subuid", "/etc/subgid"].map(read).join("\n");
+    let maps = ["/proc/self/uid_map", "/proc/self/gid_map"].map(read_or_empty);
+    let accounts = ["/etc/passwd", "/etc/group"].map(read_or_empty).join("\n");
+    let subordinate = ["/etc/subuid", "/etc/subgid"].map(read_or_empty).join("\n");
     usable_with(&maps, &accounts, &subordinate)
+}
+
+fn read_or_empty(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// `maps` say which ids exist: a machine that is a container itself has only some. The other two have ids that are taken.
 fn usable_with(maps: &[String], accounts: &str, subordinate: &str) -> Vec<u32> {
-    let number = |field: Option<&str>| field?.trim().parse::<u64>().ok();
-    let span = |first: u64, count: u64| first..first.saturating_add(count);
-    let existing = |line: &str| {
-        let mut fields = line.split_whitespace();
-        Some(span(number(fields.next())?, number(fields.nth(1))?))
-    };
-    let account = |line: &str| Some(span(number(line.split(':').nth(2))?, 1));
-    let delegated = |line: &str| Some(span(number(line.split(':').nth(1))?, number(line.split(':').nth(2))?));
     let maps: Vec<Vec<Range<u64>>> =
-        maps.iter().map(|map| map.lines().filter_map(existing).collect()).collect();
-    let taken = accounts.lines().filter_map(account).chain(subordinate.lines().filter_map(delegated));
-    let taken: Vec<Range<u64>> = taken.filter(|ids| ids.end > IDS.start.into()).collect();
-    let is_usable = |first: &u32| {
-        let own = span((*first).into(), RANGE_IDS.into());
-        maps.iter().all(|map| map.iter().any(|ids| ids.start <= own.start && own.end <= ids.end))
-            && taken.iter().all(|ids| ids.end <= own.start || own.end <= ids.start)
-    };
-    IDS.step_by(RANGE_IDS as usize).filter(is_usable).collect()
+        maps.iter().map(|map| map.lines().filter_map(mapped_ids).collect()).collect();
+    let mut taken: Vec<Range<u64>> = accounts.lines().filter_map(account_id).collect();
+    taken.extend(subordinate.lines().filter_map(subordinate_ids));
+    taken.retain(|ids| ids.end > IDS.start.into());
+
+    let mut usable = Vec::new();
+    for first in IDS.step_by(RANGE_IDS as usize) {
+        let range = span(first.into(), RANGE_IDS.into());
+        let exists = maps.iter().all(|map| is_within_one(&range, map));
+        if exists && taken.iter().all(|ids| ids.end <= range.start || range.end <= ids.start) {
+            usable.push(first);
+        }
+    }
+    usable
+}
+
+fn is_within_one(range: &Range<u64>, map: &[Range<u64>]) -> bool {
+    map.iter().any(|ids| ids.start <= range.start && range.end <= ids.end)
+}
+
+/// Parses a line of `uid_map` or `gid_map`: `FIRST OUTSIDE COUNT`.
+fn mapped_ids(line: &str) -> Option<Range<u64>> {
+    let mut fields = line.split_whitespace();
+    let first = parse_number(fields.next()?)?;
+    let count = parse_number(fields.nth(1)?)?;
+    Some(span(first, count))
+}
+
+/// Parses a line of `passwd` or `group`: `NAME:PASSWORD:ID:…`.
+fn account_id(line: &str) -> Option<Range<u64>> {
+    let id = parse_number(line.split(':').nth(2)?)?;
+    Some(span(id, 1))
+}
+
+/// Parses a line of `subuid` or `subgid`: `NAME:FIRST:COUNT`.
+fn subordinate_ids(line: &str) -> Option<Range<u64>> {
+    let mut fields = line.split(':');
+    let first = parse_number(fields.nth(1)?)?;
+    let count = parse_number(fields.next()?)?;
+    Some(span(first, count))
+}
+
+fn parse_number(field: &str) -> Option<u64> {
+    field.trim().parse().ok()
+}
+
+fn span(first: u64, count: u64) -> Range<u64> {
+    first..first.saturating_add(count)
 }
 
 /// The paths in a directory; none if it does not exist.

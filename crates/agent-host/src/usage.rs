@@ -14,8 +14,9 @@ pub struct Meter {
 impl Meter {
     /// None the first time, and if the kernel's files cannot be read.
     pub fn measure(&mut self) -> Option<HostUsage> {
-        let read = |path: &str| std::fs::read_to_string(path).ok();
-        self.update(&read("/proc/meminfo")?, &read("/proc/stat")?)
+        let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
+        let stat = std::fs::read_to_string("/proc/stat").ok()?;
+        self.update(&meminfo, &stat)
     }
 
     fn update(&mut self, meminfo: &str, stat: &str) -> Option<HostUsage> {
@@ -25,10 +26,14 @@ impl Meter {
         let total: u64 = ticks.iter().sum();
         let busy = total - ticks.get(3)? - ticks.get(4)?;
         let before = std::mem::replace(self, Self { busy, total });
+        if before.total == 0 {
+            return None;
+        }
+
         let elapsed = total.saturating_sub(before.total).max(1);
         let cores = stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count() as u64;
         let memory_size_bytes = meminfo_bytes(meminfo, "MemTotal:");
-        (before.total > 0).then(|| HostUsage {
+        Some(HostUsage {
             memory_bytes: memory_size_bytes.saturating_sub(meminfo_bytes(meminfo, "MemAvailable:")),
             memory_size_bytes,
             cpu_millicores: busy.saturating_sub(before.busy).min(elapsed) * cores * 1000 / elapsed,

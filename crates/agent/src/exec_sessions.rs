@@ -194,9 +194,12 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     let is_amid_input = AtomicBool::new(false);
     // Dropped before `input`: a command whose client has vanished is killed, and does not see the end of its input.
     let mut attended = Attended { execution: started, sender, is_amid_input: &is_amid_input };
+
     sender.send(Frame::Started).await;
     let exited = CancellationToken::new();
     let hung_up = CancellationToken::new();
+
+    // These futures wait for the exit, pass the two output streams, and feed the input side by side.
     let exit = async {
         let code = attended.execution.wait().await;
         exited.cancel();
@@ -214,6 +217,7 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
         hung_up.run_until_cancelled(feed(&mut input, &is_amid_input, resize.as_ref(), receiver)).await;
         std::future::pending().await
     };
+
     tokio::select! {
         (code, ..) = futures_util::future::join3(exit, output, errors) => Ok(Frame::Exit(code?.0 as u8)),
         never = feed => never,

@@ -9,7 +9,7 @@ use rustix::{
 };
 use std::{
     cell::Cell,
-    collections::{HashMap, hash_map::Entry as MapEntry},
+    collections::HashMap,
     ffi::OsStr,
     fs::{File, Permissions},
     io::{self, Read, Write},
@@ -85,9 +85,13 @@ fn descend(top: &File, names: &[&OsStr]) -> io::Result<File> {
 /// Something cannot be read or changes meanwhile, or `to` fails.
 pub fn pack(top: &File, path: &Path, to: &mut dyn Write) -> io::Result<()> {
     let names = names(path).map_err(at(path))?;
-    let (name, above) = names.split_last().map_or((OsStr::new("."), &[][..]), |(name, above)| (*name, above));
+    let (name, above) = match names.split_last() {
+        Some((name, above)) => (*name, above),
+        None => (OsStr::new("."), &[][..]),
+    };
     let dir = descend(top, above).map_err(at(path))?;
     let kind = fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|error| at(path)(error.into()))?;
+
     let is_failed = Cell::new(false);
     let mut packing =
         Packing { archive: Builder::new(FusedWriter { to, is_failed: &is_failed }), links: HashMap::new() };
@@ -144,52 +148,65 @@ impl<W: Write> Packing<W> {
     /// Adds one entry, and returns it if it is a directory.
     fn entry(&mut self, dir: &File, name: &OsStr, path: &Path) -> io::Result<Option<File>> {
         let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let mut header = Header::new_gnu();
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let mut file = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => open_dir(dir, name)?,
             FileType::RegularFile => File::from(fs::openat(dir, name, flags, Mode::empty())?),
             FileType::Symlink => {
-                header.set_entry_type(EntryType::Symlink);
-                header.set_mode(0o777);
-                header.set_uid(stat.st_uid.into());
-                header.set_gid(stat.st_gid.into());
-                header.set_mtime(stat.st_mtime.try_into().unwrap_or_default());
-                header.set_size(0);
-                let target = fs::readlinkat(dir, name, Vec::new())?;
-                self.archive.append_link(&mut header, path, OsStr::from_bytes(target.as_bytes()))?;
+                self.symlink(dir, name, path, &stat)?;
                 return Ok(None);
             }
             // Devices and pipes are not opened.
             _ => return Ok(None),
         };
-        let meta = file.metadata()?;
-        let changed = || io::Error::other("it changed while it was read");
-        header.set_metadata(&meta);
+
+        // The entry may have been replaced since the first look, so the open file decides.
+        let before = file.metadata()?;
+        let mut header = Header::new_gnu();
+        header.set_metadata(&before);
         header.set_size(0);
-        if meta.is_dir() {
-            return self.archive.append_data(&mut header, path, io::empty()).map(|()| Some(file));
+        if before.is_dir() {
+            self.archive.append_data(&mut header, path, io::empty())?;
+            return Ok(Some(file));
         }
-        if !meta.is_file() {
+        if !before.is_file() {
             return Err(changed());
         }
-        if meta.nlink() > 1 {
-            match self.links.entry((meta.dev(), meta.ino())) {
-                MapEntry::Vacant(first) => drop(first.insert(path.into())),
-                MapEntry::Occupied(first) => {
-                    header.set_entry_type(EntryType::Link);
-                    return self.archive.append_link(&mut header, path, first.get()).map(|()| None);
-                }
+
+        // A file with several names is stored under the first one, and the others link to that.
+        if before.nlink() > 1 {
+            let inode = (before.dev(), before.ino());
+            if let Some(first_path) = self.links.get(&inode) {
+                header.set_entry_type(EntryType::Link);
+                self.archive.append_link(&mut header, path, first_path)?;
+                return Ok(None);
             }
+            self.links.insert(inode, path.into());
         }
+
         self.archive.append_file(path, &mut file)?;
         let after = file.metadata()?;
-        if (after.len(), after.modified()?) == (meta.len(), meta.modified()?) {
-            Ok(None)
-        } else {
-            Err(changed())
+        if after.modified()? != before.modified()? || after.len() != before.len() {
+            return Err(changed());
         }
+        Ok(None)
     }
+
+    fn symlink(&mut self, dir: &File, name: &OsStr, path: &Path, stat: &fs::Stat) -> io::Result<()> {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::Symlink);
+        header.set_mode(0o777);
+        header.set_uid(stat.st_uid.into());
+        header.set_gid(stat.st_gid.into());
+        header.set_mtime(stat.st_mtime.try_into().unwrap_or_default());
+        header.set_size(0);
+        let target = fs::readlinkat(dir, name, Vec::new())?;
+        self.archive.append_link(&mut header, path, OsStr::from_bytes(target.as_bytes()))
+    }
+}
+
+fn changed() -> io::Error {
+    io::Error::other("it changed while it was read")
 }
 
 /// Unpacks an archive into the directory `path` in `top`, which is created if necessary. A file is replaced when the new one
@@ -230,80 +247,123 @@ impl Read for Strict<'_> {
     }
 }
 
-fn owner_of(dir: &File) -> io::Result<(Option<Uid>, Option<Gid>)> {
-    dir.metadata().map(|meta| (Some(Uid::from_raw(meta.uid())), Some(Gid::from_raw(meta.gid()))))
+/// The user and the group that an unpacked file gets. With `None` it keeps that of this process.
+#[derive(Clone, Copy)]
+struct Owner {
+    user: Option<Uid>,
+    group: Option<Gid>,
+}
+
+impl Owner {
+    const CALLER: Self = Self { user: None, group: None };
+
+    fn of_dir(dir: &File) -> io::Result<Self> {
+        let metadata = dir.metadata()?;
+        Ok(Self { user: Some(Uid::from_raw(metadata.uid())), group: Some(Gid::from_raw(metadata.gid())) })
+    }
+
+    fn in_header(header: &Header) -> io::Result<Self> {
+        let user = Uid::from_raw(owner_id(header.uid()?)?);
+        let group = Gid::from_raw(owner_id(header.gid()?)?);
+        Ok(Self { user: Some(user), group: Some(group) })
+    }
+}
+
+/// Checks the id of a user or group. The highest one means "no change" to the kernel.
+fn owner_id(id: u64) -> io::Result<u32> {
+    match u32::try_from(id) {
+        Ok(id) if id != u32::MAX => Ok(id),
+        _ => Err(io::Error::other("invalid owner ID")),
+    }
 }
 
 fn make_dirs(top: &File, names: &[&OsStr], owners: Owners) -> io::Result<File> {
-    names.iter().try_fold(top.try_clone()?, |dir, name| {
+    let mut dir = top.try_clone()?;
+    for name in names {
         match fs::mkdirat(&dir, *name, Mode::from_raw_mode(0o755)) {
             Ok(()) if owners != Owners::Caller => {
-                let (user, group) = owner_of(&dir)?;
-                fs::chownat(&dir, *name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+                let owner = Owner::of_dir(&dir)?;
+                fs::chownat(&dir, *name, owner.user, owner.group, AtFlags::SYMLINK_NOFOLLOW)?;
             }
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
-        open_dir(&dir, name)
-    })
+        dir = open_dir(&dir, name)?;
+    }
+    Ok(dir)
 }
 
+/// Unpacks one entry to `path` in `top`.
 fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners) -> io::Result<()> {
     let header = entry.header().clone();
     let names = names(path)?;
-    let Some((name, above)) = names.split_last().filter(|_| !header.entry_type().is_pax_global_extensions())
-    else {
+    let Some((name, above)) = names.split_last() else { return Ok(()) };
+    if header.entry_type().is_pax_global_extensions() {
         return Ok(());
-    };
-    let id = |id: u64| {
-        let id = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
-        id.ok_or_else(|| io::Error::other("invalid owner ID"))
-    };
-    let ((user, group), mask) = match owners {
-        Owners::Caller => ((None, None), 0o1777),
-        Owners::Directory => (owner_of(top)?, 0o1777),
-        Owners::Archive => {
-            ((Some(Uid::from_raw(id(header.uid()?)?)), Some(Gid::from_raw(id(header.gid()?)?))), 0o7777)
-        }
+    }
+
+    let (owner, mode_mask) = match owners {
+        Owners::Caller => (Owner::CALLER, 0o1777),
+        Owners::Directory => (Owner::of_dir(top)?, 0o1777),
+        Owners::Archive => (Owner::in_header(&header)?, 0o7777),
     };
     let dir = make_dirs(top, above, owners)?;
-    let mode = header.mode()? & mask;
-    let set = |file: &File, mode| -> io::Result<()> {
-        fs::fchown(file, user, group)?;
-        file.set_permissions(Permissions::from_mode(mode))
-    };
+    let mode = header.mode()? & mode_mask;
     let target = entry.link_name()?.unwrap_or_default().into_owned();
+
     match header.entry_type() {
-        EntryType::Directory => set(&make_dirs(&dir, &[name], owners)?, mode | 0o700),
+        EntryType::Directory => {
+            let new_dir = make_dirs(&dir, &[name], owners)?;
+            set_owner_and_mode(&new_dir, owner, mode | 0o700)
+        }
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => replace(&dir, name, || {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let file = File::from(fs::openat(&dir, PARTIAL, flags, Mode::from_raw_mode(0o600))?);
             write_sparse(entry, &file)?;
-            set(&file, mode)?;
-            let time = UNIX_EPOCH.checked_add(Duration::from_secs(header.mtime()?));
-            time.map_or(Ok(()), |time| file.set_modified(time))
+            set_owner_and_mode(&file, owner, mode)?;
+            if let Some(time) = UNIX_EPOCH.checked_add(Duration::from_secs(header.mtime()?)) {
+                file.set_modified(time)?;
+            }
+            Ok(())
         }),
         EntryType::Symlink => replace(&dir, name, || {
             fs::symlinkat(&target, &dir, PARTIAL)?;
-            Ok(fs::chownat(&dir, PARTIAL, user, group, AtFlags::SYMLINK_NOFOLLOW)?)
+            Ok(fs::chownat(&dir, PARTIAL, owner.user, owner.group, AtFlags::SYMLINK_NOFOLLOW)?)
         }),
-        EntryType::Link => replace(&dir, name, || {
-            let names = self::names(&target)?;
-            let (first, above) = names.split_last().ok_or(io::ErrorKind::NotFound)?;
-            Ok(fs::linkat(descend(top, above)?, *first, &dir, PARTIAL, AtFlags::empty())?)
-        }),
+        EntryType::Link => replace(&dir, name, || link_partial(top, &target, &dir)),
         _ => Err(io::Error::other("only files, directories and links are copied")),
     }
 }
 
+fn set_owner_and_mode(file: &File, owner: Owner, mode: u32) -> io::Result<()> {
+    fs::fchown(file, owner.user, owner.group)?;
+    file.set_permissions(Permissions::from_mode(mode))
+}
+
+/// Makes [`PARTIAL`] in `dir` a hard link to the file at `target` in `top`.
+fn link_partial(top: &File, target: &Path, dir: &File) -> io::Result<()> {
+    let names = names(target)?;
+    let (target_name, above) = names.split_last().ok_or(io::ErrorKind::NotFound)?;
+    let target_dir = descend(top, above)?;
+    Ok(fs::linkat(target_dir, *target_name, dir, PARTIAL, AtFlags::empty())?)
+}
+
 /// Gives `name` to what `make` creates as [`PARTIAL`].
 fn replace(dir: &File, name: &OsStr, make: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    let clear = || match fs::unlinkat(dir, PARTIAL, AtFlags::empty()) {
+    let replaced = remove_partial(dir).and_then(|()| {
+        make()?;
+        Ok(fs::renameat(dir, PARTIAL, dir, name)?)
+    });
+    // The name remains after a failure, and after a rename onto another link to the same file.
+    let removed = remove_partial(dir);
+    replaced.and(removed)
+}
+
+fn remove_partial(dir: &File) -> io::Result<()> {
+    match fs::unlinkat(dir, PARTIAL, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(error) => Err(error.into()),
-    };
-    let replaced = clear().and_then(|()| make()).and_then(|()| Ok(fs::renameat(dir, PARTIAL, dir, name)?));
-    replaced.and(clear())
+    }
 }
 
 /// Writes a file with holes for long runs of zeros.

@@ -91,36 +91,53 @@ fn supervise() -> io::Result<Infallible> {
     let Machine { qemu, volumes, app, is_attached } = serde_json::from_slice(&take(MACHINE)?)?;
     let terminal = make_raw()?;
     let listener = context("listening for the guest", TcpListener::bind(protocol::HOST))?;
+
+    // Each of these threads may end the shim.
+    let (child, console) = start_qemu(&qemu)?;
+    thread::spawn(move || end(Err(watch_qemu(child, console))));
+    thread::spawn(limit_boot_time);
+    let command = Command { has_input: is_attached, terminal, ..Command::default() };
+    thread::spawn(move || end(attend(listener, volumes, app, command)));
+
+    loop {
+        // SAFETY: the set is initialized, and no details are asked for.
+        let signal = unsafe { libc::sigwaitinfo(&raw const signals, std::ptr::null_mut()) };
+        // An error means that the guest has ended.
+        let _ = match signal {
+            -1 | libc::SIGCHLD | libc::SIGPIPE | libc::SIGCONT => continue,
+            libc::SIGWINCH if terminal.is_some() => resize(),
+            _ => pass_signal(signal),
+        };
+    }
+}
+
+/// Starts QEMU, and returns it with the pipe that has its console and its errors.
+fn start_qemu(qemu: &[String]) -> io::Result<(std::process::Child, io::PipeReader)> {
     let (console, writer) = io::pipe()?;
     let mut command = std::process::Command::new(&qemu[0]);
     command.args(&qemu[1..]).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
     // A host that shuts down signals every process. The app gets that from the shim, and QEMU must not end first.
     // SAFETY: only system calls are made.
     unsafe { command.pre_exec(|| block([libc::SIGTERM, libc::SIGINT, libc::SIGHUP]).map(drop)) };
-    let child = context(&qemu[0], { command }.spawn())?;
-    thread::spawn(move || end(Err(watch_qemu(child, console))));
-    thread::spawn(|| {
-        thread::sleep(BOOT_TIMEOUT);
-        if STARTED.get().is_none() {
-            end(Err(Cause::Hang.with(format!("its microVM has not booted within {BOOT_TIMEOUT:?}"))));
-        }
-    });
-    let command = Command { has_input: is_attached, terminal, ..Command::default() };
-    thread::spawn(move || end(attend(listener, volumes, app, command)));
-    loop {
-        // SAFETY: the set is initialized, and no details are asked for.
-        let signal = unsafe { libc::sigwaitinfo(&raw const signals, std::ptr::null_mut()) };
-        // An error means that the guest has ended.
-        let _ = match (signal, STARTED.get().zip(CONTROL.get())) {
-            (-1 | libc::SIGCHLD | libc::SIGPIPE | libc::SIGCONT, _) => continue,
-            (libc::SIGWINCH, _) if terminal.is_some() => resize(),
-            (_, Some((_, control))) => {
-                let signal = if signal == KILL { libc::SIGKILL } else { signal };
-                protocol::send(&*lock(control), &Request::Signal(signal))
-            }
-            (_, None) => end(Err(Cause::Killed.with("it was stopped while its microVM booted"))),
-        };
+    let child = context(&qemu[0], command.spawn())?;
+    Ok((child, console))
+}
+
+/// Ends the shim unless the app has started within [`BOOT_TIMEOUT`].
+fn limit_boot_time() {
+    thread::sleep(BOOT_TIMEOUT);
+    if STARTED.get().is_none() {
+        end(Err(Cause::Hang.with(format!("its microVM has not booted within {BOOT_TIMEOUT:?}"))));
     }
+}
+
+/// Sends a signal to the app. Before the app has started, it ends the shim instead.
+fn pass_signal(signal: i32) -> io::Result<()> {
+    let (Some(_), Some(control)) = (STARTED.get(), CONTROL.get()) else {
+        end(Err(Cause::Killed.with("it was stopped while its microVM booted")))
+    };
+    let signal = if signal == KILL { libc::SIGKILL } else { signal };
+    protocol::send(&*lock(control), &Request::Signal(signal))
 }
 
 /// Blocks exactly these signals.
@@ -128,7 +145,9 @@ fn block(signals: impl IntoIterator<Item = i32>) -> io::Result<libc::sigset_t> {
     // SAFETY: zeros are an empty set, which outlives the calls.
     unsafe {
         let mut set = std::mem::zeroed();
-        signals.into_iter().for_each(|signal| _ = libc::sigaddset(&raw mut set, signal));
+        for signal in signals {
+            libc::sigaddset(&raw mut set, signal);
+        }
         check(libc::sigprocmask(libc::SIG_SETMASK, &raw const set, std::ptr::null_mut())).map(|()| set)
     }
 }
@@ -145,12 +164,14 @@ fn make_raw() -> io::Result<Option<(u16, u16)>> {
     let Ok(mut settings) = termios::tcgetattr(io::stdin()) else { return Ok(None) };
     settings.make_raw();
     termios::tcsetattr(io::stdin(), termios::OptionalActions::Now, &settings)?;
-    Ok(termios::tcgetwinsize(io::stdin()).map(|size| Some((size.ws_row, size.ws_col)))?)
+    let size = termios::tcgetwinsize(io::stdin())?;
+    Ok(Some((size.ws_row, size.ws_col)))
 }
 
 fn resize() -> io::Result<()> {
     let size = termios::tcgetwinsize(io::stdin())?;
-    STARTED.get().map_or(Ok(()), |app| protocol::send(app, &Request::Resize(size.ws_row, size.ws_col)))
+    let Some(app) = STARTED.get() else { return Ok(()) };
+    protocol::send(app, &Request::Resize(size.ws_row, size.ws_col))
 }
 
 /// Changes the status, and replaces its file. It is locked until the result is dropped.
@@ -175,7 +196,8 @@ struct Exit {
 fn end(how: Result<Exit, Failure>) -> ! {
     let code = how.as_ref().map_or(FAILED, |exit| i32::from(exit.code));
     let _so_that_nothing_replaces_it = update(|status| match how {
-        Ok(Exit { last, .. }) => last.into_iter().for_each(|last| status.sample = *last),
+        Ok(Exit { last: Some(last), .. }) => status.sample = *last,
+        Ok(Exit { last: None, .. }) => {}
         Err(failure) => {
             // For the log, or the client of a run. A reader that is stuck must not hold up the end.
             let _ = rustix::io::ioctl_fionbio(io::stderr(), true);
@@ -190,28 +212,31 @@ fn end(how: Result<Exit, Failure>) -> ! {
 fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure {
     let mut console = BufReader::new(console);
     let mut line = Vec::new();
-    let mut last = String::new();
+    let mut last_line = String::new();
     let mut panic = None;
     while console.by_ref().take(LINE_BYTES).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
         let text = String::from_utf8_lossy(&line).trim().to_owned();
-        match text.split_once("Kernel panic - not syncing: ") {
-            // The init has said why it gave up.
-            Some((_, why)) if why.starts_with("Attempted to kill init") => {
-                _ = panic.get_or_insert(last.clone())
-            }
-            Some((_, why)) => _ = panic.get_or_insert(why.to_owned()),
-            None if text.is_empty() => {}
-            None => last = text,
+        if let Some((_, why)) = text.split_once("Kernel panic - not syncing: ") {
+            // An init that gives up has said why in the line before.
+            let why = if why.starts_with("Attempted to kill init") { &last_line } else { why };
+            panic.get_or_insert(why.to_owned());
+        } else if !text.is_empty() {
+            last_line = text;
         }
         line.clear();
     }
-    match (panic, qemu.wait().map(|status| (status.signal(), status))) {
-        (Some(why), _) => Cause::Panic.with(format!("the kernel of its microVM has panicked: {why}")),
-        (None, Ok((Some(signal), _))) => {
-            Cause::Killed.with(format!("its QEMU was killed by signal {signal}"))
-        }
-        (None, Ok((None, status))) => Cause::Other.with(format!("its QEMU has ended with {status}: {last}")),
-        (None, Err(error)) => error.into(),
+
+    let exit = qemu.wait();
+    if let Some(why) = panic {
+        return Cause::Panic.with(format!("the kernel of its microVM has panicked: {why}"));
+    }
+    let status = match exit {
+        Ok(status) => status,
+        Err(error) => return error.into(),
+    };
+    match status.signal() {
+        Some(signal) => Cause::Killed.with(format!("its QEMU was killed by signal {signal}")),
+        None => Cause::Other.with(format!("its QEMU has ended with {status}: {last_line}")),
     }
 }
 
@@ -222,29 +247,27 @@ fn attend(
     app: Box<App>,
     command: Command,
 ) -> Result<Exit, Failure> {
-    let (control, _) = { listener }.accept()?;
-    control.set_nodelay(true)?;
-    control.set_read_timeout(Some(SILENCE_TIMEOUT))?;
-    control.set_write_timeout(Some(SILENCE_TIMEOUT))?;
-    let writer = control.try_clone()?;
-    CONTROL.get_or_init(|| Mutex::new(writer));
+    let control = accept_guest(listener)?;
     thread::spawn(move || {
         let Err(error) = take_samples(control, &volumes);
-        end(Err(match error.kind() {
+        let failure = match error.kind() {
             io::ErrorKind::WouldBlock => {
                 Cause::Hang.with(format!("its microVM has not answered for {SILENCE_TIMEOUT:?}"))
             }
             _ => error.into(),
-        }))
+        };
+        end(Err(failure))
     });
+
     put(protocol::FILES.into(), |to| to.write_all(&take(FILES)?))?;
     if Path::new(CONFIG).exists() {
         context("its configuration", follow_config())?;
     }
+
+    // The first reply says whether the app has started.
     let has_input = command.has_input;
     let has_terminal = command.terminal.is_some();
     let stream = open(&Request::Start(app, command))?;
-    let unbuffered = |stream: &dyn AsFd| stream.as_fd().try_clone_to_owned().map(File::from);
     let mut stdout = unbuffered(&io::stdout())?;
     let mut stderr = unbuffered(&io::stderr())?;
     let mut from = BufReader::new(stream.try_clone()?);
@@ -254,6 +277,7 @@ fn attend(
     }
     STARTED.get_or_init(|| stream);
     update(|status| status.is_started = true);
+
     if has_terminal {
         resize()?;
     }
@@ -263,6 +287,7 @@ fn attend(
             io::copy(&mut io::stdin(), &mut input).and_then(|_| input.shutdown(Shutdown::Write))
         });
     }
+
     let mut last = None;
     loop {
         match protocol::relay(&mut from, &mut stdout, &mut stderr)? {
@@ -271,6 +296,23 @@ fn attend(
             other => other.done()?,
         }
     }
+}
+
+/// Accepts the guest's one connection, and stores it as [`CONTROL`].
+fn accept_guest(listener: TcpListener) -> io::Result<TcpStream> {
+    let (control, _) = listener.accept()?;
+    drop(listener);
+    control.set_nodelay(true)?;
+    control.set_read_timeout(Some(SILENCE_TIMEOUT))?;
+    control.set_write_timeout(Some(SILENCE_TIMEOUT))?;
+    let writer = control.try_clone()?;
+    CONTROL.get_or_init(|| Mutex::new(writer));
+    Ok(control)
+}
+
+/// Opens a standard stream again, without the buffer of the standard library.
+fn unbuffered(stream: &dyn AsFd) -> io::Result<File> {
+    stream.as_fd().try_clone_to_owned().map(File::from)
 }
 
 fn open(request: &Request) -> io::Result<TcpStream> {
@@ -300,13 +342,17 @@ fn take_samples(control: TcpStream, volumes: &BTreeMap<String, PathBuf>) -> io::
         let mut polled = [PollFd::new(&control, PollFlags::IN)];
         while STARTED.get().is_none() && poll(&mut polled, Some(&POLL_INTERVAL)) != Ok(1) {}
         let Reply::Sample(sample) = answer(&control)? else { continue };
+
         // The host's limit would show in the guest only as errors of its disk, when it writes back. A margin is for
         // the guest's inodes and the host's extents.
         let room = rustix::fs::statvfs(SCRATCH).map(|space| space.f_bavail * space.f_frsize)?;
         let scratch_limit = (room + fs::metadata(SCRATCH)?.blocks() * 512) / 8 * 7;
         let tick = Request::Tick { now: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), scratch_limit };
-        CONTROL.get().map_or(Ok(()), |control| protocol::send(&*lock(control), &tick))?;
+        if let Some(control) = CONTROL.get() {
+            protocol::send(&*lock(control), &tick)?;
+        }
         update(|status| status.sample = *sample);
+
         for (drive, image) in volumes {
             let size = fs::metadata(image)?.len();
             // After an error the next sample repeats it.
@@ -322,9 +368,14 @@ fn grow(drive: &str, size: u64) -> io::Result<()> {
     monitor.set_read_timeout(Some(SILENCE_TIMEOUT))?;
     let resize = serde_json::json!({"execute": "block_resize", "arguments": {"device": drive, "size": size}});
     writeln!(&monitor, r#"{{"execute": "qmp_capabilities"}} {resize}"#)?;
+
+    // The first answer is that to the capabilities. Other lines are the greeting and events.
     let lines = BufReader::new((&monitor).take(LINE_BYTES * 8)).lines().map_while(Result::ok);
     let mut answers = lines.filter(|line| line.starts_with(r#"{"return"#) || line.starts_with(r#"{"error"#));
-    answers.nth(1).filter(|line| line.starts_with(r#"{"return"#)).map(drop).ok_or(io::ErrorKind::Other.into())
+    match answers.nth(1) {
+        Some(line) if line.starts_with(r#"{"return"#) => Ok(()),
+        _ => Err(io::ErrorKind::Other.into()),
+    }
 }
 
 /// Sends the configuration, and from then on each new version, in the order in which the agent writes it: first all of
@@ -332,19 +383,26 @@ fn grow(drive: &str, size: u64) -> io::Result<()> {
 fn follow_config() -> io::Result<()> {
     // A host limits the watchers of a user, and all shims have the same one. Without one the shim polls.
     let watcher = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok();
-    let watcher = watcher.filter(|it| inotify::add_watch(it, CONFIG, inotify::WatchFlags::MOVED_TO).is_ok());
+    let watcher =
+        watcher.filter(|watcher| inotify::add_watch(watcher, CONFIG, inotify::WatchFlags::MOVED_TO).is_ok());
+
     let mut sent = BTreeMap::new();
     while let Err(error) = send_config(&mut sent) {
         if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::Interrupted) {
             return Err(error);
         }
     }
+
     thread::spawn(move || {
         loop {
             let is_current = send_config(&mut sent).is_ok();
-            let mut polled: Vec<PollFd> = watcher.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
-            let _ = poll(&mut polled, (!is_current || watcher.is_none()).then_some(&POLL_INTERVAL));
-            watcher.iter().for_each(|it| _ = rustix::io::read(it, &mut [0; 4096]));
+            let Some(watcher) = &watcher else {
+                let _ = poll(&mut [], Some(&POLL_INTERVAL));
+                continue;
+            };
+            let timeout = if is_current { None } else { Some(&POLL_INTERVAL) };
+            let _ = poll(&mut [PollFd::new(watcher, PollFlags::IN)], timeout);
+            let _ = rustix::io::read(watcher, &mut [0; 4096]);
         }
     });
     Ok(())
@@ -357,16 +415,20 @@ fn send_config(sent: &mut BTreeMap<String, String>) -> io::Result<()> {
             continue;
         }
         let target = fs::read_link(Path::new(CONFIG).join(&name))?.to_string_lossy().into_owned();
-        if sent.get(&name) != Some(&target) {
-            let pack = |to: &mut dyn Write| archive::pack(&File::open(CONFIG)?, target.as_ref(), to);
-            put(Path::new(protocol::CONFIG).join(&target), pack)?;
-            // The agent removes a version only after it has left it, so this one was whole.
-            if fs::read_link(Path::new(CONFIG).join(&name))? != Path::new(&target) {
-                return Err(io::ErrorKind::Interrupted.into());
-            }
-            answer(&open(&Request::Link { name: name.clone(), target: target.clone() })?)?.done()?;
-            sent.insert(name, target);
+        if sent.get(&name) == Some(&target) {
+            continue;
         }
+
+        let dir_in_guest = Path::new(protocol::CONFIG).join(&target);
+        put(dir_in_guest, |to| archive::pack(&File::open(CONFIG)?, target.as_ref(), to))?;
+        // The agent removes a version only after it has left it, so this one was whole.
+        if fs::read_link(Path::new(CONFIG).join(&name))? != Path::new(&target) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+
+        let stream = open(&Request::Link { name: name.clone(), target: target.clone() })?;
+        answer(&stream)?.done()?;
+        sent.insert(name, target);
     }
     Ok(())
 }

@@ -21,12 +21,6 @@ pub const FAILED: i32 = 100;
 /// # Errors
 /// The volume cannot be read or written, or the archive is invalid.
 pub fn run(words: &[&str]) -> io::Result<i32> {
-    let mount = || disks::open_data(&disks::mount_volume(0, Path::new("/tmp"))?);
-    let unpack = |path: &str, owners| {
-        let top = mount()?;
-        let unpacked = archive::unpack(&mut io::stdin().lock(), &top, path.as_ref(), owners);
-        unpacked.and(disks::freeze(&top)).map(|()| 0)
-    };
     match *words {
         ["idle"] => loop {
             std::thread::park();
@@ -34,7 +28,10 @@ pub fn run(words: &[&str]) -> io::Result<i32> {
         ["pack", path] => {
             let mut to =
                 BufWriter::with_capacity(64 << 10, File::from(io::stdout().as_fd().try_clone_to_owned()?));
-            archive::pack(&mount()?, path.as_ref(), &mut to).and_then(|()| to.flush()).map(|()| 0)
+            let top = mount()?;
+            archive::pack(&top, path.as_ref(), &mut to)?;
+            to.flush()?;
+            Ok(0)
         }
         ["unpack", path] => unpack(path, Owners::Directory),
         ["unpack-with-owners", path] => unpack(path, Owners::Archive),
@@ -44,6 +41,21 @@ pub fn run(words: &[&str]) -> io::Result<i32> {
         },
         _ => Err(io::Error::other("this program is a part of the microVMs of Holdfast; its agent starts it")),
     }
+}
+
+/// Mounts the volume, and opens the directory that instances get.
+fn mount() -> io::Result<File> {
+    let disk = disks::mount_volume(0, Path::new("/tmp"))?;
+    disks::open_data(&disk)
+}
+
+fn unpack(path: &str, owners: Owners) -> io::Result<i32> {
+    let top = mount()?;
+    let unpacked = archive::unpack(&mut io::stdin().lock(), &top, path.as_ref(), owners);
+    // The freeze brings all to the disk, after a failure too.
+    let frozen = disks::freeze(&top);
+    unpacked.and(frozen)?;
+    Ok(0)
 }
 
 fn e2fsck(options: &[&str]) -> io::Result<i32> {

@@ -105,10 +105,10 @@ pub(crate) fn wake_cleaner(root: &File) -> io::Result<()> {
 
 /// Whether deleted subvolumes still hold room.
 pub(crate) fn is_cleaning(root: &File) -> io::Result<bool> {
-    let mut found = false;
-    Search { tree: ROOT_TREE, object: ORPHAN_OBJECT, kind: ORPHAN_ITEM, since: 0 }
-        .run(root, |_, _| found = true)?;
-    Ok(found)
+    let mut has_orphans = false;
+    let orphans = Search { tree: ROOT_TREE, object: ORPHAN_OBJECT, kind: ORPHAN_ITEM, since: 0 };
+    orphans.run(root, |_, _| has_orphans = true)?;
+    Ok(has_orphans)
 }
 
 /// The directory in sysfs with the counters of allocated bytes.
@@ -127,26 +127,36 @@ pub(crate) fn counters(root: &File) -> io::Result<PathBuf> {
 /// The bytes of a NOCOW file that are overwritten in place: those written since its subvolume's last snapshot. All
 /// others need new room once, even if that snapshot is deleted.
 pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
-    let number = |item: &[u8], at| u64::from_le_bytes(field(item, at));
     let mut lookup = [0; 4096];
     put(&mut lookup, 8, FIRST_FREE_OBJECT.to_ne_bytes());
     // SAFETY: the kernel reads and writes one `btrfs_ioctl_ino_lookup_args`.
     unsafe { sys::ioctl(file, INO_LOOKUP, &mut lookup) }?;
     let subvolume = u64::from_ne_bytes(field(&lookup, 0));
+
     let mut last_snapshot = 0;
-    Search { tree: ROOT_TREE, object: subvolume, kind: ROOT_ITEM, since: 0 }
-        .run(file, |_, item| last_snapshot = number(item, 200))?;
+    let root_items = Search { tree: ROOT_TREE, object: subvolume, kind: ROOT_ITEM, since: 0 };
+    root_items.run(file, |_, item| last_snapshot = number_at(item, 200))?;
+
     let mut bytes = 0;
-    let extents =
-        Search { tree: OWN_TREE, object: file.metadata()?.ino(), kind: EXTENT_DATA, since: last_snapshot };
+    let inode = file.metadata()?.ino();
+    let extents = Search { tree: OWN_TREE, object: inode, kind: EXTENT_DATA, since: last_snapshot };
     extents.run(file, |_, item| {
         let is_inline = item[20] == 0;
-        let generation = number(item, 0);
-        if !is_inline && generation > last_snapshot && number(item, 21) != 0 {
-            bytes += number(item, 45);
+        let generation = number_at(item, 0);
+        if is_inline || generation <= last_snapshot {
+            return;
+        }
+        let is_hole = number_at(item, 21) == 0;
+        if !is_hole {
+            bytes += number_at(item, 45);
         }
     })?;
     Ok(bytes)
+}
+
+/// Reads a 64-bit field of an item of a tree.
+fn number_at(item: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(field(item, offset))
 }
 
 fn with_name(root: &File, request: u32, name: &str) -> io::Result<()> {
@@ -170,11 +180,14 @@ impl Search {
             put(&mut buffer, 104, (RESULTS as u64).to_ne_bytes());
             // SAFETY: the kernel accesses the head, and as many bytes after it as the head says.
             unsafe { sys::ioctl(file, TREE_SEARCH_V2, &mut buffer) }?;
+
+            let item_count = u32::from_ne_bytes(field(&buffer, 64));
             let mut rest = &buffer[HEAD..];
-            for _ in 0..u32::from_ne_bytes(field(&buffer, 64)) {
+            for _ in 0..item_count {
                 let offset = u64::from_ne_bytes(field(rest, 16));
                 from = offset.checked_add(1);
-                let (item, after) = rest[32..].split_at(u32::from_ne_bytes(field(rest, 28)) as usize);
+                let item_bytes = u32::from_ne_bytes(field(rest, 28)) as usize;
+                let (item, after) = rest[32..].split_at(item_bytes);
                 visit(offset, item);
                 rest = after;
             }

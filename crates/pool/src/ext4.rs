@@ -79,19 +79,27 @@ impl Superblock {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => bytes.fill(0),
             other => other.context("read", path)?,
         }
-        let word = |at| u32::from_le_bytes(field(&bytes, at));
-        let blocks = |low, high: u32| (u64::from(high) << 32 | u64::from(word(low))).saturating_mul(BLOCK);
-        if bytes[0x38..0x3A] != [0x53, 0xEF] || word(0x18) != 2 {
+        let has_magic = bytes[0x38..0x3A] == [0x53, 0xEF];
+        let has_4k_blocks = word(&bytes, 0x18) == 2;
+        if !has_magic || !has_4k_blocks {
             return Err(Error::Damaged("it has no ext4 superblock with blocks of 4 KiB".to_owned()));
         }
+
+        let inodes = word(&bytes, 0x00);
+        let inodes_free = word(&bytes, 0x10);
+        let has_error_state = bytes[0x3A] & 2 != 0;
+        let error_count = word(&bytes, 0x194);
+        let has_journal_to_replay = word(&bytes, 0x60) & 4 != 0;
+        let has_orphan_list = word(&bytes, 0xE8) != 0;
+        let has_orphan_file_entries = word(&bytes, 0x64) & 0x1_0000 != 0;
         Ok(Self {
-            size: blocks(0x04, word(0x150)),
-            free: blocks(0x0C, word(0x158)),
-            overhead: blocks(0x248, 0),
-            inodes_used: word(0x00).saturating_sub(word(0x10)),
-            inodes_free: word(0x10),
-            has_errors: bytes[0x3A] & 2 != 0 || word(0x194) != 0,
-            needs_recovery: word(0x60) & 4 != 0 || word(0xE8) != 0 || word(0x64) & 0x1_0000 != 0,
+            size: blocks_to_bytes(word(&bytes, 0x04), word(&bytes, 0x150)),
+            free: blocks_to_bytes(word(&bytes, 0x0C), word(&bytes, 0x158)),
+            overhead: blocks_to_bytes(word(&bytes, 0x248), 0),
+            inodes_used: inodes.saturating_sub(inodes_free),
+            inodes_free,
+            has_errors: has_error_state || error_count != 0,
+            needs_recovery: has_journal_to_replay || has_orphan_list || has_orphan_file_entries,
         })
     }
 
@@ -103,15 +111,31 @@ impl Superblock {
         }
     }
 
-    /// For an image of `length`.
+    /// Returns the usage of the file system, given the length of its image.
     pub(crate) fn usage(&self, length: u64) -> Usage {
         let size = if fills(self.size, length) { length } else { self.size };
         // A mounted ext4 holds back a fiftieth, up to 4096 blocks.
         let held_back = (self.size / BLOCK / 50).min(4096) * BLOCK;
         let used = self.size.saturating_sub(self.overhead).saturating_sub(self.free);
-        let [size, used, free] = [size, used, self.free.saturating_sub(held_back)].map(ByteSize::from_bytes);
-        Usage { size, used, free, inodes_used: self.inodes_used.into(), inodes_free: self.inodes_free.into() }
+        Usage {
+            size: ByteSize::from_bytes(size),
+            used: ByteSize::from_bytes(used),
+            free: ByteSize::from_bytes(self.free.saturating_sub(held_back)),
+            inodes_used: self.inodes_used.into(),
+            inodes_free: self.inodes_free.into(),
+        }
     }
+}
+
+/// Reads a 32-bit field of a superblock.
+fn word(superblock: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(field(superblock, offset))
+}
+
+/// Converts a count of blocks, which the superblock stores in two halves, to bytes.
+fn blocks_to_bytes(low: u32, high: u32) -> u64 {
+    let blocks = u64::from(high) << 32 | u64::from(low);
+    blocks.saturating_mul(BLOCK)
 }
 
 /// Makes a file system with an empty `data` directory in an image that reads as zeros. Uses `scratch` for a moment.
@@ -192,7 +216,8 @@ fn e2fsck(arguments: &[&str], image: &File) -> Result<(), Error> {
     let names_damage = ["superblock", "orrupt", "hecksum"].iter().any(|word| ended.output.contains(word));
     match ended.code {
         Some(0 | 1) => Ok(()),
-        Some(code) if code & 4 != 0 || code == 8 && names_damage => Err(Error::Damaged(ended.output)),
+        Some(code) if code & 4 != 0 => Err(Error::Damaged(ended.output)),
+        Some(8) if names_damage => Err(Error::Damaged(ended.output)),
         _ => ended.success(),
     }
 }
@@ -223,7 +248,10 @@ pub(crate) fn errors(dir: &File, path: &Path) -> Result<Option<String>, Error> {
         return Ok(Some(format!("the kernel has found errors in it ({count}); see the host's kernel log")));
     }
     let flags = rustix::fs::fstatvfs(dir).context("inspect", path)?.f_flag;
-    Ok(flags.contains(StatVfsMountFlags::RDONLY).then(|| "it has become read-only".to_owned()))
+    if flags.contains(StatVfsMountFlags::RDONLY) {
+        return Ok(Some("it has become read-only".to_owned()));
+    }
+    Ok(None)
 }
 
 /// Returns when all is in the image and consistent. Writers wait until [`thaw`].

@@ -11,7 +11,7 @@ use std::{
     fs::File,
     io,
     os::unix::fs::FileExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -51,11 +51,18 @@ impl Ended {
 pub(crate) fn find(program: &str) -> Result<PathBuf, Error> {
     let path = env::var_os("PATH").unwrap_or_default();
     let dirs = env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/bin"].map(PathBuf::from));
-    dirs.map(|dir| dir.join(program)).find(|file| file.is_file()).ok_or_else(|| {
-        let package =
-            NEEDED.iter().find(|(name, _)| *name == program).map_or(program, |(_, package)| package);
-        Error::Unsupported(format!("{program} is missing; install {package}"))
-    })
+    for dir in dirs {
+        let file = dir.join(program);
+        if file.is_file() {
+            return Ok(file);
+        }
+    }
+
+    let package = match NEEDED.iter().find(|(name, _)| *name == program) {
+        Some((_, package)) => package,
+        None => program,
+    };
+    Err(Error::Unsupported(format!("{program} is missing; install {package}")))
 }
 
 /// Runs a program to its end. It finds `image` at [`STDIN_IMAGE_PATH`].
@@ -66,26 +73,45 @@ pub(crate) fn run(
 ) -> Result<Ended, Error> {
     let path = find(program)?;
     let output = output_file().context("collect the output of", &path)?;
-    let share = |file: &File| file.try_clone().map(Stdio::from).context("run", &path);
+    let input = match image {
+        Some(image) => share(image, &path)?,
+        None => Stdio::null(),
+    };
     let mut child = Command::new(&path)
         .args(arguments)
         .env("LC_ALL", "C")
-        .stdin(image.map_or(Ok(Stdio::null()), share)?)
-        .stdout(share(&output)?)
-        .stderr(share(&output)?)
+        .stdin(input)
+        .stdout(share(&output, &path)?)
+        .stderr(share(&output, &path)?)
         .spawn()
         .context("run", &path)?;
-    let has_ended = || Ok(child.try_wait().context("wait for", &path)?.is_some());
-    if !sys::wait_until(limits::PROGRAM_TIME, has_ended)? {
+
+    let has_ended = sys::wait_until(limits::PROGRAM_TIME, || {
+        let status = child.try_wait().context("wait for", &path)?;
+        Ok(status.is_some())
+    })?;
+    if !has_ended {
         child.kill().and_then(|()| child.wait()).context("kill", &path)?;
         return Err(Error::Program { program, output: format!("timed out after {}", limits::PROGRAM_TIME) });
     }
+
     let code = child.wait().context("wait for", &path)?.code();
     let mut text = [0; limits::PROGRAM_OUTPUT_BYTES];
     output.read_exact_at(&mut text, 0).context("read the output of", &path)?;
-    let text = String::from_utf8_lossy(&text).replace(STDIN_IMAGE_PATH, "image").replace('\0', "");
+    Ok(Ended { program, code, output: one_line(&text) })
+}
+
+/// Duplicates a file as a standard stream of `program`.
+fn share(file: &File, program: &Path) -> Result<Stdio, Error> {
+    file.try_clone().map(Stdio::from).context("run", program)
+}
+
+/// Joins the output of a program into one line, without the progress lines of `e2fsck`.
+fn one_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output).replace(STDIN_IMAGE_PATH, "image").replace('\0', "");
     let lines = text.lines().filter(|line| !line.starts_with("Pass ") && !line.starts_with("e2fsck 1."));
-    Ok(Ended { program, code, output: lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ") })
+    let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
+    words.join(" ")
 }
 
 /// A file in memory that cannot grow: a check of a damaged file system can print millions of lines.

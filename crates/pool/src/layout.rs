@@ -167,10 +167,11 @@ impl Layout {
 
     /// Removes the pools that were never finished.
     pub(crate) fn remove_new_files(&self) -> Result<(), Error> {
-        for found in if_exists(fs::read_dir(&self.0)).context("list", &self.0)?.into_iter().flatten() {
-            let found = found.context("list", &self.0)?;
-            if found.file_name().to_string_lossy().starts_with(NEW_FILE) {
-                fs::remove_file(found.path()).context("remove", &found.path())?;
+        let Some(files) = if_exists(fs::read_dir(&self.0)).context("list", &self.0)? else { return Ok(()) };
+        for file in files {
+            let file = file.context("list", &self.0)?;
+            if file.file_name().to_string_lossy().starts_with(NEW_FILE) {
+                fs::remove_file(file.path()).context("remove", &file.path())?;
             }
         }
         Ok(())
@@ -221,15 +222,24 @@ impl Layout {
 
     /// The images that have a mount point.
     pub(crate) fn mount_points(&self) -> Result<Vec<Image>, Error> {
-        let image = |entry| if let Entry::Ready(image) = entry { Some(image) } else { None };
-        Ok(list(&self.mounts())?.into_iter().filter_map(image).collect())
+        let mut images = Vec::new();
+        for entry in list(&self.mounts())? {
+            if let Entry::Ready(image) = entry {
+                images.push(image);
+            }
+        }
+        Ok(images)
     }
 }
 
 fn list(dir: &Path) -> Result<Vec<Entry>, Error> {
+    let Some(files) = if_exists(fs::read_dir(dir)).context("list", dir)? else { return Ok(Vec::new()) };
     let mut entries = Vec::new();
-    for found in if_exists(fs::read_dir(dir)).context("list", dir)?.into_iter().flatten() {
-        entries.extend(found.context("list", dir)?.file_name().to_str().and_then(Entry::parse));
+    for file in files {
+        let name = file.context("list", dir)?.file_name();
+        if let Some(entry) = name.to_str().and_then(Entry::parse) {
+            entries.push(entry);
+        }
     }
     entries.sort();
     Ok(entries)

@@ -48,39 +48,42 @@ pub(crate) enum Role {
 }
 
 impl LoopDevice {
-    /// The device that is attached to this file, whichever mount namespace uses it.
+    /// Finds the device that is attached to this file, whichever mount namespace uses it.
     pub(crate) fn find(backing: &Path) -> Result<Option<Self>, Error> {
         let Some(wanted) = if_exists(fs::metadata(backing)).context("inspect", backing)? else {
             return Ok(None);
         };
+
         let devices = Path::new("/sys/block");
         for device in fs::read_dir(devices).context("list", devices)? {
             let device = device.context("list", devices)?;
-            // The path there depends on the mount, so only its last part is of use.
-            let Ok(shown) = fs::read_to_string(device.path().join("loop/backing_file")) else { continue };
-            if Path::new(shown.trim_end()).file_name() != backing.file_name() {
-                continue;
-            }
-            let number = device.file_name().to_str().and_then(|name| name.strip_prefix("loop")?.parse().ok());
-            let Some(number) = number else { continue };
-            let path = node(number);
-            let status = File::open(&path).and_then(|file| {
-                let mut info = [0; INFO_BYTES];
-                // SAFETY: the kernel writes one `loop_info64`.
-                unsafe { sys::ioctl(&file, GET_STATUS64, &mut info) }?;
-                Ok((file, [0, 8].map(|at| u64::from_ne_bytes(field(&info, at)))))
-            });
-            match status {
-                Ok((file, id)) if id == [wanted.dev(), wanted.ino()] => {
-                    return Ok(Some(Self { number, file }));
-                }
-                Ok(_) => {}
+            let Some(number) = number_if_backed_by_name(&device, backing) else { continue };
+
+            // Files in other directories can have the same name, so the inode decides.
+            match Self::open_if_backed_by(number, &wanted) {
+                Ok(Some(device)) => return Ok(Some(device)),
+                Ok(None) => {}
                 // The device was detached meanwhile.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::ENXIO | libc::ENOENT)) => {}
-                Err(error) => return Err(error).context("inspect", &path),
+                Err(error) => return Err(error).context("inspect", &node(number)),
             }
         }
         Ok(None)
+    }
+
+    /// Opens a device, and returns it if it is attached to the file with this metadata.
+    fn open_if_backed_by(number: i32, backing: &fs::Metadata) -> io::Result<Option<Self>> {
+        let file = File::open(node(number))?;
+        let mut info = [0; INFO_BYTES];
+        // SAFETY: the kernel writes one `loop_info64`.
+        unsafe { sys::ioctl(&file, GET_STATUS64, &mut info) }?;
+
+        let file_system = u64::from_ne_bytes(field(&info, 0));
+        let inode = u64::from_ne_bytes(field(&info, 8));
+        if file_system != backing.dev() || inode != backing.ino() {
+            return Ok(None);
+        }
+        Ok(Some(Self { number, file }))
     }
 
     /// Attaches a free device. The caller has seen that the file has none.
@@ -90,14 +93,10 @@ impl LoopDevice {
         put(&mut config, 0, image.as_raw_fd().to_ne_bytes());
         put(&mut config, 4, 4096u32.to_ne_bytes());
         put(&mut config, 60, (FLAGS_AUTOCLEAR | FLAGS_DIRECT_IO).to_ne_bytes());
+
         let mut missing = 0;
         for attempt in 0..limits::ATTACH_ATTEMPTS {
-            let attached = free_number(role, attempt).and_then(|number| {
-                let file = File::options().read(true).write(true).open(node(number))?;
-                // SAFETY: the kernel reads one `loop_config`.
-                unsafe { sys::ioctl(&file, CONFIGURE, &mut config) }?;
-                Ok(Self { number, file })
-            });
+            let attached = free_number(role, attempt).and_then(|number| Self::configure(number, &mut config));
             match attached {
                 // Another process has taken or removed it.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENXIO)) => {}
@@ -110,6 +109,13 @@ impl LoopDevice {
         }
         Err(io::Error::other("none is free, or /dev does not show new devices"))
             .context("attach a loop device to", backing)
+    }
+
+    fn configure(number: i32, config: &mut [u8; CONFIG_BYTES]) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).open(node(number))?;
+        // SAFETY: the kernel reads one `loop_config`.
+        unsafe { sys::ioctl(&file, CONFIGURE, config) }?;
+        Ok(Self { number, file })
     }
 
     /// Attaches the image of a volume. `fstrim` cannot punch the reserved room out of a plain one.
@@ -159,6 +165,17 @@ pub(crate) fn remove(number: i32) {
     if number >= FIRST_FOR_POOLS {
         let _ = control(CTL_REMOVE, number);
     }
+}
+
+/// Returns the number of a device in `/sys/block`, if it is a loop device whose file has the name of `backing`.
+fn number_if_backed_by_name(device: &fs::DirEntry, backing: &Path) -> Option<i32> {
+    // The path there depends on the mount, so only its last part is of use.
+    let shown_path = fs::read_to_string(device.path().join("loop/backing_file")).ok()?;
+    if Path::new(shown_path.trim_end()).file_name() != backing.file_name() {
+        return None;
+    }
+    let name = device.file_name();
+    name.to_str()?.strip_prefix("loop")?.parse().ok()
 }
 
 fn node(number: i32) -> PathBuf {

@@ -45,10 +45,18 @@ impl Pool {
 
     /// Whether [`Self::arrange`] has nothing to do.
     pub fn is_arranged(&self, id: VolumeId, storage: Storage) -> bool {
-        let length =
-            |image| fs::metadata(self.image_path(image)).ok().map(|it| ByteSize::from_bytes(it.len()));
-        let wanted = length(Image::Volume(id)).map(wal_size).filter(|_| storage == Storage::PlainWal);
-        self.is_plain(id) == (storage == Storage::Plain) && length(Image::Wal(id)) == wanted
+        let volume_length = self.length_of(Image::Volume(id));
+        let wanted_wal_length = match storage {
+            Storage::PlainWal => volume_length.map(wal_size),
+            Storage::Plain | Storage::Pooled => None,
+        };
+        let should_be_plain = storage == Storage::Plain;
+        self.is_plain(id) == should_be_plain && self.length_of(Image::Wal(id)) == wanted_wal_length
+    }
+
+    fn length_of(&self, image: Image) -> Option<ByteSize> {
+        let metadata = fs::metadata(self.image_path(image)).ok()?;
+        Some(ByteSize::from_bytes(metadata.len()))
     }
 
     /// Moves a volume that no process has, or its WAL, into the pool or out of it.
@@ -84,27 +92,41 @@ impl Pool {
         self.detach(id.into())?;
         let plain = self.image_path(id);
         let _room = self.reserve(sys::length(&plain)?)?;
-        copy_image(&plain, &create(&self.layout.subvolume(Entry::Ready(id.into())).join(IMAGE))?)?;
+        let pooled = create(&self.layout.subvolume(Entry::Ready(id.into())).join(IMAGE))?;
+        copy_image(&plain, &pooled)?;
         self.remove_plain(id.into())
     }
 
     /// Gives the WAL of a database its own image.
     fn split_wal(&self, id: VolumeId) -> Result<(), Error> {
         let data = self.mount_locked(id.into())?;
-        let inner = WalFiles::open(&data.join(WAL_DIR))?;
-        let size = wal_size(ByteSize::from_bytes(sys::length(&self.image_path(id))?)).bytes();
-        let at = self.layout.mount_point(Image::Wal(id));
+        let files_in_volume = WalFiles::open(&data.join(WAL_DIR))?;
+        let volume_size = ByteSize::from_bytes(sys::length(&self.image_path(id))?);
+        let size = wal_size(volume_size).bytes();
+        let mount_point = self.layout.mount_point(Image::Wal(id));
+
         self.make_plain(Image::Wal(id), size, |file, path| {
-            sys::unmount(&at)?;
-            ext4::make(file, &at)?;
+            sys::unmount(&mount_point)?;
+            ext4::make(file, &mount_point)?;
             // `mkfs` has discarded the room.
             allocate(file, 0..size, path)?;
-            let Some(inner) = &inner else { return Ok(()) };
-            ext4::mount(&LoopDevice::attach_image(path)?.path(), &at, rustix::mount::MountFlags::empty())?;
-            let copied = inner.copy_all(&at.join(DATA), size);
-            sys::unmount(&at).and(LoopDevice::wait_detached(path, "the new image of the WAL")).and(copied)
+
+            let Some(files) = &files_in_volume else { return Ok(()) };
+            let device = LoopDevice::attach_image(path)?;
+            ext4::mount(&device.path(), &mount_point, rustix::mount::MountFlags::empty())?;
+            // An open device would not detach itself after the unmount.
+            drop(device);
+
+            let copied = files.copy_all(&mount_point.join(DATA), size);
+            let unmounted = sys::unmount(&mount_point);
+            let detached = LoopDevice::wait_detached(path, "the new image of the WAL");
+            unmounted.and(detached).and(copied)
         })?;
-        inner.map_or(Ok(()), |inner| inner.clear())
+
+        match files_in_volume {
+            Some(files) => files.clear(),
+            None => Ok(()),
+        }
     }
 
     /// Moves the WAL back into its volume, if it has its own image.
@@ -116,14 +138,16 @@ impl Pool {
         let wal = self.mount_locked(Image::Wal(id))?;
         let size = sys::length(&self.image_path(Image::Wal(id)))?;
         self.hold_back(id, 0)?;
-        WalFiles::open(&wal)?.map_or(Ok(()), |files| files.copy_all(&data.join(WAL_DIR), size))?;
+        if let Some(files) = WalFiles::open(&wal)? {
+            files.copy_all(&data.join(WAL_DIR), size)?;
+        }
         self.remove_plain(Image::Wal(id))
     }
 
     /// Keeps so many bytes of a mounted volume free. So data and WAL together have its size, and the WAL fits into it.
     pub(crate) fn hold_back(&self, id: VolumeId, bytes: u64) -> Result<(), Error> {
-        let at = self.layout.mount_point(id.into());
-        let setting = ext4::settings(&sys::open(&at)?, &at)?.join("reserved_clusters");
+        let mount_point = self.layout.mount_point(id.into());
+        let setting = ext4::settings(&sys::open(&mount_point)?, &mount_point)?.join("reserved_clusters");
         fs::write(&setting, (HELD_BACK_BLOCKS + bytes / ext4::BLOCK).to_string()).context("write", &setting)
     }
 
@@ -140,13 +164,18 @@ impl Pool {
         let wal = self.mount_locked(image)?;
         let size = sys::length(&self.image_path(image))?;
         let live = WalFiles::open(&wal)?.ok_or(io::ErrorKind::NotFound).context("open", &wal)?;
+
+        // Complete segments are copied before the freeze, so that commits wait only for the rest.
         self.hold_back(id, 0)?;
         let pause = live.copy_to(&data.join(WAL_DIR), size).and_then(|mut copy| {
             copy.add_complete(&data)?;
             self.frozen(image, &sys::open(&wal)?, || copy.add_needed(&data).and_then(|()| action()))
         });
-        let cleared = WalFiles::open(&data.join(WAL_DIR)).and_then(|it| it.map_or(Ok(()), |it| it.clear()));
-        self.hold_back(id, size).and(cleared).and(pause)
+
+        // The copy is removed and the room held back again after a failure too.
+        let cleared = clear_wal(&data.join(WAL_DIR));
+        let held_back = self.hold_back(id, size);
+        held_back.and(cleared).and(pause)
     }
 
     /// Copies a plain volume into the pool as this entry. Its writers wait for the whole copy.
@@ -160,7 +189,10 @@ impl Pool {
         let file = create(&self.layout.image(new))?;
         let pause = match self.attached(id.into())? {
             Some(dir) => self.frozen(id.into(), &dir, || copy_image(&plain, &file))?,
-            None => copy_image(&plain, &file).map(|()| Duration::ZERO)?,
+            None => {
+                copy_image(&plain, &file)?;
+                Duration::ZERO
+            }
         };
         self.rename(&root, new, entry)?;
         Ok((pause, ByteSize::from_bytes(size)))
@@ -177,7 +209,11 @@ impl Pool {
         if needed > available {
             return Err(Error::NoRoom { needed, available });
         }
-        allocate(file, length..size, path).inspect_err(|_| drop(file.set_len(length)))?;
+
+        if let Err(error) = allocate(file, length..size, path) {
+            let _ = file.set_len(length);
+            return Err(error);
+        }
         file.sync_all().context("sync", path)
     }
 
@@ -191,10 +227,15 @@ impl Pool {
         let file = create(&new)?;
         // On a host with btrfs, only a NOCOW file is overwritten in its own room. Others refuse the flag.
         let _ = rustix::fs::ioctl_setflags(&file, IFlags::NOCOW);
-        let filled = self.extend_plain(&file, &new, size).and_then(|()| fill(&file, &new));
-        filled
-            .and_then(|()| file.sync_all().context("sync", &new))
-            .inspect_err(|_| drop(fs::remove_file(&new)))?;
+        let filled = self
+            .extend_plain(&file, &new, size)
+            .and_then(|()| fill(&file, &new))
+            .and_then(|()| file.sync_all().context("sync", &new));
+        if let Err(error) = filled {
+            let _ = fs::remove_file(&new);
+            return Err(error);
+        }
+
         fs::rename(&new, self.layout.plain(image)).context("rename", &new)?;
         sys::sync(&self.layout.0)
     }
@@ -212,7 +253,15 @@ impl Pool {
     }
 }
 
-/// A new file in the place of what an interrupted attempt has left.
+/// Removes the files of a directory with WAL, if it exists.
+fn clear_wal(dir: &Path) -> Result<(), Error> {
+    match WalFiles::open(dir)? {
+        Some(files) => files.clear(),
+        None => Ok(()),
+    }
+}
+
+/// Creates a file in the place of what an interrupted attempt has left.
 fn create(path: &Path) -> Result<File, Error> {
     if_exists(fs::remove_file(path)).context("remove", path)?;
     File::options().read(true).write(true).create_new(true).mode(0o600).open(path).context("create", path)
@@ -222,28 +271,32 @@ fn create(path: &Path) -> Result<File, Error> {
 fn copy_image(path: &Path, to: &File) -> Result<(), Error> {
     let from = sys::open(path)?;
     let length = sys::length(path)?;
-    let copy = || -> io::Result<()> {
-        if is_marked(path) {
-            mark(to)?;
-        }
-        to.set_len(length)?;
-        let zeros = vec![0; COPY_BYTES];
-        let mut buffer = zeros.clone();
-        let mut offset = 0;
-        loop {
-            offset = match rustix::fs::seek(&from, SeekFrom::Data(offset)) {
-                Err(Errno::NXIO) => return to.sync_all(),
-                next => next?,
-            };
-            let part = &mut buffer[..(length - offset).min(COPY_BYTES as u64) as usize];
-            from.read_exact_at(part, offset)?;
-            if *part != zeros[..part.len()] {
-                to.write_all_at(part, offset)?;
-            }
-            offset += part.len() as u64;
-        }
-    };
     // Pages that are read ahead would make preallocated blocks look like data.
     let _only_a_hint = rustix::fs::fadvise(&from, 0, None, rustix::fs::Advice::Random);
-    copy().context("copy", path)
+
+    if is_marked(path) {
+        mark(to).context("copy", path)?;
+    }
+    copy_data(&from, to, length).context("copy", path)
+}
+
+/// Durably copies a file of `length`, and skips its holes and its parts that are all zeros.
+fn copy_data(from: &File, to: &File, length: u64) -> io::Result<()> {
+    to.set_len(length)?;
+    let zeros = vec![0; COPY_BYTES];
+    let mut buffer = zeros.clone();
+    let mut offset = 0;
+    loop {
+        offset = match rustix::fs::seek(from, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => return to.sync_all(),
+            next => next?,
+        };
+        let part_bytes = (length - offset).min(COPY_BYTES as u64) as usize;
+        let part = &mut buffer[..part_bytes];
+        from.read_exact_at(part, offset)?;
+        if *part != zeros[..part.len()] {
+            to.write_all_at(part, offset)?;
+        }
+        offset += part.len() as u64;
+    }
 }

@@ -90,13 +90,10 @@ impl Pool {
         if rustix::fs::statfs(self.layout.nearest()).is_ok_and(|host| host.f_type == ZFS) {
             return Some(cannot_reserve(&self.layout.0));
         }
+
         let loaded = fs::read_to_string("/proc/filesystems").unwrap_or_default();
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
-        let has = |name: &&str| {
-            loaded.split_whitespace().any(|word| word == *name)
-                || Path::new(&format!("/lib/modules/{release}/kernel/fs/{name}")).exists()
-        };
-        let missing = ["btrfs", "ext4"].into_iter().find(|name| !has(name))?;
+        let missing = ["btrfs", "ext4"].into_iter().find(|name| !kernel_has(name, &loaded, &release))?;
         Some(format!("the kernel has no {missing}; install a kernel or module with it"))
     }
 
@@ -164,17 +161,21 @@ impl Pool {
                 tracing::error!(%error, %image, "cannot adopt a mounted volume");
             }
         }
+
         for entry in self.layout.entries()? {
             let grown = self.layout.subvolume(entry).join(GROWN_IMAGE);
-            let removed = match entry {
-                _ if entry.is_temporary() => self.remove(root, entry),
-                _ if grown.exists() => fs::remove_file(&grown).context("remove", &grown),
-                _ => Ok(()),
+            let removed = if entry.is_temporary() {
+                self.remove(root, entry)
+            } else if grown.exists() {
+                fs::remove_file(&grown).context("remove", &grown)
+            } else {
+                Ok(())
             };
             if let Err(error) = removed {
                 tracing::error!(%error, %entry, "cannot remove a temporary image");
             }
         }
+
         // The earlier process may have died before a name that is visible now was durable.
         let durable = btrfs::commit(root).context("sync", &self.layout.root());
         if let Err(error) = durable.and_then(|()| sys::sync(&self.layout.0)) {
@@ -211,15 +212,12 @@ impl Pool {
             File::options().write(true).create_new(true).mode(0o600).open(&path).context("create", &path)?;
         // On a host with btrfs, only a NOCOW file is overwritten in its own room. Others refuse the flag.
         let _ = rustix::fs::ioctl_setflags(&file, IFlags::NOCOW);
-        let options = ["-q", "--nodiscard", "--mixed", "-d", "single", "-m", "single"].map(OsStr::new);
-        let made = allocate(&file, 0..bytes, &path)
-            .and_then(|()| fs_tools::run("mkfs.btrfs", &[&options[..], &[path.as_os_str()]].concat(), None))
-            .and_then(fs_tools::Ended::success)
-            .and_then(|()| file.sync_all().context("sync", &path));
+        let made = format_pool(&file, &path, bytes);
         if made.is_err() {
             let _ = fs::remove_file(&path);
             return made;
         }
+
         fs::rename(&path, self.layout.file()).context("rename", &path)?;
         sys::sync(dir)?;
         sys::sync(dir.parent().unwrap_or(dir))
@@ -251,7 +249,8 @@ impl Pool {
         let Some(root) = sys::mounted(&target)? else { return Ok(()) };
         // By the descriptor, and with any name: an unmounted directory or a foreign file must not pass for nothing.
         for entry in rustix::fs::Dir::read_from(&root).context("list", &target)? {
-            if ![c".", c".."].contains(&entry.context("list", &target)?.file_name()) {
+            let entry = entry.context("list", &target)?;
+            if ![c".", c".."].contains(&entry.file_name()) {
                 return Ok(());
             }
         }
@@ -262,6 +261,22 @@ impl Pool {
         unmount(&self.layout)?;
         fs::remove_file(&file).context("remove", &file)
     }
+}
+
+/// Whether a file system is among the `loaded` ones, or is a module of this release of the kernel.
+fn kernel_has(name: &str, loaded: &str, release: &str) -> bool {
+    loaded.split_whitespace().any(|word| word == name)
+        || Path::new(&format!("/lib/modules/{release}/kernel/fs/{name}")).exists()
+}
+
+/// Reserves `bytes` for a new file, and durably makes btrfs in it.
+fn format_pool(file: &File, path: &Path, bytes: u64) -> Result<(), Error> {
+    allocate(file, 0..bytes, path)?;
+    let options = ["-q", "--nodiscard", "--mixed", "-d", "single", "-m", "single"];
+    let mut arguments = options.map(OsStr::new).to_vec();
+    arguments.push(path.as_os_str());
+    fs_tools::run("mkfs.btrfs", &arguments, None)?.success()?;
+    file.sync_all().context("sync", path)
 }
 
 /// Unmounts and detaches everything of the pool in `dir`, which no process may have open. All data stays.
@@ -285,7 +300,8 @@ fn release_with(dir: &Path, last_act: fn(&File) -> std::io::Result<()>) -> Resul
     for image in layout.mount_points()? {
         let path = layout.mount_point(image);
         if let Ok(Some(dir)) = sys::mounted(&path) {
-            result = result.and(ext4::thaw(&dir).and_then(|()| last_act(&dir)).context("stop", &path));
+            let stopped = ext4::thaw(&dir).and_then(|()| last_act(&dir)).context("stop", &path);
+            result = result.and(stopped);
         }
         result = result.and(sys::unmount(&path));
     }
@@ -311,6 +327,7 @@ fn mount(layout: &Layout) -> Result<(), Error> {
     if let Err(error) = fill_holes(file) {
         tracing::error!(%error, "cannot reserve space for the pool; free disk space and restart the host");
     }
+
     sys::make_dir(target)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC | MountFlags::NOATIME;
     if sys::mounted(mounts)?.is_none() {
@@ -322,24 +339,26 @@ fn mount(layout: &Layout) -> Result<(), Error> {
 }
 
 fn unmount(layout: &Layout) -> Result<(), Error> {
-    let number = LoopDevice::find(&layout.file()).map(|found| found.map(|device| device.number()));
+    let number = LoopDevice::find(&layout.file()).map(|device| device.as_ref().map(LoopDevice::number));
     sys::unmount(&layout.root())?;
     sys::unmount(&layout.mounts())?;
     LoopDevice::wait_detached(&layout.file(), "the pool of volumes")?;
-    number?.into_iter().for_each(loop_device::remove);
+    if let Some(number) = number? {
+        loop_device::remove(number);
+    }
     Ok(())
 }
 
 /// Reserves the room again that a copy of the data directory has lost, unless that would fill the host's disk.
 fn fill_holes(path: &Path) -> Result<(), Error> {
     let file = sys::open_writable(path)?;
-    let found = file.metadata().context("inspect", path)?;
-    let host = rustix::fs::fstatvfs(&file);
-    let free = host.map(|host| host.f_bavail * host.f_frsize).context("inspect", path)?;
-    match found.len().saturating_sub(found.blocks() * 512) {
+    let metadata = file.metadata().context("inspect", path)?;
+    let host = rustix::fs::fstatvfs(&file).context("inspect", path)?;
+    let free = host.f_bavail * host.f_frsize;
+    match metadata.len().saturating_sub(metadata.blocks() * 512) {
         0 => Ok(()),
         missing if missing >= free => Err(Errno::NOSPC).context("reserve space for", path),
-        _ => allocate(&file, 0..found.len(), path),
+        _ => allocate(&file, 0..metadata.len(), path),
     }
 }
 

@@ -30,6 +30,7 @@ use std::{
     fs::{self, File},
     io,
     ops::Range,
+    path::Path,
     sync::atomic::Ordering,
     time::{Duration, Instant},
 };
@@ -61,7 +62,8 @@ impl Budget {
         let floor = limits::HOST_FLOOR.bytes().min(host_total / 10);
         let limit = file + host_free.saturating_sub(floor);
         let limit = limit - limit % limits::POOL_STEP.bytes();
-        Self { need, capacity, limit: if limit < limits::POOL_MIN.bytes() { 0 } else { limit.max(capacity) } }
+        let limit = if limit < limits::POOL_MIN.bytes() { 0 } else { limit.max(capacity) };
+        Self { need, capacity, limit }
     }
 
     /// The bytes of images that can be added, in whole MiB.
@@ -100,7 +102,9 @@ impl Pool {
             let budget = self.budget(&mut ledger, root.as_ref())?;
             self.last_room.store(budget.room(), Ordering::Relaxed);
             // Beside an operation, or before the cleaner is done, the measurement is too high.
-            if let Some(root) = root.filter(|_| ledger.measured.is_some() && !ledger.has_reservations())
+            let is_exact = ledger.measured.is_some() && !ledger.has_reservations();
+            if is_exact
+                && let Some(root) = root
                 && let size = budget.size_for(0).min(budget.limit)
                 && budget.need > budget.capacity + limits::POOL_STEP.bytes()
                 && size > budget.capacity
@@ -125,7 +129,8 @@ impl Pool {
             return Ok(false);
         }
         if btrfs::is_cleaning(&root).context("inspect", &path)? {
-            return btrfs::wake_cleaner(&root).context("sync", &path).map(|()| false);
+            btrfs::wake_cleaner(&root).context("sync", &path)?;
+            return Ok(false);
         }
         let shrunk = self.shrink_file(&mut ledger, &root);
         ledger.is_shrunk = !matches!(shrunk, Ok(true));
@@ -142,6 +147,7 @@ impl Pool {
             let bytes = File::open(&image).and_then(|image| btrfs::bytes_in_place(&image));
             in_place += if_exists(bytes).context("measure", &image)?.unwrap_or(0);
         }
+
         ledger.forget();
         let budget = self.budget(ledger, Some(root))?;
         let last_chunk = btrfs::last_chunk(root).context("inspect", &path)?;
@@ -149,10 +155,12 @@ impl Pool {
         let shrunk = btrfs::shrink(root, size.min(budget.capacity)).context("shrink", &path);
         ledger.forget();
         shrunk?;
+
         // What was written during a move needs room again.
         let size = self.budget(ledger, Some(root))?.size_for(0).max(size).min(length);
         file.set_len(size).context("truncate", &path)?;
-        self.grow_file(root, size).map(|()| size < length)
+        self.grow_file(root, size)?;
+        Ok(size < length)
     }
 
     /// Makes room for `bytes` more of images, and the pool itself if there is none. Returns its top directory too.
@@ -160,50 +168,52 @@ impl Pool {
         let mut ledger = self.ledger.lock();
         let root = self.attach(&mut ledger)?;
         let path = self.layout.root();
+
         // Writes never raise the need, so an earlier measurement will do if it says yes. A new one reads all extents.
-        let is_earlier = ledger.measured.is_some();
+        let has_earlier_measurement = ledger.measured.is_some();
         let mut budget = self.budget(&mut ledger, root.as_ref())?;
         // Keeps sums of absurd sizes from overflowing.
         let wanted = bytes.min(budget.limit + 1);
-        if is_earlier && budget.size_for(wanted) > budget.capacity {
+        if has_earlier_measurement && budget.size_for(wanted) > budget.capacity {
             ledger.forget();
             budget = self.budget(&mut ledger, root.as_ref())?;
         }
+
+        // A measurement is not kept while deleted subvolumes still hold room. That room may be enough.
         if let Some(root) = &root
             && budget.size_for(wanted) > budget.capacity
             && ledger.measured.is_none()
         {
-            let is_clean =
-                || btrfs::wake_cleaner(root).and_then(|()| btrfs::is_cleaning(root)).map(|busy| !busy);
-            sys::wait_until(limits::CLEANER_WAIT, || is_clean().context("sync", &path))?;
+            sys::wait_until(limits::CLEANER_WAIT, || is_clean(root).context("sync", &path))?;
             budget = self.budget(&mut ledger, Some(root))?;
         }
+
         let size = budget.size_for(wanted);
-        let no_room = |available| Error::NoRoom {
-            needed: ByteSize::from_bytes(bytes),
-            available: ByteSize::from_bytes(available),
-        };
         if size > budget.limit {
-            return Err(no_room(budget.room()));
+            return Err(no_room(bytes, budget.room()));
         }
         let grown = match &root {
             Some(_) if size <= budget.capacity => Ok(()),
             Some(root) => self.grow_file(root, size),
-            None => {
-                self.unsupported().map_or_else(|| self.make_file(size), |why| Err(Error::Unsupported(why)))
-            }
+            None => match self.unsupported() {
+                Some(why) => Err(Error::Unsupported(why)),
+                None => self.make_file(size),
+            },
         };
         match grown {
             // Another writer on the host was faster.
             Err(Error::Io { error, .. }) if error.kind() == io::ErrorKind::StorageFull => {
-                return Err(no_room(Budget { limit: budget.capacity, ..budget }.room()));
+                let without_growth = Budget { limit: budget.capacity, ..budget };
+                return Err(no_room(bytes, without_growth.room()));
             }
             other => other?,
         }
+
         let root = self.attach(&mut ledger)?.ok_or(io::ErrorKind::NotFound).context("open", &path)?;
         // Kernels before 5.19 have no such setting, and allocate up to 1 GiB at a time.
         let _ = btrfs::counters(&root)
             .and_then(|dir| fs::write(dir.join("chunk_size"), limits::POOL_CHUNK.bytes().to_string()));
+
         ledger.reservations += 1;
         ledger.reserved += with_metadata(bytes);
         Ok((Reservation(self, with_metadata(bytes)), root))
@@ -216,19 +226,23 @@ impl Pool {
         let total = host.f_blocks * host.f_frsize;
         let beyond_files = limits::POOL_SLACK.bytes() + ledger.reserved;
         let Some(root) = root else { return Ok(Budget::new(beyond_files, 0, 0, free, total)) };
+
         let file = self.layout.file();
         let path = self.layout.root();
         let need = match ledger.measured {
-            Some((at, need)) if at.elapsed() < Duration::from(limits::MEASUREMENT_AGE) => need,
+            Some((measured_at, need)) if measured_at.elapsed() < Duration::from(limits::MEASUREMENT_AGE) => {
+                need
+            }
             _ => {
                 let is_cleaning = btrfs::is_cleaning(root).context("inspect", &path)?;
                 // What the cleaner has freed counts as allocated until the next commit.
                 btrfs::commit(root).context("sync", &path)?;
                 let need = self.measure(root)?;
-                ledger.measured = (!is_cleaning).then(|| (Instant::now(), need));
+                ledger.measured = if is_cleaning { None } else { Some((Instant::now(), need)) };
                 need
             }
         };
+
         let pool = rustix::fs::fstatvfs(root).context("inspect", &path)?;
         let length = fs::metadata(&file).context("inspect", &file)?.len();
         Ok(Budget::new(need + beyond_files, pool.f_blocks * pool.f_frsize, length, free, total))
@@ -238,9 +252,7 @@ impl Pool {
     fn measure(&self, root: &File) -> Result<u64, Error> {
         let mut unwritten = 0;
         for path in self.layout.writable_images()? {
-            let of_image = File::open(&path)
-                .and_then(|image| Ok(image.metadata()?.len().saturating_sub(btrfs::bytes_in_place(&image)?)));
-            unwritten += if_exists(of_image).context("measure", &path)?.unwrap_or(0);
+            unwritten += if_exists(unwritten_bytes(&path)).context("measure", &path)?.unwrap_or(0);
         }
         let counters = btrfs::counters(root).context("inspect", &self.layout.root())?;
         let allocated = sys::read_number(&counters.join("bytes_reserved"))?
@@ -248,6 +260,23 @@ impl Pool {
         // btrfs's own reserve grows with its trees.
         Ok(allocated + allocated / 64 + with_metadata(unwritten))
     }
+}
+
+/// Wakes the cleaner, and returns whether deleted subvolumes have given back all their room.
+fn is_clean(root: &File) -> io::Result<bool> {
+    btrfs::wake_cleaner(root)?;
+    Ok(!btrfs::is_cleaning(root)?)
+}
+
+/// Counts the bytes of an image that need new room when they are next written.
+fn unwritten_bytes(path: &Path) -> io::Result<u64> {
+    let image = File::open(path)?;
+    let length = image.metadata()?.len();
+    Ok(length.saturating_sub(btrfs::bytes_in_place(&image)?))
+}
+
+fn no_room(needed: u64, available: u64) -> Error {
+    Error::NoRoom { needed: ByteSize::from_bytes(needed), available: ByteSize::from_bytes(available) }
 }
 
 #[cfg(test)]

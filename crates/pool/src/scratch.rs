@@ -85,15 +85,10 @@ impl Scratch {
     pub fn create(at: &Path, size: ByteSize) -> Result<Self, Error> {
         sys::make_dir(at)?;
         let path = at.join(IMAGE);
-        let image = make_image(&path, &*Template::shared(&path, size.bytes())?)?;
+        let template = Template::shared(&path, size.bytes())?;
+        let image = make_image(&path, &template)?;
         let device = LoopDevice::attach(&path, Role::Image)?;
-        let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        let mount = |options: &CStr| rustix::mount::mount(device.path(), at, "ext4", flags, options);
-        let mounted = match mount(OPTIONS[0]) {
-            Err(Errno::INVAL) => mount(OPTIONS[1]),
-            other => other,
-        };
-        mounted.context("mount", at)?;
+        mount(&device, at).context("mount", at)?;
         let scratch = Self::new(at, sys::open(at)?, image)?;
         scratch.set_limit(0)?;
         Ok(scratch)
@@ -161,10 +156,14 @@ impl Template {
     /// The last template if it has this size, or else a new one. `path` is for errors.
     fn shared(path: &Path, size: u64) -> Result<Arc<Self>, Error> {
         let mut last = LAST_TEMPLATE.lock();
-        match &*last {
-            Some(template) if template.size == size => Ok(Arc::clone(template)),
-            _ => Ok(Arc::clone(last.insert(Arc::new(Self::format(path, size)?)))),
+        if let Some(template) = &*last
+            && template.size == size
+        {
+            return Ok(Arc::clone(template));
         }
+        let template = Arc::new(Self::format(path, size)?);
+        *last = Some(Arc::clone(&template));
+        Ok(template)
     }
 
     fn format(path: &Path, size: u64) -> Result<Self, Error> {
@@ -183,6 +182,15 @@ impl Template {
         let mut seed = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut seed)?;
         image.write_all_at(&seed, HASH_SEED_OFFSET)
+    }
+}
+
+fn mount(device: &LoopDevice, target: &Path) -> Result<(), Errno> {
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
+    let [options, older_options] = OPTIONS;
+    match rustix::mount::mount(device.path(), target, "ext4", flags, options) {
+        Err(Errno::INVAL) => rustix::mount::mount(device.path(), target, "ext4", flags, older_options),
+        other => other,
     }
 }
 

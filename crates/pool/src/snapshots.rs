@@ -106,11 +106,15 @@ impl Pool {
     /// The numbers of a volume's snapshots, rising.
     pub fn snapshots(&self, id: VolumeId) -> Result<Vec<u32>, Error> {
         self.root()?;
-        let number = |entry| match entry {
-            Entry::Snapshot(of, Snapshot::Numbered(number)) if of == id => Some(number),
-            _ => None,
-        };
-        Ok(self.layout.entries()?.into_iter().filter_map(number).collect())
+        let mut numbers = Vec::new();
+        for entry in self.layout.entries()? {
+            if let Entry::Snapshot(volume, Snapshot::Numbered(number)) = entry
+                && volume == id
+            {
+                numbers.push(number);
+            }
+        }
+        Ok(numbers)
     }
 
     /// The read-only, sparse ext4 image of a snapshot.
@@ -151,37 +155,48 @@ impl Pool {
 
     fn take(&self, root: &File, id: VolumeId, entry: Entry, access: Access) -> Result<SnapshotStats, Error> {
         if self.is_plain(id) {
-            return self.copy_plain(id, entry).map(|(pause, reserved)| SnapshotStats { pause, reserved });
+            let (pause, reserved) = self.copy_plain(id, entry)?;
+            return Ok(SnapshotStats { pause, reserved });
         }
+
+        // WAL in an image of its own is copied into the volume, so both must be mounted.
         let has_wal = self.is_plain(Image::Wal(id));
         if has_wal {
             self.mount_locked(id.into())?;
             self.mount_locked(Image::Wal(id))?;
         }
+
         let path = self.layout.subvolume(entry);
         let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
-        let take = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
+        let create = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
         let Some(dir) = self.attached(id.into())? else {
+            // A volume that is not attached has no writers to pause.
             let (_room, reserved) = self.reserve_snapshot(id)?;
-            return take().map(|()| SnapshotStats { pause: Duration::ZERO, reserved });
+            create()?;
+            return Ok(SnapshotStats { pause: Duration::ZERO, reserved });
         };
+
         let mount_point = self.layout.mount_point(id.into());
         if let Some(text) = ext4::errors(&dir, &mount_point)? {
             return Err(Error::Damaged(text));
         }
-        let sync = || rustix::fs::syncfs(&dir).context("sync", &mount_point);
-        sync()?;
+        rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
         let (room, reserved) = self.reserve_snapshot(id)?;
         if entry == Entry::Snapshot(id, Snapshot::Backup)
             && let Err(error) = ext4::trim(&dir)
         {
             tracing::warn!(%error, volume = %id, "cannot trim; the backup may include deleted data");
         }
+
         // What is written out now is not written while writers wait.
-        sync()?;
-        let freeze = || self.frozen(id.into(), &dir, take);
-        let pause = if has_wal { self.with_wal(id, || freeze().map(drop)) } else { freeze() }?;
+        rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
+        let pause = if has_wal {
+            self.with_wal(id, || self.frozen(id.into(), &dir, create).map(drop))?
+        } else {
+            self.frozen(id.into(), &dir, create)?
+        };
         drop(room);
+
         // The snapshot also pins what was written since the reservation. The pool's slack covers that until here.
         if let Err(error) = self.reserve(0) {
             tracing::warn!(%error, volume = %id, "a snapshot used more space than reserved");
@@ -192,9 +207,12 @@ impl Pool {
     fn reserve_snapshot(&self, id: VolumeId) -> Result<(Reservation<'_>, ByteSize), Error> {
         let path = self.image_path(id);
         let bytes = btrfs::bytes_in_place(&sys::open(&path)?).context("measure", &path)?;
-        let wal = rustix::fs::statvfs(self.data_dir(Image::Wal(id)));
-        let wal = wal.map_or(0, |space| (space.f_blocks - space.f_bfree) * space.f_frsize);
-        Ok((self.reserve(bytes + wal)?.0, ByteSize::from_bytes(bytes)))
+        let wal_bytes = match rustix::fs::statvfs(self.data_dir(Image::Wal(id))) {
+            Ok(space) => (space.f_blocks - space.f_bfree) * space.f_frsize,
+            Err(_) => 0,
+        };
+        let (room, _) = self.reserve(bytes + wal_bytes)?;
+        Ok((room, ByteSize::from_bytes(bytes)))
     }
 }
 

@@ -72,16 +72,21 @@ impl Pool {
                 self.delete_entries(image, |entry| entry == Entry::Ready(image))?
             }
         }
+
         let created = self.fill_new(image, size, fill);
-        if !matches!(created, Ok(Ok(_))) {
-            let removed = self
-                .root()
-                .and_then(|root| root.map_or(Ok(()), |root| self.remove(&root, Entry::New(image))));
-            if let Err(error) = removed.and_then(|()| self.remove_file_if_empty()) {
-                tracing::warn!(%error, %image, "cannot remove an unfinished image");
-            }
+        if !matches!(created, Ok(Ok(_)))
+            && let Err(error) = self.remove_unfinished(image)
+        {
+            tracing::warn!(%error, %image, "cannot remove an unfinished image");
         }
         created
+    }
+
+    fn remove_unfinished(&self, image: Image) -> Result<(), Error> {
+        if let Some(root) = self.root()? {
+            self.remove(&root, Entry::New(image))?;
+        }
+        self.remove_file_if_empty()
     }
 
     /// Makes the [`Image::Aside`] of a volume that does not exist yet into that volume.
@@ -190,13 +195,13 @@ impl Pool {
             let size = ByteSize::from_bytes(length(&image)?);
             return Ok(Usage { size, used: stored.used.min(size), free: stored.free.min(size), ..stored });
         }
+
         let Some(dir) = sys::mounted(&path)? else { return Ok(stored) };
         let live = rustix::fs::fstatvfs(&dir).context("inspect", &path)?;
-        let bytes = |blocks: u64| ByteSize::from_bytes(blocks * live.f_frsize);
         Ok(Usage {
             size: stored.size,
-            used: bytes(live.f_blocks - live.f_bfree),
-            free: bytes(live.f_bavail),
+            used: ByteSize::from_bytes((live.f_blocks - live.f_bfree) * live.f_frsize),
+            free: ByteSize::from_bytes(live.f_bavail * live.f_frsize),
             inodes_used: live.f_files.saturating_sub(live.f_ffree),
             inodes_free: live.f_ffree,
         })
@@ -211,33 +216,49 @@ impl Pool {
         let image = image.into();
         let _lock = self.lock(image);
         self.root_with(Entry::Ready(image))?;
+
         let path = self.image_path(image);
         let size = size.bytes();
         let is_marked = self.is_marked(image);
-        let present = if is_marked { length(&path)? } else { Superblock::read(&path)?.size };
-        if size < present {
-            return Err(Error::Shrink { size: ByteSize::from_bytes(present) });
+        let present_size = if is_marked { length(&path)? } else { Superblock::read(&path)?.size };
+        if size < present_size {
+            return Err(Error::Shrink { size: ByteSize::from_bytes(present_size) });
         }
+
+        // The image grows first, and then the file system in it.
         if self.is_plain(image) {
             self.extend_plain(&sys::open_writable(&path)?, &path, size)?;
-        } else if let Some(more @ 1..) = size.checked_sub(length(&path)?) {
-            let _room = self.reserve(more)?;
-            let file = sys::open_writable(&path)?;
-            file.set_len(size).and_then(|()| file.sync_all()).context("extend", &path)?;
+        } else {
+            self.extend_pooled(&path, size)?;
         }
         // A guest grows its file system when it sees the larger disk.
-        if is_marked || ext4::fills(present, size) {
+        if is_marked || ext4::fills(present_size, size) {
             return Ok(());
         }
+
         let Some(dir) = self.attached(image)? else { return self.grow_unmounted(&path, size) };
-        LoopDevice::find(&path)?.map_or(Ok(()), |device| device.update_size())?;
-        match ext4::grow_mounted(&dir, size) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(Error::NeedsUnmount),
-            // Freezing writes the superblock in its place, where `usage` reads the size.
-            other => {
-                other.context("grow", &path).and_then(|()| self.frozen(image, &dir, || Ok(()))).map(drop)
-            }
+        if let Some(device) = LoopDevice::find(&path)? {
+            device.update_size()?;
         }
+        match ext4::grow_mounted(&dir, size) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(Error::NeedsUnmount),
+            other => other.context("grow", &path)?,
+        }
+
+        // Freezing writes the superblock in its place, where `usage` reads the size.
+        self.frozen(image, &dir, || Ok(()))?;
+        Ok(())
+    }
+
+    /// Makes an image in the pool longer, unless it has this size already.
+    fn extend_pooled(&self, path: &Path, size: u64) -> Result<(), Error> {
+        let added_bytes = size.saturating_sub(length(path)?);
+        if added_bytes == 0 {
+            return Ok(());
+        }
+        let _room = self.reserve(added_bytes)?;
+        let file = sys::open_writable(path)?;
+        file.set_len(size).and_then(|()| file.sync_all()).context("extend", path)
     }
 
     /// Checks the whole file system of an unmounted image, without changing it.
@@ -261,8 +282,11 @@ impl Pool {
             Image::Volume(id) => {
                 let copies = [Image::Aside(id), Image::Copy(id), Image::Import(id)];
                 let _locks = copies.map(|copy| self.lock(copy));
-                copies.into_iter().try_for_each(|copy| self.detach(copy))?;
-                [Image::Wal(id), image].into_iter().try_for_each(|image| self.remove_plain(image))?;
+                for copy in copies {
+                    self.detach(copy)?;
+                }
+                self.remove_plain(Image::Wal(id))?;
+                self.remove_plain(image)?;
                 self.delete_entries(image, |entry| entry.volume() == id)?;
             }
         }
@@ -313,8 +337,12 @@ impl Pool {
     ) -> Result<(), Error> {
         let Some(root) = self.root()? else { return Ok(()) };
         self.detach(image)?;
-        let entries = self.layout.entries()?.into_iter().rev();
-        entries.filter(|entry| is_chosen(*entry)).try_for_each(|entry| self.remove(&root, entry))
+        for entry in self.layout.entries()?.into_iter().rev() {
+            if is_chosen(entry) {
+                self.remove(&root, entry)?;
+            }
+        }
+        Ok(())
     }
 
     fn fill_new<T, E>(
@@ -328,10 +356,16 @@ impl Pool {
         let (room, root) = self.reserve(size.bytes())?;
         self.remove(&root, new)?;
         btrfs::create_subvolume(&root, &new.to_string()).context("create", &self.layout.subvolume(new))?;
-        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path);
-        let file =
-            file.and_then(|file| file.set_len(size.bytes()).map(|()| file)).context("create", &path)?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)
+            .context("create", &path)?;
+        file.set_len(size.bytes()).context("create", &path)?;
         drop(room);
+
         let filled = fill(&file);
         if filled.is_ok() {
             file.sync_all().context("sync", &path)?;

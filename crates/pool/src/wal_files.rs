@@ -52,16 +52,21 @@ impl WalFiles {
             if count > FILES_MAX {
                 return Err(io::Error::other("it has too many files")).context("list", &self.path);
             }
-            let name = entry.file_name().to_str().ok().filter(|_| entry.file_type() == FileType::RegularFile);
-            names.extend(name.map(str::to_owned));
+            if entry.file_type() == FileType::RegularFile
+                && let Ok(name) = entry.file_name().to_str()
+            {
+                names.insert(name.to_owned());
+            }
         }
         Ok(names)
     }
 
     /// Removes its files.
     pub(crate) fn clear(&self) -> Result<(), Error> {
-        let remove = |name: &String| rustix::fs::unlinkat(&self.dir, name, AtFlags::empty());
-        self.names()?.iter().try_for_each(remove).context("clear", &self.path)
+        for name in self.names()? {
+            rustix::fs::unlinkat(&self.dir, &name, AtFlags::empty()).context("clear", &self.path)?;
+        }
+        Ok(())
     }
 
     /// Begins a copy of at most `room` bytes, in the place of the files at `path`.
@@ -86,13 +91,16 @@ impl WalFiles {
         let control = format!("{DATA_DIR}/global/pg_control");
         let volume = File::open(volume).context("open", volume)?;
         // A read beside a write may be torn. An earlier checkpoint only makes the copy larger.
-        let redo = || read_lsn(&volume, &control, REDO_OFFSET).unwrap_or_default();
-        let first = redo().min(redo()).segment_start();
-        let is_needed = |name: &String| {
-            let start = Lsn::of_file(name).filter(|start| *start >= first);
-            start.is_some_and(|start| read_lsn(&self.dir, name, ADDRESS_OFFSET) == Some(start))
-        };
-        Ok(self.names()?.into_iter().filter(is_needed).collect())
+        let redo = read_lsn(&volume, &control, REDO_OFFSET).unwrap_or_default();
+        let redo_again = read_lsn(&volume, &control, REDO_OFFSET).unwrap_or_default();
+        let first = redo.min(redo_again).segment_start();
+        Ok(self.names()?.into_iter().filter(|name| self.is_segment_from(name, first)).collect())
+    }
+
+    /// Whether a file is a segment that starts at `first` or later, and holds the WAL that its name says.
+    fn is_segment_from(&self, name: &str, first: Lsn) -> bool {
+        let Some(start) = Lsn::of_file(name) else { return false };
+        start >= first && read_lsn(&self.dir, name, ADDRESS_OFFSET) == Some(start)
     }
 }
 
@@ -150,6 +158,6 @@ fn read_lsn(dir: &File, path: &str, offset: u64) -> Option<Lsn> {
 }
 
 fn copy_owner(from: &File, to: &File) -> io::Result<()> {
-    let found = from.metadata()?;
-    fchown(to, Some(found.uid()), Some(found.gid()))
+    let metadata = from.metadata()?;
+    fchown(to, Some(metadata.uid()), Some(metadata.gid()))
 }

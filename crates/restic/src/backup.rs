@@ -15,7 +15,6 @@ use holdfast_types::{ByteSize, DurationMs, volume::Backup};
 use rustic_core::{Id, repofile::BlobType};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    iter,
     time::Instant,
 };
 
@@ -57,42 +56,76 @@ impl Repository {
             proof: None,
             wal: source.wal,
         };
-        let id = self
-            .objects
-            .add(Kind::Snapshot, self.key.seal_file(&SnapshotFile::new(source, tree, &backup, number)))?;
+        let snapshot = SnapshotFile::new(source, tree, &backup, number);
+        let id = self.objects.add(Kind::Snapshot, self.key.seal_file(&snapshot))?;
         Ok(Backup { id: id.to_hex().as_str().into(), ..backup })
     }
 }
 
 /// Adds the tree that lists all chunks of the image, and the chunks of zeros that it needs.
 fn add_tree(source: &Source<'_>, content: &Content, index: &Index, packer: &Packer<'_>) -> Result<Id> {
-    let add = |kind, bytes: &[u8]| {
-        let id = hash(bytes);
-        packer.add(kind, iter::once((id, bytes)).filter(|_| index.get(kind, &id).is_none())).map(|()| id)
+    let mut list = ChunkList {
+        index,
+        packer,
+        chunk_size: chunker::chunk_size(content.size),
+        ids: Vec::new(),
+        end: 0,
+        zeros: BTreeMap::new(),
     };
-    let mut ids = Vec::new();
-    let mut zeros = BTreeMap::new();
-    let mut end = 0;
-    let chunk = chunker::chunk_size(content.size);
-    for (offset, id) in content.chunks.iter().map(|(at, id)| (*at, Some(*id))).chain([(content.size, None)]) {
-        while end < offset {
-            // Large chunks for long runs of zeros keep the list short.
-            let length = match offset - end {
-                SPARSE_MARK.. if !zeros.contains_key(&SPARSE_MARK) => SPARSE_MARK,
-                LARGE_CHUNK.. => LARGE_CHUNK,
-                rest => rest.min(chunk),
-            };
-            ids.push(match zeros.entry(length) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(new) => *new.insert(add(BlobType::Data, &vec![0; length as usize])?),
-            });
-            end += length;
-        }
-        ids.extend(id);
-        end += chunk;
+    for (offset, id) in &content.chunks {
+        list.add_zeros_up_to(*offset)?;
+        list.ids.push(*id);
+        list.end += list.chunk_size;
     }
+    list.add_zeros_up_to(content.size)?;
     packer.flush()?;
-    let mut json = serde_json::to_vec(&Tree::of_image(source, content.size, ids)).expect("a tree is JSON");
+
+    let tree = Tree::of_image(source, content.size, list.ids);
+    let mut json = serde_json::to_vec(&tree).expect("a tree is JSON");
     json.push(b'\n');
-    add(BlobType::Tree, &json)
+    add_blob(BlobType::Tree, &json, index, packer)
+}
+
+/// The chunks of an image in order, with chunks of zeros where it has no data.
+struct ChunkList<'a, 'packer> {
+    index: &'a Index,
+    packer: &'a Packer<'packer>,
+    chunk_size: u64,
+    ids: Vec<Id>,
+    /// The offset in the image up to which `ids` reach.
+    end: u64,
+    /// The chunks of zeros that were added, by their length.
+    zeros: BTreeMap<u64, Id>,
+}
+
+impl ChunkList<'_, '_> {
+    fn add_zeros_up_to(&mut self, offset: u64) -> Result<()> {
+        while self.end < offset {
+            // Large chunks for long runs of zeros keep the list short.
+            let length = match offset - self.end {
+                SPARSE_MARK.. if !self.zeros.contains_key(&SPARSE_MARK) => SPARSE_MARK,
+                LARGE_CHUNK.. => LARGE_CHUNK,
+                rest => rest.min(self.chunk_size),
+            };
+            let id = match self.zeros.entry(length) {
+                Entry::Occupied(entry) => *entry.get(),
+                Entry::Vacant(entry) => {
+                    let id = add_blob(BlobType::Data, &vec![0; length as usize], self.index, self.packer)?;
+                    *entry.insert(id)
+                }
+            };
+            self.ids.push(id);
+            self.end += length;
+        }
+        Ok(())
+    }
+}
+
+/// Adds a blob unless the repository has it, and returns its id.
+fn add_blob(kind: BlobType, bytes: &[u8], index: &Index, packer: &Packer<'_>) -> Result<Id> {
+    let id = hash(bytes);
+    let new_blob = if index.get(kind, &id).is_none() { Some((id, bytes)) } else { None };
+    // The packer also renews the lock, so it is called even without a blob.
+    packer.add(kind, new_blob.into_iter())?;
+    Ok(id)
 }

@@ -47,12 +47,19 @@ impl Blob {
         self.uncompressed_length.map_or(self.length.saturating_sub(OVERHEAD), NonZeroU32::get).into()
     }
 
+    /// The size of the blob's entry in the header of its pack.
+    fn header_size(&self) -> u64 {
+        if self.uncompressed_length.is_some() { 41 } else { 37 }
+    }
+
     /// The blob's entry in the header of its pack.
     pub(crate) fn header(&self) -> Vec<u8> {
         let kind = u8::from(self.kind == BlobType::Tree) + 2 * u8::from(self.uncompressed_length.is_some());
         let mut entry = vec![kind];
         entry.extend(self.length.to_le_bytes());
-        entry.extend(self.uncompressed_length.into_iter().flat_map(|length| length.get().to_le_bytes()));
+        if let Some(length) = self.uncompressed_length {
+            entry.extend(length.get().to_le_bytes());
+        }
         let hex = self.id.to_hex();
         entry.extend(holdfast_types::hex::decode::<32>(hex.as_str()).expect("an id is hexadecimal"));
         entry
@@ -104,10 +111,8 @@ impl Pack {
 
     /// The size of its file: blobs, the encrypted header, and the length of that.
     fn size(&self) -> u64 {
-        let entry = |blob: &Blob| if blob.uncompressed_length.is_some() { 41 } else { 37 };
-        self.blobs.iter().map(|blob| u64::from(blob.length) + entry(blob)).sum::<u64>()
-            + u64::from(OVERHEAD)
-            + 4
+        let blobs: u64 = self.blobs.iter().map(|blob| u64::from(blob.length) + blob.header_size()).sum();
+        blobs + u64::from(OVERHEAD) + 4
     }
 }
 
@@ -130,8 +135,9 @@ pub(crate) struct Index {
 
 impl Index {
     pub(crate) fn get(&self, kind: BlobType, id: &Id) -> Option<&(Blob, usize)> {
-        let found = self.blobs.binary_search_by(|(blob, _)| (&blob.id, blob.kind).cmp(&(id, kind)));
-        Some(&self.blobs[found.ok()?])
+        let position =
+            self.blobs.binary_search_by(|(blob, _)| (&blob.id, blob.kind).cmp(&(id, kind))).ok()?;
+        Some(&self.blobs[position])
     }
 }
 
@@ -141,6 +147,7 @@ impl Repository {
         // Packs are written before the index files that name them.
         let present = self.objects.list(Kind::Pack)?;
         let files = parallel(&files, |(): &mut (), id| Ok(vec![(*id, self.read_file(Kind::Index, id)?)]))?;
+
         let mut index = Index::default();
         let mut named = BTreeSet::new();
         for (id, file) in files {
@@ -148,7 +155,11 @@ impl Repository {
                 index.unreadable.push(id);
                 continue;
             };
-            for pack in packs.into_iter().filter(|pack| named.insert(pack.id)) {
+            for pack in packs {
+                let is_first_mention = named.insert(pack.id);
+                if !is_first_mention {
+                    continue;
+                }
                 match present.get(&pack.id) {
                     Some(listed) if listed.size == pack.size() => {
                         let number = index.packs.len();
@@ -160,6 +171,7 @@ impl Repository {
                 }
             }
         }
+
         index.blobs.sort_unstable_by_key(|(blob, _)| (blob.id, blob.kind));
         index.is_exact =
             named.iter().eq(present.keys()) && index.cut.is_empty() && index.unreadable.is_empty();
@@ -168,21 +180,22 @@ impl Repository {
         Ok(index)
     }
 
-    /// The same, with the blobs of lost index files, from the headers of their packs. Writes nothing.
+    /// Reads the index, and adds the blobs of lost index files from the headers of their packs. Writes nothing.
     pub(crate) fn complete_index(&self) -> Result<Index> {
         let mut index = self.index()?;
         let packs = parallel(&index.unnamed, |(): &mut (), (id, size)| match self.read_header(*id, *size) {
             Err(error) if error.is_damage() => Ok(Vec::new()),
             read => read.map(Vec::from_iter),
         })?;
-        let mut found = Vec::new();
+
+        let mut recovered = Vec::new();
         for pack in packs {
             let number = index.packs.len();
             let new = pack.blobs.into_iter().filter(|blob| index.get(blob.kind, &blob.id).is_none());
-            found.extend(new.map(|blob| (blob, number)));
+            recovered.extend(new.map(|blob| (blob, number)));
             index.packs.push(pack.id);
         }
-        index.blobs.extend(found);
+        index.blobs.extend(recovered);
         index.blobs.sort_unstable_by_key(|(blob, _)| (blob.id, blob.kind));
         Ok(index)
     }

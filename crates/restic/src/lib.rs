@@ -100,20 +100,26 @@ fn parallel<I: Sync, S: Default, T: Send>(
     let worker = || {
         let mut state = S::default();
         let mut results = Vec::new();
-        while let Some(item) =
-            items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failure.get().is_none())
+        while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed))
+            && failure.get().is_none()
         {
             match work(&mut state, item) {
                 Ok(more) => results.extend(more),
-                Err(error) => drop(failure.set(error)),
+                Err(error) => {
+                    let _only_the_first_counts = failure.set(error);
+                }
             }
         }
         results
     };
+
     let results = thread::scope(|scope| {
         let threads: Vec<_> =
             (0..items.len().min(VOLUME_BACKUP_THREADS)).map(|_| scope.spawn(worker)).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("no worker panics")).collect()
     });
-    failure.into_inner().map_or(Ok(results), Err)
+    match failure.into_inner() {
+        Some(error) => Err(error),
+        None => Ok(results),
+    }
 }

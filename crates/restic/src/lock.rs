@@ -54,16 +54,24 @@ fn hostname() -> String {
 }
 
 impl LockFile {
+    /// Stands for a lock file that cannot be read, and excludes all others.
+    fn unreadable(written: Timestamp) -> Self {
+        Self { time: time_text(written), exclusive: true, ..Self::default() }
+    }
+
+    /// Whether the lock is too old, or its holder was a process of this host that has ended or has released it.
     fn is_stale(&self, id: &Id, now: Timestamp) -> bool {
-        let has_ended = |pid| {
-            if pid == rustix::process::getpid() {
-                !guard(&OWN_LOCKS).contains(id)
-            } else {
-                test_kill_process(pid) == Err(rustix::io::Errno::SRCH)
-            }
-        };
-        parse_time(&self.time).is_none_or(|time| now.since(time) > REPOSITORY_LOCK_STALE)
-            || (self.hostname == hostname() && Pid::from_raw(self.pid.max(0)).is_some_and(has_ended))
+        if parse_time(&self.time).is_none_or(|time| now.since(time) > REPOSITORY_LOCK_STALE) {
+            return true;
+        }
+        if self.hostname != hostname() {
+            return false;
+        }
+        match Pid::from_raw(self.pid.max(0)) {
+            Some(pid) if pid == rustix::process::getpid() => !guard(&OWN_LOCKS).contains(id),
+            Some(pid) => test_kill_process(pid) == Err(rustix::io::Errno::SRCH),
+            None => false,
+        }
     }
 }
 
@@ -71,9 +79,12 @@ impl LockFile {
 pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -> Result<Vec<Id>> {
     let mut stale = Vec::new();
     let all = objects.list(Kind::Lock)?;
-    let now = own.and_then(|own| all.get(&own)).map_or(Timestamp::ZERO, |own| own.written);
+    // The time of our own lock file is the present by the store's clock.
+    let own_file = own.and_then(|own| all.get(&own));
+    let store_time = own_file.map_or(Timestamp::ZERO, |file| file.written);
+
     for (id, listed) in all.into_iter().filter(|(id, _)| Some(*id) != own) {
-        if now.since(listed.written) > REPOSITORY_LOCK_UNREAD {
+        if store_time.since(listed.written) > REPOSITORY_LOCK_UNREAD {
             stale.push(id);
             continue;
         }
@@ -83,8 +94,7 @@ pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -
             Err(error) => return Err(error),
         };
         // One that is gone may have been renewed under another name, so it counts like one that cannot be read.
-        let unknown = || LockFile { time: time_text(listed.written), exclusive: true, ..LockFile::default() };
-        let lock = read.unwrap_or_else(unknown);
+        let lock = read.unwrap_or_else(|| LockFile::unreadable(listed.written));
         if lock.is_stale(&id, SystemClock.now()) {
             stale.push(id);
         } else if lock.exclusive || mode == Mode::Exclusive {
@@ -136,7 +146,10 @@ impl Holder {
         });
         let id = hash(&bytes);
         guard(&OWN_LOCKS).insert(id);
-        self.objects.put(Kind::Lock, &id, bytes).inspect_err(|_| _ = guard(&OWN_LOCKS).remove(&id))?;
+        if let Err(error) = self.objects.put(Kind::Lock, &id, bytes) {
+            guard(&OWN_LOCKS).remove(&id);
+            return Err(error);
+        }
         Ok((id, now))
     }
 
@@ -174,7 +187,7 @@ impl Holder {
         Ok(())
     }
 
-    /// The same, and asks the store whether the lock is still there.
+    /// Renews the lock as [`Self::keep`] does, and asks the store whether it is still there.
     pub(crate) fn confirm(&self) -> Result<()> {
         self.keep()?;
         let (id, _) = guard(&self.file).ok_or_else(|| self.lost())?;

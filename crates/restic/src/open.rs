@@ -47,7 +47,8 @@ impl Repository {
         }
     }
 
-    /// The same, but creates it if there is none. Of a directory, the one above it must exist.
+    /// Opens the repository as [`Self::open`] does, or creates it if there is none. Of a directory, the one above it must
+    /// exist.
     ///
     /// With a password that is derived as [`RepositoryName`] says, the org's password opens the new repository too.
     ///
@@ -63,15 +64,19 @@ impl Repository {
         if exists(&objects)? {
             return Self::unlock(objects, &store.password);
         }
+
         // With two keys of one password, restic could take the wrong one.
         let master = match find_key(&objects, &store.password) {
             Ok(master) => master,
             Err(Error::WrongPassword { .. } | Error::Damaged { .. }) => add_key(&objects, &store.password)?,
             Err(error) => return Err(error),
         };
-        if let Some((name, derived)) = RepositoryName::of(url).zip(hex::decode::<64>(&store.password)) {
+        if let Some(name) = RepositoryName::of(url)
+            && let Some(derived) = hex::decode::<64>(&store.password)
+        {
             write_key(&objects, key_file(name.salt().to_vec()), &Key::from_bytes(derived), &master)?;
         }
+
         let mut config = ConfigOptions::default();
         config.set_chunker = Some(Chunker::FixedSize);
         config.set_chunk_size = CHUNK.to_string().parse().ok();
@@ -121,29 +126,36 @@ fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
     } else {
         Error::WrongPassword { url: objects.url.clone() }
     };
+
     for id in ids.keys().take(KEYS) {
         let file = match objects.get(Kind::Key, id) {
             Ok(bytes) => serde_json::from_slice::<KeyFile>(&bytes).ok(),
             Err(error) if error.is_damage() => None,
             Err(error) => return Err(error),
         };
-        let is_usable = |file: &KeyFile| {
-            (1..=SCRYPT_MEMORY).contains(&(u64::from(file.n) * u64::from(file.r))) && file.p <= SCRYPT_PASSES
-        };
         let Some(file) = file.filter(is_usable) else {
             failure = objects.damaged(format!("{} cannot be used", Kind::Key.name(id)));
             continue;
         };
+
         let Ok(outer) = file.kdf_key(&password) else { continue };
         let plain = Key::from_parts(outer.to_keys()).open(&file.data);
         let master = plain.and_then(|plain| serde_json::from_slice::<MasterKey>(&plain).ok());
-        let is_whole =
-            |key: &MasterKey| (key.encrypt.len(), key.mac.k.len(), key.mac.r.len()) == (32, 16, 16);
         if let Some(master) = master.filter(is_whole) {
             return Ok(master);
         }
     }
     Err(failure)
+}
+
+/// Whether trying a key takes an acceptable amount of memory and time.
+fn is_usable(file: &KeyFile) -> bool {
+    let memory = u64::from(file.n) * u64::from(file.r);
+    (1..=SCRYPT_MEMORY).contains(&memory) && file.p <= SCRYPT_PASSES
+}
+
+fn is_whole(key: &MasterKey) -> bool {
+    key.encrypt.len() == 32 && key.mac.k.len() == 16 && key.mac.r.len() == 16
 }
 
 fn add_key(objects: &Objects, password: &str) -> Result<MasterKey> {

@@ -40,8 +40,7 @@ impl Repository {
     /// # Errors
     /// [`Error::Damaged`] if the backup is bad; see [`Self::repair`]. After any error the file is incomplete.
     pub fn restore(&self, backup: &Backup, image: &Path, progress: Progress<'_>) -> Result<()> {
-        let indexes = || Ok::<Vec<Id>, Error>(self.objects.list(Kind::Index)?.into_keys().collect());
-        let before = indexes()?;
+        let before = self.index_files()?;
         let restored = self.write_image(backup, image, progress);
         if restored.as_ref().is_err_and(Error::is_damage) {
             // Data also seems lost when the store is unmounted, or when a prune moves it.
@@ -49,7 +48,7 @@ impl Repository {
                 return Err(self.objects.gone());
             }
             lock::check(&self.objects, &self.key, Mode::Shared, None)?;
-            let after = indexes()?;
+            let after = self.index_files()?;
             if before.iter().any(|id| !after.contains(id)) {
                 return Err(self.objects.locked("it was pruned during the restore"));
             }
@@ -57,73 +56,112 @@ impl Repository {
         restored
     }
 
+    fn index_files(&self) -> Result<Vec<Id>> {
+        Ok(self.objects.list(Kind::Index)?.into_keys().collect())
+    }
+
     fn write_image(&self, backup: &Backup, path: &Path, progress: Progress<'_>) -> Result<()> {
         let snapshot = self.snapshot_of(backup)?;
         let index = self.complete_index()?;
         let size = backup.size.bytes();
         let mut uses = self.uses(&index, &snapshot.tree, size)?;
-        uses.sort_unstable_by_key(|each| (each.pack, each.blob.offset, each.at));
+        // In this order, one request can read the blobs that lie together in a pack.
+        uses.sort_unstable_by_key(|blob_use| (blob_use.pack, blob_use.blob.offset, blob_use.at));
         let file = create(path, size).map_err(Error::image(path))?;
-        let reads = reads(&uses);
-        let done = AtomicU64::new(0);
-        let all = reads.iter().map(|read| span(read)).map(|span| span.end - span.start).sum();
-        let mut chunks = parallel(&reads, |(): &mut (), read| {
-            let pack = &index.packs[read[0].pack];
-            let span = span(read);
-            let bytes = self.objects.get_range(Kind::Pack, pack, span.clone())?;
-            let mut written = Vec::new();
-            for same in read.chunk_by(|a, b| a.blob.id == b.blob.id) {
-                let blob = same[0].blob;
-                let sealed = &bytes[(blob.range().start - span.start) as usize..][..blob.length as usize];
-                let plain = blob.open(&self.key, sealed).ok_or_else(|| self.bad_blob(pack, blob))?;
-                for each in same.iter().take(if is_zero(&plain) { 0 } else { usize::MAX }) {
-                    file.write_all_at(&plain, each.at).map_err(Error::image(path))?;
-                    written.push((each.at, blob.id));
-                }
-            }
-            // Starts writing to the disk now, and not only at the final sync.
-            let offsets = written.iter().map(|(at, _)| *at);
-            if let Some((first, last)) = offsets.clone().min().zip(offsets.max()) {
-                let _only_a_hint = fadvise(&file, first, NonZero::new(last - first + 1), Advice::DontNeed);
-            }
-            progress(done.fetch_add(bytes.len() as u64, Ordering::Relaxed) + bytes.len() as u64, all);
+
+        let runs = runs(&uses);
+        let total_bytes = runs.iter().map(|run| span(run)).map(|span| span.end - span.start).sum();
+        let done_bytes = AtomicU64::new(0);
+        let mut chunks = parallel(&runs, |(): &mut (), run| {
+            let pack = &index.packs[run[0].pack];
+            let bytes = self.objects.get_range(Kind::Pack, pack, span(run))?;
+            let written = self.write_run(run, pack, &bytes, &file, path)?;
+            let length = bytes.len() as u64;
+            progress(done_bytes.fetch_add(length, Ordering::Relaxed) + length, total_bytes);
             Ok(written)
         })?;
-        chunks.sort_unstable_by_key(|(at, _)| *at);
-        let found = Content { size, chunks }.digest();
-        if found != backup.content {
-            let why = format!("backup {:.8} has content digest {found}, not {}", backup.id, backup.content);
+
+        chunks.sort_unstable_by_key(|(offset, _)| *offset);
+        let digest = Content { size, chunks }.digest();
+        if digest != backup.content {
+            let why = format!("backup {:.8} has content digest {digest}, not {}", backup.id, backup.content);
             return Err(self.objects.damaged(why));
         }
         file.sync_all().map_err(Error::image(path))
     }
 
-    /// All blobs of the image in a tree.
+    /// Writes the blobs of a run into the image, and returns the offset and the id of each chunk that is not all zeros.
+    /// `bytes` are the [`span`] of the run in its pack.
+    fn write_run(
+        &self,
+        run: &[BlobUse<'_>],
+        pack: &Id,
+        bytes: &[u8],
+        image: &File,
+        path: &Path,
+    ) -> Result<Vec<(u64, Id)>> {
+        let run_start = run[0].blob.range().start;
+        let mut written = Vec::new();
+        for uses_of_blob in run.chunk_by(|a, b| a.blob.id == b.blob.id) {
+            let blob = uses_of_blob[0].blob;
+            let start = (blob.range().start - run_start) as usize;
+            let sealed = &bytes[start..][..blob.length as usize];
+            let plain = blob.open(&self.key, sealed).ok_or_else(|| self.bad_blob(pack, blob))?;
+            if is_zero(&plain) {
+                continue;
+            }
+            for blob_use in uses_of_blob {
+                image.write_all_at(&plain, blob_use.at).map_err(Error::image(path))?;
+                written.push((blob_use.at, blob.id));
+            }
+        }
+
+        // Starts writing to the disk now, and not only at the final sync.
+        let offsets = written.iter().map(|(offset, _)| *offset);
+        if let Some(first) = offsets.clone().min()
+            && let Some(last) = offsets.max()
+        {
+            let _only_a_hint = fadvise(image, first, NonZero::new(last - first + 1), Advice::DontNeed);
+        }
+        Ok(written)
+    }
+
+    /// Lists all blobs of the image in a tree, each with its offset in the image.
     fn uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<BlobUse<'a>>> {
-        let find = |kind, id: &Id| {
-            let missing = || self.objects.damaged(format!("blob {id} is not in any intact pack"));
-            index.get(kind, id).ok_or_else(missing)
-        };
-        let (blob, pack) = find(BlobType::Tree, tree)?;
-        let pack = &index.packs[*pack];
-        let plain = blob.open(&self.key, &self.objects.get_range(Kind::Pack, pack, blob.range())?);
-        let tree = plain.and_then(|plain| serde_json::from_slice::<Tree>(&plain).ok());
-        let node = tree.and_then(|tree| tree.nodes.into_iter().find(|node| node.name == IMAGE));
         let mut uses = Vec::new();
-        let mut at = 0;
-        for id in &node.ok_or_else(|| self.bad_blob(pack, blob))?.content {
-            let (blob, pack) = find(BlobType::Data, id)?;
+        let mut offset = 0;
+        for id in &self.chunk_ids(index, tree)? {
+            let (blob, pack) = self.find_blob(index, BlobType::Data, id)?;
             if blob.plain_length().max(blob.length.into()) > VOLUME_BACKUP_PACK as u64 {
                 return Err(self.bad_blob(&index.packs[*pack], blob));
             }
-            uses.push(BlobUse { blob, pack: *pack, at });
-            at += blob.plain_length();
+            uses.push(BlobUse { blob, pack: *pack, at: offset });
+            offset += blob.plain_length();
         }
-        if at == size {
-            Ok(uses)
-        } else {
-            Err(self.objects.damaged(format!("the image has {at} bytes, not {size}")))
+        if offset != size {
+            return Err(self.objects.damaged(format!("the image has {offset} bytes, not {size}")));
         }
+        Ok(uses)
+    }
+
+    /// Reads a tree, and returns the chunks of its image in order.
+    fn chunk_ids(&self, index: &Index, tree: &Id) -> Result<Vec<Id>> {
+        let (blob, pack_number) = self.find_blob(index, BlobType::Tree, tree)?;
+        let pack = &index.packs[*pack_number];
+        let sealed = self.objects.get_range(Kind::Pack, pack, blob.range())?;
+        if let Some(plain) = blob.open(&self.key, &sealed)
+            && let Ok(tree) = serde_json::from_slice::<Tree>(&plain)
+            && let Some(image) = tree.nodes.into_iter().find(|node| node.name == IMAGE)
+        {
+            return Ok(image.content);
+        }
+        Err(self.bad_blob(pack, blob))
+    }
+
+    fn find_blob<'a>(&self, index: &'a Index, kind: BlobType, id: &Id) -> Result<&'a (Blob, usize)> {
+        index
+            .get(kind, id)
+            .ok_or_else(|| self.objects.damaged(format!("blob {id} is not in any intact pack")))
     }
 
     fn bad_blob(&self, pack: &Id, blob: &Blob) -> Error {
@@ -144,20 +182,30 @@ fn create(path: &Path, size: u64) -> io::Result<File> {
 }
 
 /// Splits sorted uses into runs that one request reads.
-fn reads<'a>(uses: &'a [BlobUse<'a>]) -> Vec<&'a [BlobUse<'a>]> {
-    let mut start = uses.first().map_or(0, |first| first.blob.range().start);
-    let together = |a: &BlobUse<'_>, b: &BlobUse<'_>| {
-        let last = a.blob.range();
-        let next = b.blob.range();
-        let is_near = a.pack == b.pack && next.start <= last.end + GAP;
-        let fits = is_near && next.start - start <= VOLUME_BACKUP_PACK as u64;
-        start = if fits { start } else { next.start };
-        fits
-    };
-    uses.chunk_by(together).collect()
+fn runs<'a>(uses: &'a [BlobUse<'a>]) -> Vec<&'a [BlobUse<'a>]> {
+    let mut runs = Vec::new();
+    let mut first = 0;
+    for next in 1..uses.len() {
+        if !continues_run(&uses[first], &uses[next - 1], &uses[next]) {
+            runs.push(&uses[first..next]);
+            first = next;
+        }
+    }
+    if !uses.is_empty() {
+        runs.push(&uses[first..]);
+    }
+    runs
 }
 
-/// The bytes of its pack that a run needs.
-fn span(read: &[BlobUse<'_>]) -> std::ops::Range<u64> {
-    read[0].blob.range().start..read.iter().map(|each| each.blob.range().end).max().unwrap_or(0)
+/// Whether `next` can be read with the run from `first` to `last`.
+fn continues_run(first: &BlobUse<'_>, last: &BlobUse<'_>, next: &BlobUse<'_>) -> bool {
+    let next_start = next.blob.range().start;
+    let is_near = last.pack == next.pack && next_start <= last.blob.range().end + GAP;
+    is_near && next_start - first.blob.range().start <= VOLUME_BACKUP_PACK as u64
+}
+
+/// Returns the bytes of its pack that a run needs.
+fn span(run: &[BlobUse<'_>]) -> std::ops::Range<u64> {
+    let end = run.iter().map(|blob_use| blob_use.blob.range().end).max().unwrap_or(0);
+    run[0].blob.range().start..end
 }

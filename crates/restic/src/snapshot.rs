@@ -78,12 +78,13 @@ impl SnapshotFile {
             format!("took_ms={}", backup.took.as_ms()),
             format!("number={number}"),
         ];
-        tags.extend(source.is_guest_written.then(|| GUEST_WRITTEN.into()));
-        tags.extend(
-            source
-                .wal
-                .map(|it| format!("wal={}:{}:{}:{}", it.series, it.timeline, it.lsn.0, it.finished.as_ms())),
-        );
+        if source.is_guest_written {
+            tags.push(GUEST_WRITTEN.into());
+        }
+        if let Some(wal) = source.wal {
+            tags.push(format!("wal={}:{}:{}:{}", wal.series, wal.timeline, wal.lsn.0, wal.finished.as_ms()));
+        }
+
         let time = time_text(source.at);
         let paths = vec![format!("/{IMAGE}")];
         Self { time, tree, paths, hostname: source.label.into(), tags }
@@ -93,15 +94,20 @@ impl SnapshotFile {
         self.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// Its place among the backups of its repository, from 1. Version 1.0 did not number them.
-    fn number(&self) -> Option<u64> {
-        self.tag("number")?.parse().ok()
+    fn numeric_tag(&self, name: &str) -> Option<u64> {
+        self.tag(name)?.parse().ok()
     }
 
-    /// `None` if it is not one of ours, or was copied here from another volume.
+    /// Its place among the backups of its repository, from 1. Version 1.0 did not number them.
+    fn number(&self) -> Option<u64> {
+        self.numeric_tag("number")
+    }
+
+    /// Returns the backup that the tags describe; `None` if it is not one of ours, or was copied from another volume.
     fn backup(&self, id: &Id, url: &str) -> Option<Backup> {
-        let number = |name| self.tag(name)?.parse().ok();
-        self.tags.iter().find(|tag| *tag == FORMAT)?;
+        if !self.tags.iter().any(|tag| tag == FORMAT) {
+            return None;
+        }
         let volume = self.tag("volume")?;
         if RepositoryName::of(url).is_some_and(|name| name.volume.to_string() != volume) {
             return None;
@@ -110,9 +116,9 @@ impl SnapshotFile {
             id: id.to_hex().as_str().into(),
             repository: url.into(),
             at: parse_time(&self.time)?,
-            size: ByteSize::from_bytes(number("size")?),
-            added: ByteSize::from_bytes(number("added")?),
-            took: DurationMs::from_ms(number("took_ms")?),
+            size: ByteSize::from_bytes(self.numeric_tag("size")?),
+            added: ByteSize::from_bytes(self.numeric_tag("added")?),
+            took: DurationMs::from_ms(self.numeric_tag("took_ms")?),
             content: self.tag("content")?.parse().ok()?,
             proof: None,
             wal: self.wal(),
@@ -120,7 +126,7 @@ impl SnapshotFile {
     }
 
     fn wal(&self) -> Option<WalStart> {
-        let numbers: Option<Vec<u64>> = self.tag("wal")?.split(':').map(|it| it.parse().ok()).collect();
+        let numbers: Option<Vec<u64>> = self.tag("wal")?.split(':').map(|part| part.parse().ok()).collect();
         let [series, timeline, lsn, finished] = numbers?.try_into().ok()?;
         Some(WalStart {
             series,
@@ -154,8 +160,9 @@ impl Repository {
     }
 
     pub(crate) fn snapshot_of(&self, backup: &Backup) -> Result<SnapshotFile> {
-        let missing = || Error::NoBackup { url: self.objects.url.clone(), id: backup.id.clone() };
-        let (_, file) = self.snapshots(&backup.id)?.pop().ok_or_else(missing)?;
+        let Some((_, file)) = self.snapshots(&backup.id)?.pop() else {
+            return Err(Error::NoBackup { url: self.objects.url.clone(), id: backup.id.clone() });
+        };
         file.ok_or_else(|| self.objects.damaged("the snapshot file cannot be read"))
     }
 
@@ -172,19 +179,27 @@ impl Repository {
             let why = format!("{} cannot be read; name another backup by its id", Kind::Snapshot.name(id));
             return Err(self.objects.damaged(why));
         }
-        let mut found = self.ours(snapshots);
-        let Some((backup, file)) = found.pop().filter(|_| !id.is_empty()) else {
+
+        // An empty id is a prefix of every id, but names no backup.
+        let mut candidates = if id.is_empty() { Vec::new() } else { self.ours(snapshots) };
+        let Some((backup, file)) = candidates.pop() else {
             return Err(Error::NoBackup { url, id: id.into() });
         };
-        if !is_latest && !found.is_empty() {
+        if !is_latest && !candidates.is_empty() {
             return Err(Error::Ambiguous { url, id: id.into() });
         }
-        match (cluster, file.tag("cluster").unwrap_or_default()) {
-            (Some(expected), made_by) if made_by != expected => {
-                Err(Error::OtherCluster { id: backup.id, made_by: made_by.into(), expected: expected.into() })
-            }
-            _ => Ok(backup),
+
+        let made_by = file.tag("cluster").unwrap_or_default();
+        if let Some(expected) = cluster
+            && made_by != expected
+        {
+            return Err(Error::OtherCluster {
+                id: backup.id,
+                made_by: made_by.into(),
+                expected: expected.into(),
+            });
         }
+        Ok(backup)
     }
 
     /// The snapshot files whose ids have this prefix; `None` for a damaged one.

@@ -45,13 +45,23 @@ impl WalChunk {
     }
 
     fn of(id: &Id) -> Option<Self> {
-        let name = id.to_hex();
-        let part = |index: usize| u64::from_str_radix(&name.as_str()[index * 16..][..16], 16).ok();
-        let start = Lsn(part(1)?);
-        let end = Lsn(part(2)?);
-        let chunk = Self { series: part(0)?, start, end, written: Timestamp::from_ms(part(3)?) };
+        let hex = id.to_hex();
+        let name = hex.as_str();
+        let start = Lsn(name_part(name, 1)?);
+        let end = Lsn(name_part(name, 2)?);
+        let chunk = Self {
+            series: name_part(name, 0)?,
+            start,
+            end,
+            written: Timestamp::from_ms(name_part(name, 3)?),
+        };
         (start < end && end.0 - start.segment_start().0 <= SEGMENT_BYTES).then_some(chunk)
     }
+}
+
+/// Parses one of the four numbers in the hexadecimal name of a chunk.
+fn name_part(name: &str, index: usize) -> Option<u64> {
+    u64::from_str_radix(&name[index * 16..][..16], 16).ok()
 }
 
 impl Repository {
@@ -114,11 +124,16 @@ impl Repository {
         if chunks.is_empty() {
             return Ok(());
         }
+
         let starts: Vec<_> =
-            self.list()?.iter().filter(|it| it.at >= since).filter_map(|it| it.wal).collect();
+            self.list()?.iter().filter(|backup| backup.at >= since).filter_map(|backup| backup.wal).collect();
+        // Only the chunks to remove stay in the list.
         chunks.retain(|chunk| {
-            let first = starts.iter().filter(|it| it.series == chunk.series).map(|it| it.lsn).min();
-            first.map_or(open.is_none_or(|open| chunk.series < open), |first| chunk.end <= first)
+            let starts_in_series = starts.iter().filter(|start| start.series == chunk.series);
+            match starts_in_series.map(|start| start.lsn).min() {
+                Some(first_needed) => chunk.end <= first_needed,
+                None => open.is_none_or(|open| chunk.series < open),
+            }
         });
         parallel(&chunks, |(): &mut (), chunk| self.remove_wal(*chunk).map(|()| Vec::<()>::new())).map(drop)
     }

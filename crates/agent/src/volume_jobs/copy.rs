@@ -81,6 +81,7 @@ impl Copies {
     pub(crate) fn start(&self, volumes: &Volumes, request: CopyAsk) {
         let Some(client) = volumes.context.link.copies() else { return };
         let running = self.begin(volumes, request.volume);
+
         tokio::spawn(async move {
             let answered = match (running, request.direction) {
                 (Ok(running), Direction::Out) => {
@@ -92,6 +93,8 @@ impl Copies {
                         volume_copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
                     client.answer_copy(&request, frames).await
                 }
+
+                // A copy into the volume, and a refusal in either direction, are answered with one frame.
                 (running, _) => {
                     let (sender, frames) = mpsc::channel(1);
                     let work = async {
@@ -107,6 +110,7 @@ impl Copies {
                     answered
                 }
             };
+
             if let Err(error) = answered {
                 tracing::warn!(volume = %request.volume, %error, "cannot deliver the copy response");
             }

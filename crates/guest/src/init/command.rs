@@ -47,10 +47,14 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) fn open(command: &Command) -> io::Result<Self> {
-        let session = command.is_session.then(|| Path::new(APP_GROUP).join(&command.name));
-        session.iter().try_for_each(fs::create_dir)?;
-        let procs = File::create(session.as_deref().unwrap_or(APP_GROUP.as_ref()).join("cgroup.procs"))?;
-        Ok(Self { procs, session })
+        if !command.is_session {
+            let procs = File::create(Path::new(APP_GROUP).join("cgroup.procs"))?;
+            return Ok(Self { procs, session: None });
+        }
+        let session = Path::new(APP_GROUP).join(&command.name);
+        fs::create_dir(&session)?;
+        let procs = File::create(session.join("cgroup.procs"))?;
+        Ok(Self { procs, session: Some(session) })
     }
 }
 
@@ -59,36 +63,61 @@ pub(super) fn start(app: &'static App, command: &Command, group: Group) -> io::R
     let Process { user, env, cwd, .. } = &app.process;
     let is_app = command.args.is_empty();
     let args = if is_app { &app.process.args } else { &command.args };
+
     let mut child = std::process::Command::new(&args[0]);
     child.args(&args[1..]).current_dir(cwd).env_clear().env("HOME", home(user.uid));
     child.envs(env.iter().filter_map(|pair| pair.split_once('=')));
-    child.envs(command.term.iter().map(|term| ("TERM", term)));
+    if let Some(term) = &command.term {
+        child.env("TERM", term);
+    }
     let (input, outputs) = open_streams(&mut child, command, user.uid)?;
-    let has_terminal = command.terminal.is_some();
-    let is_session = command.is_session;
+
     let Group { procs, session } = group;
-    let prepare = move || {
-        (&procs).write_all(b"0")?;
-        rustix::process::setsid()?;
-        if has_terminal {
-            rustix::process::ioctl_tiocsctty(rustix::stdio::stdout())?;
-        }
-        if is_app {
-            super::unshare(UnshareFlags::NEWCGROUP)?;
-            mounts::mount_proc(&app.read_only)?;
-        }
-        if is_session {
-            fs::write("/proc/self/oom_score_adj", "1000")?;
-        }
-        confine(&app.process)
+    let setup = ChildSetup {
+        app,
+        procs,
+        is_app,
+        is_session: command.is_session,
+        has_terminal: command.terminal.is_some(),
     };
     // SAFETY: the closure allocates, which the C library allows after a fork, and takes no other lock.
-    unsafe { child.pre_exec(prepare) };
+    unsafe { child.pre_exec(move || setup.apply()) };
+
+    // The next child of this thread becomes process 1 of the new namespace.
     if is_app {
         super::unshare(UnshareFlags::NEWPID)?;
     }
-    let pid = Pid::from_child(&context(&args[0], child.spawn())?);
-    Ok(Running { pid, input, outputs, session })
+    let spawned = context(&args[0], child.spawn())?;
+    Ok(Running { pid: Pid::from_child(&spawned), input, outputs, session })
+}
+
+/// What a new process does between its fork and the start of its program.
+struct ChildSetup {
+    app: &'static App,
+    /// The list of processes of the control group that it joins.
+    procs: File,
+    is_app: bool,
+    is_session: bool,
+    has_terminal: bool,
+}
+
+impl ChildSetup {
+    fn apply(&self) -> io::Result<()> {
+        // Zero means the calling process.
+        (&self.procs).write_all(b"0")?;
+        rustix::process::setsid()?;
+        if self.has_terminal {
+            rustix::process::ioctl_tiocsctty(rustix::stdio::stdout())?;
+        }
+        if self.is_app {
+            super::unshare(UnshareFlags::NEWCGROUP)?;
+            mounts::mount_proc(&self.app.read_only)?;
+        }
+        if self.is_session {
+            fs::write("/proc/self/oom_score_adj", "1000")?;
+        }
+        confine(&self.app.process)
+    }
 }
 
 fn home(uid: u32) -> String {
@@ -114,16 +143,20 @@ fn open_streams(
         child.stdin(inside.try_clone()?).stdout(inside.try_clone()?).stderr(inside);
         return Ok((Some(terminal.try_clone()?), [Some(terminal), None]));
     }
-    let pipe = || -> io::Result<[File; 2]> {
-        let (reader, writer) = io::pipe()?;
-        rustix::fs::fchmod(&reader, Mode::from_raw_mode(0o666))?;
-        Ok([OwnedFd::from(reader).into(), OwnedFd::from(writer).into()])
-    };
-    let [stdin, input] = pipe()?;
-    let [output, stdout] = pipe()?;
-    let [errors, stderr] = pipe()?;
-    child.stdin(if command.has_input { stdin.into() } else { Stdio::null() }).stdout(stdout).stderr(stderr);
+
+    let [stdin, input] = open_pipe()?;
+    let [output, stdout] = open_pipe()?;
+    let [errors, stderr] = open_pipe()?;
+    let stdin = if command.has_input { stdin.into() } else { Stdio::null() };
+    child.stdin(stdin).stdout(stdout).stderr(stderr);
     Ok((command.has_input.then_some(input), [Some(output), Some(errors)]))
+}
+
+/// Returns the reading and the writing end of a pipe that any user can open again.
+fn open_pipe() -> io::Result<[File; 2]> {
+    let (reader, writer) = io::pipe()?;
+    rustix::fs::fchmod(&reader, Mode::from_raw_mode(0o666))?;
+    Ok([OwnedFd::from(reader).into(), OwnedFd::from(writer).into()])
 }
 
 fn resize(terminal: &File, rows: u16, columns: u16) {
@@ -141,7 +174,9 @@ fn confine(Process { user, capabilities, rlimits, .. }: &Process) -> io::Result<
         )?;
     }
     for (name, capability) in CapabilitySet::all().iter_names() {
-        if !capabilities.bounding.iter().any(|kept| kept.strip_prefix("CAP_") == Some(name)) {
+        let is_allowed =
+            capabilities.bounding.iter().any(|allowed| allowed.strip_prefix("CAP_") == Some(name));
+        if !is_allowed {
             rustix::thread::remove_capability_from_bounding_set(capability)?;
         }
     }
@@ -165,17 +200,17 @@ impl Running {
         let (ended, on_end) = io::pipe()?;
         let pid = self.pid;
         let session = self.session.clone();
-        let kill_session = || session.iter().for_each(|group| _ = fs::write(group.join("cgroup.kill"), "1"));
         std::thread::scope(|scope| {
             let waiter = scope.spawn(|| {
                 let code = wait(pid);
-                kill_session();
+                kill_session(session.as_deref());
                 drop(on_end);
                 code
             });
+
             let sent = self.send_output(stream, &ended);
             if sent.is_err() && !waiter.is_finished() {
-                kill_session();
+                kill_session(session.as_deref());
                 let _it_has_ended = rustix::process::kill_process_group(pid, Signal::KILL);
             }
             let code = waiter.join().expect("a panic ends the program");
@@ -189,22 +224,33 @@ impl Running {
             let mut polled = vec![PollFd::new(stream, PollFlags::IN), PollFd::new(ended, PollFlags::IN)];
             polled.extend(self.outputs.iter().flatten().map(|output| PollFd::new(output, PollFlags::IN)));
             rustix::io::retry_on_intr(|| rustix::event::poll(&mut polled, None))?;
-            let is_ready: Vec<bool> = polled.iter().map(|one| !one.revents().is_empty()).collect();
-            if is_ready[0]
-                && let (Request::Resize(rows, columns), Some(terminal)) =
-                    (super::request(stream)?, &self.outputs[0])
-            {
-                resize(terminal, rows, columns);
+            let is_ready: Vec<bool> = polled.iter().map(|entry| !entry.revents().is_empty()).collect();
+            let has_request = is_ready[0];
+            let has_ended = is_ready[1];
+            let ready_outputs = &is_ready[2..];
+
+            if has_request {
+                let request = super::request(stream)?;
+                if let Request::Resize(rows, columns) = request
+                    && let Some(terminal) = &self.outputs[0]
+                {
+                    resize(terminal, rows, columns);
+                }
             }
             // A process that it has left behind may keep the streams open.
-            if is_ready[1] && !is_ready[2..].contains(&true) {
+            if has_ended && !ready_outputs.contains(&true) {
                 return Ok(());
             }
-            let open =
-                self.outputs.iter_mut().zip([Frame::Stdout, Frame::Stderr]).filter(|(it, _)| it.is_some());
-            for ((output, frame), _) in open.zip(&is_ready[2..]).filter(|(_, is_ready)| **is_ready) {
-                match output.as_mut().map(|output| output.read(&mut chunk)) {
-                    Some(Ok(length @ 1..)) => {
+
+            // Only the open outputs were polled, so each of them takes the next flag.
+            let mut ready_outputs = ready_outputs.iter();
+            for (output, frame) in self.outputs.iter_mut().zip([Frame::Stdout, Frame::Stderr]) {
+                let Some(file) = output else { continue };
+                if ready_outputs.next() != Some(&true) {
+                    continue;
+                }
+                match file.read(&mut chunk) {
+                    Ok(length @ 1..) => {
                         stream.write_all(&protocol::encode(&frame(chunk[..length].into())))?
                     }
                     // A terminal ends with an error.
@@ -212,6 +258,13 @@ impl Running {
                 }
             }
         }
+    }
+}
+
+/// Kills all processes in the control group of a session, if the command has one.
+fn kill_session(group: Option<&Path>) {
+    if let Some(group) = group {
+        let _ = fs::write(group.join("cgroup.kill"), "1");
     }
 }
 
@@ -246,10 +299,13 @@ fn wait_traced(pid: Pid, mut on_exit: impl FnMut()) -> u8 {
                 trace(libc::PTRACE_DETACH, pid, libc::WSTOPSIG(status))
             }
             Ok(()) => {
-                if status >> 16 == libc::PTRACE_EVENT_EXIT {
+                let event = status >> 16;
+                if event == libc::PTRACE_EVENT_EXIT {
                     on_exit();
                 }
-                trace(libc::PTRACE_CONT, pid, if status >> 16 == 0 { libc::WSTOPSIG(status) } else { 0 });
+                // A stop without an event is that of a signal, which is passed on.
+                let signal = if event == 0 { libc::WSTOPSIG(status) } else { 0 };
+                trace(libc::PTRACE_CONT, pid, signal);
             }
         }
     }

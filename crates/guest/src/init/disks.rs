@@ -44,13 +44,14 @@ pub(crate) struct Disk {
     pub(super) freezes: Mutex<()>,
 }
 
-/// The device of the disk with this serial number.
+/// Finds the device of the disk with this serial number.
 pub(crate) fn device(serial: &str) -> io::Result<PathBuf> {
-    let has_it =
-        |disk: &fs::DirEntry| fs::read(disk.path().join("serial")).is_ok_and(|it| it == serial.as_bytes());
-    let disk = fs::read_dir("/sys/block")?.flatten().find(has_it);
-    disk.map(|disk| Path::new("/dev").join(disk.file_name()))
-        .ok_or_else(|| io::Error::other(format!("no disk {serial}")))
+    for disk in fs::read_dir("/sys/block")?.flatten() {
+        if fs::read(disk.path().join("serial")).is_ok_and(|bytes| bytes == serial.as_bytes()) {
+            return Ok(Path::new("/dev").join(disk.file_name()));
+        }
+    }
+    Err(io::Error::other(format!("no disk {serial}")))
 }
 
 /// Makes a mount point, and mounts a file system there.
@@ -103,10 +104,10 @@ impl Disk {
         fs::write(self.setting("reserved_clusters"), blocks.saturating_sub(bytes / BLOCK + 1).to_string())
     }
 
-    /// Grows the file system to its disk, unless that has the size `known`. Returns the size.
-    pub(super) fn grow(&self, known: u64) -> io::Result<u64> {
+    /// Grows the file system to its disk, unless that still has `last_size`. Returns the size.
+    pub(super) fn grow(&self, last_size: u64) -> io::Result<u64> {
         let size = File::open(&self.device)?.seek(SeekFrom::End(0))?;
-        if size != known {
+        if size != last_size {
             ioctl(&self.top, RESIZE_FS, [size / BLOCK, 0, 0])?;
         }
         Ok(size)
@@ -115,19 +116,22 @@ impl Disk {
 
 /// Joins the image and the scratch disk at [`ROOT`], as the agent does for a container.
 pub(super) fn mount_root() -> Result<(), Failure> {
-    let damaged =
-        |error| Cause::RootDisk.with(format!("its root disk was damaged, and is made again: {error}"));
-    let image = mount(device("root")?, "/image", "erofs", c"").and_then(|()| fs::metadata("/image"));
-    let image = image.map_err(damaged)?;
-    let join = || {
-        [UPPER, "/scratch/work"].into_iter().try_for_each(fs::create_dir)?;
-        fs::set_permissions(UPPER, Permissions::from_mode(image.mode()))?;
-        chown(UPPER, Some(image.uid()), Some(image.gid()))?;
-        let options =
-            c"lowerdir=/image,upperdir=/scratch/upper,workdir=/scratch/work,redirect_dir=on,volatile";
-        mount("overlay", ROOT, "overlay", options)
-    };
-    Ok(context("its scratch disk", join())?)
+    let root_disk = device("root")?;
+    let image =
+        mount(root_disk, "/image", "erofs", c"").and_then(|()| fs::metadata("/image")).map_err(|error| {
+            Cause::RootDisk.with(format!("its root disk was damaged, and is made again: {error}"))
+        })?;
+    Ok(context("its scratch disk", mount_overlay(&image))?)
+}
+
+/// Mounts the overlay at [`ROOT`]. Its top directory gets the mode and the owner of the image's.
+fn mount_overlay(image: &fs::Metadata) -> io::Result<()> {
+    fs::create_dir(UPPER)?;
+    fs::create_dir("/scratch/work")?;
+    fs::set_permissions(UPPER, Permissions::from_mode(image.mode()))?;
+    chown(UPPER, Some(image.uid()), Some(image.gid()))?;
+    let options = c"lowerdir=/image,upperdir=/scratch/upper,workdir=/scratch/work,redirect_dir=on,volatile";
+    mount("overlay", ROOT, "overlay", options)
 }
 
 /// Mounts a volume, and grows it if the host has grown its image.
@@ -145,17 +149,19 @@ pub(crate) fn open_data(disk: &Disk) -> io::Result<File> {
 }
 
 /// Mounts a volume of the app, gives it its owner, and fills it from the image if it is empty.
-pub(super) fn prepare_volume((index, volume): (usize, &Volume)) -> Result<Disk, Failure> {
-    let at = Volume::mount_point(index);
+pub(super) fn prepare_volume(index: usize, volume: &Volume) -> Result<Disk, Failure> {
+    let mount_point = Volume::mount_point(index);
     let path = &volume.path;
-    let disk = mount_volume(index, &at).and_then(|disk| open_data(&disk).map(|_| disk)).map_err(|error| {
+    let mounted = mount_volume(index, &mount_point).and_then(|disk| open_data(&disk).map(|_| disk));
+    let disk = mounted.map_err(|error| {
         let text =
             format!("the volume at {path} is damaged ({error}); `holdfast volumes restore NAME` replaces it");
         Cause::DamagedVolume.with(text)
     })?;
+
     let content = crate::shared::open_in(ROOT.as_ref(), path, OFlags::DIRECTORY, ResolveFlags::empty())?;
     let seed = volume.seed.clone().map(Seed::Directory);
-    let top = VolumeRoot { dir: &at.join("data"), content, seed, owners: volume.owners };
+    let top = VolumeRoot { dir: &mount_point.join("data"), content, seed, owners: volume.owners };
     top.prepare().map_err(|error| Cause::Volume.with(volume_root::explain(path, &error)))?;
     Ok(disk)
 }

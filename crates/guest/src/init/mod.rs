@@ -103,10 +103,34 @@ struct Started {
 /// # Errors
 /// The guest cannot work. The kernel panics when the init ends, and the shim reports the last line of the console.
 pub fn run() -> io::Result<Infallible> {
-    for (kind, at) in
-        [("proc", "/proc"), ("sysfs", "/sys"), ("devtmpfs", "/dev"), ("cgroup2", "/sys/fs/cgroup")]
-    {
-        disks::mount(kind, at, kind, c"")?;
+    boot()?;
+    context("the link to the host", network::open_control())?;
+
+    // The threads below use both until the guest ends.
+    let guest: &'static Guest = Box::leak(Box::new(Guest::new(Disk::scratch()?)));
+    let listener = TcpListener::bind(protocol::GUEST)?;
+    let control = context("the shim", TcpStream::connect(protocol::HOST))?;
+    let control: &'static TcpStream = Box::leak(Box::new(control));
+    control.set_nodelay(true)?;
+
+    let sampler = thread::spawn(|| guest.send_samples(control).expect("the shim outlives the guest"));
+    guest.sampler.get_or_init(|| sampler.thread().clone());
+    thread::spawn(|| guest.follow(control).expect("the shim outlives the guest"));
+    thread::spawn(|| guest.keep_disks());
+
+    loop {
+        let Ok((stream, _)) = listener.accept() else { continue };
+        // Without memory for a thread, the host sees its connection end.
+        let _ = thread::Builder::new().spawn(move || guest.serve_and_report(&stream));
+    }
+}
+
+/// Mounts the kernel's file systems, applies the settings and limits, and loads the modules.
+fn boot() -> io::Result<()> {
+    let file_systems =
+        [("proc", "/proc"), ("sysfs", "/sys"), ("devtmpfs", "/dev"), ("cgroup2", "/sys/fs/cgroup")];
+    for (kind, mount_point) in file_systems {
+        disks::mount(kind, mount_point, kind, c"")?;
     }
     for (name, value) in SETTINGS {
         context(name, fs::write(Path::new("/proc/sys").join(name), value))?;
@@ -114,38 +138,19 @@ pub fn run() -> io::Result<Infallible> {
     for (resource, limit) in LIMITS {
         rustix::process::setrlimit(resource, Rlimit { current: limit, maximum: limit })?;
     }
-    let mut modules = fs::read_dir("/modules")?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+
+    let mut modules = Vec::new();
+    for entry in fs::read_dir("/modules")? {
+        modules.push(entry?.path());
+    }
     modules.sort();
     for path in modules {
         context(path.display(), rustix::system::finit_module(File::open(&path)?, c"", 0))?;
         fs::remove_file(path)?;
     }
+
     // Freed memory goes back to the host in pieces from 64 KiB, not 2 MiB. Linux 6.1 resets this when it finds the balloon.
-    fs::write("/sys/module/page_reporting/parameters/page_reporting_order", "4")?;
-    context("the link to the host", network::open_control())?;
-    let (started, commands, written, unanswered, sampler, connections) = <_>::default();
-    let guest =
-        Guest { scratch: Disk::scratch()?, started, commands, written, unanswered, sampler, connections };
-    let guest: &'static Guest = Box::leak(Box::new(guest));
-    let listener = TcpListener::bind(protocol::GUEST)?;
-    let control: &'static TcpStream =
-        Box::leak(Box::new(context("the shim", TcpStream::connect(protocol::HOST))?));
-    control.set_nodelay(true)?;
-    let sampler = thread::spawn(|| guest.send_samples(control).expect("the shim outlives the guest"));
-    guest.sampler.get_or_init(|| sampler.thread().clone());
-    thread::spawn(|| guest.follow(control).expect("the shim outlives the guest"));
-    thread::spawn(|| guest.keep_disks());
-    loop {
-        let Ok((stream, _)) = listener.accept() else { continue };
-        // Without memory for a thread, the host sees its connection end.
-        let _ = thread::Builder::new().spawn(move || {
-            guest.connections.fetch_add(1, Relaxed);
-            if let Err(failure) = guest.serve(&stream) {
-                let _the_host_has_left = protocol::send(&stream, &Reply::Failed(failure));
-            }
-            guest.connections.fetch_sub(1, Relaxed);
-        });
-    }
+    fs::write("/sys/module/page_reporting/parameters/page_reporting_order", "4")
 }
 
 fn request(mut from: &TcpStream) -> io::Result<Request> {
@@ -168,24 +173,48 @@ fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
 }
 
 impl Guest {
+    fn new(scratch: Disk) -> Self {
+        Self {
+            scratch,
+            started: OnceLock::new(),
+            commands: Mutex::default(),
+            written: Mutex::default(),
+            unanswered: Mutex::default(),
+            sampler: OnceLock::new(),
+            connections: AtomicUsize::new(0),
+        }
+    }
+
+    /// Serves one connection of the host, counts it meanwhile, and tells the host of a failure.
+    fn serve_and_report(&self, stream: &TcpStream) {
+        self.connections.fetch_add(1, Relaxed);
+        if let Err(failure) = self.serve(stream) {
+            let _the_host_has_left = protocol::send(stream, &Reply::Failed(failure));
+        }
+        self.connections.fetch_sub(1, Relaxed);
+    }
+
+    fn started_app(&self) -> io::Result<&Started> {
+        self.started.get().ok_or_else(|| io::Error::other("the instance is starting; try again"))
+    }
+
     fn serve(&self, stream: &TcpStream) -> Result<(), Failure> {
         stream.set_nodelay(true)?;
-        let started =
-            || self.started.get().ok_or_else(|| io::Error::other("the instance is starting; try again"));
         let served = match request(stream)? {
             Request::Put(dir) => put(stream, &dir),
             Request::Link { name, target } => {
                 link(&name, &target).and_then(|()| protocol::send(stream, &Reply::Done))
             }
             Request::Start(app, command) => return self.run_app(stream, Box::leak(app), &command),
-            Request::Exec(command) => self.exec(stream, started()?, &command),
+            Request::Exec(command) => self.exec(stream, self.started_app()?, &command),
             Request::Input(name) => {
                 self.feed(stream, &name);
                 Ok(())
             }
-            Request::Connect(to) => connect(stream, started()?, to),
+            Request::Connect(to) => connect(stream, self.started_app()?, to),
             Request::Freeze(volume) => {
-                let disk = started()?.volumes.get(&volume).ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+                let volumes = &self.started_app()?.volumes;
+                let disk = volumes.get(&volume).ok_or(io::Error::from(io::ErrorKind::NotFound))?;
                 freeze(stream, disk)
             }
             Request::Resize(..) | Request::Signal(_) | Request::Tick { .. } => {
@@ -197,33 +226,52 @@ impl Guest {
 
     fn run_app(&self, stream: &TcpStream, app: &'static App, command: &Command) -> Result<(), Failure> {
         disks::mount_root()?;
-        let volumes =
-            app.volumes.iter().enumerate().map(disks::prepare_volume).collect::<Result<Vec<_>, _>>()?;
-        let volumes = app.volumes.iter().map(|volume| volume.id.clone()).zip(volumes).collect();
+        let mut volumes = BTreeMap::new();
+        for (index, volume) in app.volumes.iter().enumerate() {
+            volumes.insert(volume.id.clone(), disks::prepare_volume(index, volume)?);
+        }
+
         let (mut running, tables) = start_app(app, command)?;
         let pid = running.pid;
         let at = Instant::now();
         let process = rustix::process::pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from)?;
         let started = self.started.get_or_init(|| Started { app, pid, process, at, volumes });
         self.register(stream, command, &mut running)?;
-        self.sampler.get().into_iter().for_each(Thread::unpark);
+        if let Some(sampler) = self.sampler.get() {
+            sampler.unpark();
+        }
+
         let mut survivors = Vec::new();
         let code = running.attend(stream, |pid| {
-            let code;
-            (code, survivors) = command::wait_for_app(pid);
+            let (code, names) = command::wait_for_app(pid);
+            survivors = names;
             code
         })?;
-        let last = Sample { survivors, ..self.sample() };
+
+        let last_sample = Sample { survivors, ..self.sample() };
         // QEMU is killed next. A volume that the host has frozen is on its disk already.
-        started.volumes.values().for_each(|disk| _ = disks::freeze(&disk.top));
+        for disk in started.volumes.values() {
+            let _ = disks::freeze(&disk.top);
+        }
+        self.linger(&tables);
+        protocol::send(stream, &Reply::Sample(Box::new(last_sample)))?;
+        Ok(protocol::send(stream, &Reply::Exited(code))?)
+    }
+
+    /// Waits at most [`LINGER`] for the connections of the host and of the app to deliver their rest.
+    fn linger(&self, tcp_tables: &[File; 2]) {
         let ended = Instant::now();
-        let own = 1 + usize::from(lock(&self.commands).values().flatten().count() > 0);
-        let is_busy = || self.connections.load(Relaxed) > own || tables.iter().any(network::is_sending);
-        while is_busy() && ended.elapsed() < LINGER {
+        // The app's own connections stay open: the one that it was started on, and one for input.
+        let has_input = lock(&self.commands).values().any(Option::is_some);
+        let own_connections = 1 + usize::from(has_input);
+        loop {
+            let is_busy = self.connections.load(Relaxed) > own_connections
+                || tcp_tables.iter().any(network::is_sending);
+            if !is_busy || ended.elapsed() >= LINGER {
+                return;
+            }
             thread::sleep(LINGER / 100);
         }
-        protocol::send(stream, &Reply::Sample(Box::new(last)))?;
-        Ok(protocol::send(stream, &Reply::Exited(code))?)
     }
 
     /// Lists a command, and tells the host that it has started.
@@ -237,27 +285,14 @@ impl Guest {
 
     fn exec(&self, stream: &TcpStream, started: &Started, command: &Command) -> io::Result<()> {
         let group = Group::open(command)?;
-        let running = on_own_thread(|| {
-            unshare(UnshareFlags::FS)?;
-            let namespaces = ThreadNameSpaceType::MOUNT
-                | ThreadNameSpaceType::NETWORK
-                | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
-                | ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION
-                | ThreadNameSpaceType::CONTROL_GROUP
-                | ThreadNameSpaceType::PROCESS_ID;
-            rustix::thread::move_into_thread_name_spaces(started.process.as_fd(), namespaces)?;
-            let process = &started.app.process;
-            let program = command.args.first().map_or("", String::as_str);
-            let path = process.env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
-            program_check::check("/".as_ref(), program, &process.cwd, path).map_err(io::Error::other)?;
-            command::start(started.app, command, group)
-        });
+        let running = on_own_thread(|| start_beside_app(started, command, group));
         let ended = running.and_then(|mut running| {
             self.register(stream, command, &mut running)?;
             let code = running.attend(stream, command::wait);
             lock(&self.commands).remove(&command.name);
             code
         });
+
         let sent = match ended {
             Ok(code) => protocol::send(stream, &Reply::Exited(code)),
             Err(error) => match Unrunnable::of(&error) {
@@ -265,14 +300,9 @@ impl Guest {
                 None => Err(error),
             },
         };
-        let group = Path::new(APP_GROUP).join(&command.name);
-        let ended = Instant::now();
-        let is_busy = |error: io::Error| error.kind() == io::ErrorKind::ResourceBusy;
-        while command.is_session
-            && fs::remove_dir(&group).is_err_and(is_busy)
-            && ended.elapsed() < SESSION_TIMEOUT
-        {
-            thread::sleep(SESSION_TIMEOUT / 200);
+
+        if command.is_session {
+            remove_session_group(&command.name);
         }
         sent
     }
@@ -283,15 +313,46 @@ impl Guest {
         // With the socket's own type this is a `splice`, which keeps the pipe locked while it waits for input.
         let copied = io::copy(&mut stream as &mut dyn io::Read, &mut &input.pipe);
         let mut polled = [PollFd::new(&input.connection, PollFlags::RDHUP)];
-        if copied.is_ok() && rustix::event::poll(&mut polled, Some(&Timespec::default())) == Ok(0) {
-            lock(&self.commands).entry(name.to_owned()).and_modify(|own| *own = None);
+        let is_input_whole =
+            copied.is_ok() && rustix::event::poll(&mut polled, Some(&Timespec::default())) == Ok(0);
+        if is_input_whole && let Some(listed_input) = lock(&self.commands).get_mut(name) {
+            *listed_input = None;
         }
         drop(input);
         let _not_wanted = io::copy(&mut stream, &mut io::sink());
     }
 }
 
-/// Also returns the app's [`network::open_tables`].
+/// Moves this thread into the namespaces of the app, checks the program of a command, and starts it.
+fn start_beside_app(started: &Started, command: &Command, group: Group) -> io::Result<Running> {
+    unshare(UnshareFlags::FS)?;
+    let namespaces = ThreadNameSpaceType::MOUNT
+        | ThreadNameSpaceType::NETWORK
+        | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
+        | ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION
+        | ThreadNameSpaceType::CONTROL_GROUP
+        | ThreadNameSpaceType::PROCESS_ID;
+    rustix::thread::move_into_thread_name_spaces(started.process.as_fd(), namespaces)?;
+
+    let process = &started.app.process;
+    let program = command.args.first().map_or("", String::as_str);
+    let path = process.env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
+    program_check::check("/".as_ref(), program, &process.cwd, path).map_err(io::Error::other)?;
+    command::start(started.app, command, group)
+}
+
+/// Removes the control group of a session, as soon as its killed processes have ended.
+fn remove_session_group(name: &str) {
+    let group = Path::new(APP_GROUP).join(name);
+    let ended = Instant::now();
+    while fs::remove_dir(&group).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
+        && ended.elapsed() < SESSION_TIMEOUT
+    {
+        thread::sleep(SESSION_TIMEOUT / 200);
+    }
+}
+
+/// Starts the app in namespaces and a control group of its own. Also returns its [`network::open_tables`].
 fn start_app(app: &'static App, command: &Command) -> io::Result<(Running, [File; 2])> {
     // With `cpu` all threads of the app weigh as much as one of the init, so that a busy guest is not silent.
     fs::write("/sys/fs/cgroup/cgroup.subtree_control", "+cpu +memory +pids")?;
@@ -317,19 +378,22 @@ fn put(stream: &TcpStream, dir: &Path) -> io::Result<()> {
     protocol::send(stream, &Reply::Done)
 }
 
-/// As the agent does for a container: see `config_files/tree.rs` there.
+/// Points the link of a configuration at a new version, and removes all versions but that and the one before. The
+/// agent does the same for a container, in `config_files/tree.rs`.
 fn link(name: &str, target: &str) -> io::Result<()> {
     let dir = Path::new(protocol::CONFIG);
     let prefix = format!(".{name}@");
     let new = dir.join(format!("{prefix}new"));
-    let last = fs::read_link(dir.join(name)).unwrap_or_default();
+    let previous = fs::read_link(dir.join(name)).unwrap_or_default();
     let _it_is_usually_missing = fs::remove_file(&new);
     std::os::unix::fs::symlink(target, &new)?;
     fs::rename(new, dir.join(name))?;
+
     for entry in fs::read_dir(dir)? {
-        let found = entry?.file_name();
-        if found != target && found != last && found.to_string_lossy().starts_with(&prefix) {
-            fs::remove_dir_all(dir.join(found))?;
+        let file_name = entry?.file_name();
+        let is_in_use = file_name == target || file_name == previous;
+        if !is_in_use && file_name.to_string_lossy().starts_with(&prefix) {
+            fs::remove_dir_all(dir.join(file_name))?;
         }
     }
     Ok(())
@@ -355,16 +419,21 @@ fn connect(host: &TcpStream, started: &Started, to: SocketAddr) -> io::Result<()
     }
     app.set_nodelay(true)?;
     protocol::send(host, &Reply::Done)?;
-    let pass = |mut from: &TcpStream, mut to: &TcpStream| {
-        if io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write)).is_err() {
-            // Dissolving a connection resets it at once, and wakes the other thread.
-            [from, to].into_iter().for_each(|stream| _ = rustix::net::connect_unspec(stream));
-        }
-    };
+
     thread::scope(|scope| {
         if thread::Builder::new().spawn_scoped(scope, || pass(host, &app)).is_ok() {
             pass(&app, host);
         }
     });
     Ok(())
+}
+
+/// Copies one direction of a connection to its end. After an error it resets both sides.
+fn pass(mut from: &TcpStream, mut to: &TcpStream) {
+    let passed = io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write));
+    if passed.is_err() {
+        // Dissolving a connection resets it at once, and wakes the other thread.
+        let _ = rustix::net::connect_unspec(from);
+        let _ = rustix::net::connect_unspec(to);
+    }
 }

@@ -29,19 +29,17 @@ const LINKS: [(&str, &str); 5] = [
     ("ptmx", "pts/ptmx"),
 ];
 
+/// A file or directory of the init's root, as a mount that is not attached yet.
+struct BindSource {
+    tree: OwnedFd,
+    is_dir: bool,
+}
+
 /// Makes the app's root that of this thread, which has a mount namespace of its own, and mounts all but `/proc`.
 pub(super) fn enter(mounts: &[Mount]) -> io::Result<()> {
-    let open = |path: &Path| {
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        context(path.display(), rustix::mount::open_tree(CWD, path, flags))
-            .map(|tree| Some((tree, path.is_dir())))
-    };
-    let source = |mount: &Mount| match mount.r#type.as_str() {
-        "bind" => open(&mount.source),
-        "cgroup" => open(APP_GROUP.as_ref()),
-        _ => Ok(None),
-    };
-    let sources = mounts.iter().map(source).collect::<io::Result<Vec<_>>>()?;
+    // The sources are opened while the init's root can still be reached.
+    let sources = mounts.iter().map(open_source).collect::<io::Result<Vec<_>>>()?;
+
     // From here on, links in the image lead where they will for the app.
     std::env::set_current_dir(ROOT)?;
     rustix::mount::mount_move(".", "/")?;
@@ -49,9 +47,26 @@ pub(super) fn enter(mounts: &[Mount]) -> io::Result<()> {
     if fs::create_dir("/tmp").is_ok() {
         fs::set_permissions("/tmp", Permissions::from_mode(0o1777))?;
     }
+
     for (mount, source) in mounts.iter().zip(sources) {
         context(format!("mounting {}", mount.destination.display()), make(mount, source))?;
     }
+    make_devices()
+}
+
+/// Opens what a mount binds; `None` if it is a new file system.
+fn open_source(mount: &Mount) -> io::Result<Option<BindSource>> {
+    let path: &Path = match mount.r#type.as_str() {
+        "bind" => &mount.source,
+        "cgroup" => APP_GROUP.as_ref(),
+        _ => return Ok(None),
+    };
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let tree = context(path.display(), rustix::mount::open_tree(CWD, path, flags))?;
+    Ok(Some(BindSource { tree, is_dir: path.is_dir() }))
+}
+
+fn make_devices() -> io::Result<()> {
     for (name, major, minor) in DEVICES {
         let path = Path::new("/dev").join(name);
         let number = rustix::fs::makedev(major, minor);
@@ -60,12 +75,14 @@ pub(super) fn enter(mounts: &[Mount]) -> io::Result<()> {
             Err(error) => return context(path.display(), Err(error)),
         }
     }
-    LINKS.iter().for_each(|(name, target)| _ = symlink(target, Path::new("/dev").join(name)));
+    for (name, target) in LINKS {
+        let _ = symlink(target, Path::new("/dev").join(name));
+    }
     Ok(())
 }
 
-fn make(mount: &Mount, source: Option<(OwnedFd, bool)>) -> io::Result<()> {
-    let at = &mount.destination;
+fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
+    let target = &mount.destination;
     let mut flags = MountFlags::empty();
     let mut data = Vec::new();
     for option in &mount.options {
@@ -78,38 +95,49 @@ fn make(mount: &Mount, source: Option<(OwnedFd, bool)>) -> io::Result<()> {
             other => data.push(other),
         }
     }
-    let before = fs::metadata(at).ok();
-    match source {
-        Some((_, false)) if at.is_file() && !at.is_symlink() => {}
-        Some((_, false)) => {
-            make_dirs(at.parent().unwrap_or(at))?;
-            let _it_may_be_missing = fs::remove_file(at);
-            File::create(at)?;
-        }
-        _ => make_dirs(at)?,
+
+    let hidden = fs::metadata(target).ok();
+    match &source {
+        Some(source) if !source.is_dir => make_file(target)?,
+        _ => make_dirs(target)?,
     }
-    match (source, mount.r#type.as_str()) {
-        (Some((tree, _)), _) => {
-            let how = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
-            rustix::mount::move_mount(&tree, c"", CWD, at, how)?;
-            Ok(mount_remount(at, MountFlags::BIND | flags, c"")?)
-        }
-        (None, "proc") => Ok(()),
-        (None, kind) => {
-            rustix::mount::mount(&mount.source, at, kind, flags, CString::new(data.join(","))?.as_c_str())?;
-            let keeps_mode = kind == "tmpfs" && !data.iter().any(|option| option.starts_with("mode="));
-            before
-                .filter(|_| keeps_mode)
-                .map_or(Ok(()), |before| fs::set_permissions(at, before.permissions()))
-        }
+
+    if let Some(source) = source {
+        let how = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
+        rustix::mount::move_mount(&source.tree, c"", CWD, target, how)?;
+        return Ok(mount_remount(target, MountFlags::BIND | flags, c"")?);
     }
+    let kind = mount.r#type.as_str();
+    if kind == "proc" {
+        return Ok(());
+    }
+    let options = CString::new(data.join(","))?;
+    rustix::mount::mount(&mount.source, target, kind, flags, options.as_c_str())?;
+
+    // A tmpfs without a mode of its own gets that of the directory which it hides.
+    let keeps_mode = kind == "tmpfs" && !data.iter().any(|option| option.starts_with("mode="));
+    if keeps_mode && let Some(hidden) = hidden {
+        fs::set_permissions(target, hidden.permissions())?;
+    }
+    Ok(())
+}
+
+/// Makes an empty file as a mount point, unless a regular file is there.
+fn make_file(path: &Path) -> io::Result<()> {
+    if path.is_file() && !path.is_symlink() {
+        return Ok(());
+    }
+    make_dirs(path.parent().unwrap_or(path))?;
+    let _it_may_be_missing = fs::remove_file(path);
+    File::create(path)?;
+    Ok(())
 }
 
 /// Makes a directory and its parents, also where a link leads to nothing yet, as `/var/run` may.
 pub(super) fn make_dirs(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        found => return found.map(drop),
+        other => return other.map(drop),
     }
     let parent = path.parent().unwrap_or(path);
     make_dirs(parent)?;

@@ -33,25 +33,28 @@ pub(super) fn open_control() -> io::Result<()> {
 
 /// Moves this thread into a new network namespace, which is set up like that of a container.
 pub(super) fn enter(network: Option<Network>, sysctl: &BTreeMap<String, String>) -> io::Result<()> {
-    let current = || File::open("/proc/thread-self/ns/net");
-    let enter = |file: &File| move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network));
-    let home = current()?;
+    let init_namespace = current_namespace()?;
     super::unshare(UnshareFlags::NEWNET)?;
     for (name, value) in sysctl {
         context(name, fs::write(format!("/proc/sys/{}", name.replace('.', "/")), value))?;
     }
     set_link(LOOPBACK, libc::IFF_UP, &[])?;
+
     let Some(Network { ipv6, ipv4, gateway }) = network else { return Ok(()) };
     // No address of its own making: the host passes only those that it has assigned.
     fs::write("/proc/sys/net/ipv6/conf/default/addr_gen_mode", "1")?;
-    let own = current()?;
-    enter(&home)?;
+
+    // The app's interface is in the init's namespace, and can be moved only from there.
+    let app_namespace = current_namespace()?;
+    enter_namespace(&init_namespace)?;
     let moved = [
-        attribute(libc::IFLA_NET_NS_FD, &own.as_raw_fd().to_ne_bytes()),
+        attribute(libc::IFLA_NET_NS_FD, &app_namespace.as_raw_fd().to_ne_bytes()),
         attribute(libc::IFLA_IFNAME, b"eth0\0"),
     ];
-    set_link(find(protocol::APP_MAC)?.1, 0, &moved.concat())?;
-    enter(&own)?;
+    let (_, index_before_move) = find(protocol::APP_MAC)?;
+    set_link(index_before_move, 0, &moved.concat())?;
+    enter_namespace(&app_namespace)?;
+
     let index = index_of("eth0")?;
     set_link(index, libc::IFF_UP, &[])?;
     add_address(index, ipv6.into(), 128)?;
@@ -60,24 +63,39 @@ pub(super) fn enter(network: Option<Network>, sysctl: &BTreeMap<String, String>)
     add_default_route(index, gateway.into())
 }
 
-/// The tables of TCP sockets in the network namespace of this thread. They can be read after its processes have ended.
+fn current_namespace() -> io::Result<File> {
+    File::open("/proc/thread-self/ns/net")
+}
+
+fn enter_namespace(namespace: &File) -> io::Result<()> {
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+/// Opens the tables of TCP sockets in this thread's network namespace. They can be read after its processes have ended.
 pub(super) fn open_tables() -> io::Result<[File; 2]> {
     Ok([File::open("/proc/thread-self/net/tcp")?, File::open("/proc/thread-self/net/tcp6")?])
 }
 
 /// Whether such a table has a closed connection whose peer lacks data or its end: `FIN_WAIT1`, `LAST_ACK` or `CLOSING`.
 pub(super) fn is_sending(mut table: &File) -> bool {
-    let is_closing = |row: &str| matches!(row.split_ascii_whitespace().nth(3), Some("04" | "09" | "0B"));
     table.rewind().is_ok() && io::read_to_string(table).is_ok_and(|rows| rows.lines().any(is_closing))
 }
 
+fn is_closing(row: &str) -> bool {
+    let state = row.split_ascii_whitespace().nth(3);
+    matches!(state, Some("04" | "09" | "0B"))
+}
+
+/// Returns the name and the index of the interface with this hardware address.
 fn find(mac: &str) -> io::Result<(String, u32)> {
-    let has_it = |link: &fs::DirEntry| {
-        fs::read_to_string(link.path().join("address")).is_ok_and(|it| it.trim() == mac)
-    };
-    let link = fs::read_dir("/sys/class/net")?.flatten().find(has_it).ok_or(io::ErrorKind::NotFound)?;
-    let name = link.file_name().to_string_lossy().into_owned();
-    index_of(&name).map(|index| (name, index))
+    for link in fs::read_dir("/sys/class/net")?.flatten() {
+        if fs::read_to_string(link.path().join("address")).is_ok_and(|address| address.trim() == mac) {
+            let name = link.file_name().to_string_lossy().into_owned();
+            let index = index_of(&name)?;
+            return Ok((name, index));
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
 }
 
 fn index_of(name: &str) -> io::Result<u32> {

@@ -25,19 +25,18 @@ const SCAN_ROUNDS: usize = 50;
 const STEP_SECONDS: f64 = 0.1;
 
 impl Guest {
-    /// The state of the app.
+    /// Measures the state of the app.
     pub(super) fn sample(&self) -> Sample {
         let Some(started) = self.started.get() else { return Sample::default() };
-        let read = |file| fs::read_to_string(Path::new(APP_GROUP).join(file)).unwrap_or_default();
         let pid = started.pid.as_raw_pid();
-        let memory = read("memory.current").trim().parse().unwrap_or(0_u64);
-        let stat = read("memory.stat");
-        let memory = memory.saturating_sub(counter(&stat, "inactive_file"));
+        let charged = read_app_group("memory.current").trim().parse().unwrap_or(0_u64);
+        let stat = read_app_group("memory.stat");
+        let memory = charged.saturating_sub(counter(&stat, "inactive_file"));
+        let reclaimable = counter(&stat, "active_file") + counter(&stat, "slab_reclaimable");
         Sample {
             memory,
-            needed_memory: memory
-                .saturating_sub(counter(&stat, "active_file") + counter(&stat, "slab_reclaimable")),
-            oom_kills: counter(&read("memory.events"), "oom_kill"),
+            needed_memory: memory.saturating_sub(reclaimable),
+            oom_kills: counter(&read_app_group("memory.events"), "oom_kill"),
             scratch: self.scratch.space(),
             written: lock(&self.written).clone(),
             tcp: listeners(pid, "tcp", "0A"),
@@ -66,14 +65,17 @@ impl Guest {
         loop {
             match super::request(from)? {
                 Request::Signal(signal) => {
-                    // SAFETY: a plain system call.
-                    self.started.get().map(|started| unsafe { libc::kill(started.pid.as_raw_pid(), signal) });
+                    if let Some(started) = self.started.get() {
+                        // SAFETY: a plain system call.
+                        unsafe { libc::kill(started.pid.as_raw_pid(), signal) };
+                    }
                 }
                 Request::Tick { now, scratch_limit } => {
                     if let Some(sent) = lock(&self.unanswered).pop_front() {
                         set_clock(now, sent.elapsed())?;
                     }
-                    if std::mem::replace(&mut limit, scratch_limit) != scratch_limit {
+                    if limit != scratch_limit {
+                        limit = scratch_limit;
                         self.scratch.set_limit(scratch_limit)?;
                     }
                 }
@@ -87,9 +89,11 @@ impl Guest {
         let mut sizes = BTreeMap::new();
         for round in 1.. {
             std::thread::sleep(INTERVAL.1);
-            for (id, disk) in self.started.get().iter().flat_map(|started| &started.volumes) {
-                let size = sizes.entry(id).or_default();
-                *size = disk.grow(*size).unwrap_or(*size);
+            if let Some(started) = self.started.get() {
+                for (id, disk) in &started.volumes {
+                    let size = sizes.entry(id).or_default();
+                    *size = disk.grow(*size).unwrap_or(*size);
+                }
             }
             if round % SCAN_ROUNDS == 0 {
                 *lock(&self.written) = scratch::written(disks::UPPER.as_ref());
@@ -98,19 +102,24 @@ impl Guest {
     }
 }
 
-/// The start of the rows with this state in the kernel's tables of sockets; of those with one address, the first.
+/// Reads a file of the app's control group; empty if there is none.
+fn read_app_group(file: &str) -> String {
+    fs::read_to_string(Path::new(APP_GROUP).join(file)).unwrap_or_default()
+}
+
+/// Returns the start of each row with this state in the kernel's tables of sockets. Of rows with the same address, it
+/// keeps the first.
 fn listeners(pid: i32, table: &str, state: &str) -> Vec<String> {
-    let mut found = BTreeMap::new();
-    for file in
-        ["", "6"].into_iter().filter_map(|suffix| File::open(format!("/proc/{pid}/net/{table}{suffix}")).ok())
-    {
+    let mut rows = BTreeMap::new();
+    for suffix in ["", "6"] {
+        let Ok(file) = File::open(format!("/proc/{pid}/net/{table}{suffix}")) else { continue };
         for row in BufReader::new(file).lines().map_while(Result::ok).skip(1) {
             let words: Vec<&str> = row.split_ascii_whitespace().take(5).collect();
             match words[..] {
                 // By port, so that the sockets of clients are the first to be left out.
-                [_, local, _, own, _] if own == state => {
+                [_, local, _, row_state, _] if row_state == state => {
                     let key = local.split_once(':').map(|(ip, port)| format!("{port}{ip}"));
-                    found.entry(key).or_insert_with(|| words.join(" "));
+                    rows.entry(key).or_insert_with(|| words.join(" "));
                 }
                 // Listeners come first, and there may be thousands of connections.
                 _ if table == "tcp" => break,
@@ -118,10 +127,10 @@ fn listeners(pid: i32, table: &str, state: &str) -> Vec<String> {
             }
         }
     }
-    found.into_values().take(SAMPLE_ITEMS).collect()
+    rows.into_values().take(SAMPLE_ITEMS).collect()
 }
 
-/// Keeps the clock at the host's, as NTP does: that had this time at some moment of the last round trip.
+/// Keeps the clock at the host's, as NTP does. The host had the time `host` at some moment of the last round trip.
 fn set_clock(host: Duration, round_trip: Duration) -> io::Result<()> {
     let host = host + round_trip / 2;
     let own = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

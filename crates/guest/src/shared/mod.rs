@@ -45,12 +45,20 @@ fn open_root(root: &Path) -> Result<OwnedFd, Errno> {
 }
 
 fn resolve(root: &OwnedFd, path: &Path, flags: OFlags, how: ResolveFlags) -> Result<OwnedFd, Errno> {
-    let open = || {
-        rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), how | ResolveFlags::IN_ROOT)
-    };
     // The kernel asks for a repetition if anything was renamed or mounted at the same time.
-    let opened = (0..OPEN_ATTEMPTS).map(|_| open()).find(|opened| !matches!(opened, Err(Errno::AGAIN)));
-    opened.unwrap_or(Err(Errno::AGAIN))
+    for _ in 0..OPEN_ATTEMPTS {
+        match rustix::fs::openat2(
+            root,
+            path,
+            flags | OFlags::CLOEXEC,
+            Mode::empty(),
+            how | ResolveFlags::IN_ROOT,
+        ) {
+            Err(Errno::AGAIN) => {}
+            opened => return opened,
+        }
+    }
+    Err(Errno::AGAIN)
 }
 
 /// The number in the line `NAME NUMBER` of a control group's file; 0 if there is none.

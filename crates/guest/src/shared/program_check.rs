@@ -63,16 +63,18 @@ pub fn check(root: &Path, program: &str, cwd: &Path, path: &str) -> Result<(), U
         let Ok(file) = open(root, &cwd.join(&program)) else { return Err(Unrunnable::Missing { program }) };
         file
     } else {
-        let found = path.split(':').filter_map(|dir| open(root, &cwd.join(dir).join(&program)).ok());
-        let mut found: Vec<File> = found.collect();
-        let Some(best) = found.iter().position(is_executable).or((!found.is_empty()).then_some(0)) else {
+        let mut candidates: Vec<File> =
+            path.split(':').filter_map(|dir| open(root, &cwd.join(dir).join(&program)).ok()).collect();
+        if candidates.is_empty() {
             return Err(Unrunnable::NotInPath { program, path: path.to_owned() });
-        };
-        found.swap_remove(best)
+        }
+        let best = candidates.iter().position(is_executable).unwrap_or(0);
+        candidates.swap_remove(best)
     };
     if !is_executable(&file) {
         return Err(Unrunnable::NotExecutable { program });
     }
+
     let mut start = Vec::new();
     // If it cannot be read, the kernel will report the error.
     let _ = (&file).take(4096).read_to_end(&mut start);
@@ -83,7 +85,7 @@ pub fn check(root: &Path, program: &str, cwd: &Path, path: &str) -> Result<(), U
 }
 
 fn is_executable(file: &File) -> bool {
-    file.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
+    file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
 fn script(root: &Path, program: String, line: &[u8]) -> Result<(), Unrunnable> {
@@ -109,49 +111,72 @@ const PROCESSORS: [(u16, &str); 7] = [
 
 /// Checks the header of a 64-bit program in this host's byte order. Others are not checked.
 fn elf(root: &Path, program: String, file: &File, start: &[u8]) -> Result<(), Unrunnable> {
-    let number = |at: usize, bytes: usize| -> Option<u64> {
-        Some(start.get(at..at + bytes)?.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte)))
-    };
-    let processor = |machine: u64| {
-        let known = PROCESSORS.iter().find(|(known, _)| u64::from(*known) == machine);
-        known.map_or_else(|| format!("processor type {machine}"), |(_, name)| (*name).to_owned())
-    };
-    let hosts: &[u64] = if cfg!(target_arch = "x86_64") { &[62, 3] } else { &[183, 40] };
-    let machine = number(18, 2).unwrap_or_default();
-    if !hosts.contains(&machine) && !has_binfmt_handlers() {
+    let host_machines: &[u64] = if cfg!(target_arch = "x86_64") { &[62, 3] } else { &[183, 40] };
+    let machine = number_at(start, 18, 2).unwrap_or_default();
+    if !host_machines.contains(&machine) && !has_binfmt_handlers() {
         let host = if cfg!(target_arch = "x86_64") { "x86-64" } else { "arm64" };
-        return Err(Unrunnable::OtherProcessor { program, built: processor(machine), host: host.into() });
+        return Err(Unrunnable::OtherProcessor {
+            program,
+            built: processor_name(machine),
+            host: host.into(),
+        });
     }
-    let is_wide = start.get(4) == Some(&2);
-    let headers = number(32, 8).zip(number(54, 2)).zip(number(56, 2)).filter(|_| is_wide);
-    let Some(((first, size), count)) = headers else { return Ok(()) };
-    for nth in 0..count.min(64) {
+
+    match missing_loader(root, file, start) {
+        Some(loader) => Err(Unrunnable::NoLoader { program, loader: loader.display().to_string() }),
+        None => Ok(()),
+    }
+}
+
+/// Returns the loader that the program headers of a 64-bit program name, if it is not in the image.
+fn missing_loader(root: &Path, file: &File, start: &[u8]) -> Option<PathBuf> {
+    const LOADER: [u8; 4] = 3_u32.to_le_bytes();
+    let is_64_bit = start.get(4) == Some(&2);
+    if !is_64_bit {
+        return None;
+    }
+    let table_offset = number_at(start, 32, 8)?;
+    let header_size = number_at(start, 54, 2)?;
+    let header_count = number_at(start, 56, 2)?;
+
+    for index in 0..header_count.min(64) {
         let mut header = [0; 56];
-        let at = first.saturating_add(nth * size);
-        if file.read_exact_at(&mut header, at).is_err() {
-            break;
-        }
-        let word = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
-        const LOADER: [u8; 4] = 3_u32.to_le_bytes();
+        let offset = table_offset.saturating_add(index * header_size);
+        file.read_exact_at(&mut header, offset).ok()?;
         if header[..4] != LOADER {
             continue;
         }
-        let mut name = vec![0; word(32).min(4096) as usize];
-        if file.read_exact_at(&mut name, word(8)).is_ok() {
-            let name = String::from_utf8_lossy(&name);
-            let loader = PathBuf::from(name.trim_end_matches('\0'));
+
+        let name_offset = number_at(&header, 8, 8)?;
+        let name_size = number_at(&header, 32, 8)?;
+        let mut name = vec![0; name_size.min(4096) as usize];
+        if file.read_exact_at(&mut name, name_offset).is_ok() {
+            let loader = PathBuf::from(String::from_utf8_lossy(&name).trim_end_matches('\0'));
             if open(root, &loader).is_err() {
-                return Err(Unrunnable::NoLoader { program, loader: loader.display().to_string() });
+                return Some(loader);
             }
         }
     }
-    Ok(())
+    None
+}
+
+/// Reads a little-endian number of `length` bytes.
+fn number_at(bytes: &[u8], offset: usize, length: usize) -> Option<u64> {
+    let field = bytes.get(offset..offset + length)?;
+    Some(field.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+}
+
+fn processor_name(machine: u64) -> String {
+    match PROCESSORS.iter().find(|(number, _)| u64::from(*number) == machine) {
+        Some((_, name)) => (*name).to_owned(),
+        None => format!("processor type {machine}"),
+    }
 }
 
 /// Whether this host can run programs for other processors, for example with `qemu-user`.
 fn has_binfmt_handlers() -> bool {
-    let known = std::fs::read_dir("/proc/sys/fs/binfmt_misc").into_iter().flatten().flatten();
-    known.into_iter().any(|entry| entry.file_name() != "register" && entry.file_name() != "status")
+    let Ok(entries) = std::fs::read_dir("/proc/sys/fs/binfmt_misc") else { return false };
+    entries.flatten().any(|entry| entry.file_name() != "register" && entry.file_name() != "status")
 }
 
 #[cfg(test)]

@@ -22,20 +22,30 @@ pub fn is_init(program: &str) -> bool {
 
 /// Names of the main program of an instance: process 1 or, if that is an init, its first child.
 pub fn of(pid: i32) -> Vec<String> {
-    let file_name = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
-    let program = |pid: i32| {
-        let path = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-        path.to_string_lossy().into_owned()
-    };
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     let first_child = children.split_whitespace().next().and_then(|child| child.parse().ok());
-    let own = program(pid);
-    let main = first_child.filter(|_| is_init(&own) || own == INIT).unwrap_or(pid);
+    let own_program = executable(pid);
+    let has_init = is_init(&own_program) || own_program == INIT;
+    let main = if has_init { first_child.unwrap_or(pid) } else { pid };
+
     let line = std::fs::read(format!("/proc/{main}/cmdline")).unwrap_or_default();
-    let words = line.split(|byte| *byte == 0).take(2).map(|word| String::from_utf8_lossy(word).into_owned());
-    // Some programs write a title over their arguments: "gunicorn: master [shop]".
-    let words = words.map(|word| file_name(word.split([':', ' ']).next().unwrap_or_default()));
-    std::iter::once(file_name(&program(main))).chain(words).collect()
+    let mut names = vec![file_name(&executable(main))];
+    for word in line.split(|byte| *byte == 0).take(2) {
+        // Some programs write a title over their arguments: "gunicorn: master [shop]".
+        let word = String::from_utf8_lossy(word);
+        names.push(file_name(word.split([':', ' ']).next().unwrap_or_default()));
+    }
+    names
+}
+
+/// Returns the path of the program that a process runs; empty if it cannot be read.
+fn executable(pid: i32) -> String {
+    let path = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    path.to_string_lossy().into_owned()
+}
+
+fn file_name(path: &str) -> String {
+    path.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 /// Whether this status of `waitpid` is that of a traced process at a fault. Its tracer must then leave: a fault does not
@@ -49,5 +59,9 @@ pub fn name(pid: i32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (before, after) = stat.rsplit_once(')')?;
     let is_dead = after.trim_start().starts_with(['Z', 'X']);
-    (!is_dead).then(|| before.split_once('(').map_or(before, |(_, name)| name).to_owned())
+    if is_dead {
+        return None;
+    }
+    let name = before.split_once('(').map_or(before, |(_, name)| name);
+    Some(name.to_owned())
 }

@@ -64,7 +64,15 @@ pub struct VolumeRoot<'a> {
     pub owners: Owners,
 }
 
-/// A message for users about an error of the volume at this path.
+/// What the top directory of a volume needs before the program starts.
+enum Change {
+    /// It is empty, and is filled for this owner.
+    Fill(Owner),
+    /// It has content, and gets this owner.
+    SetOwner(Owner),
+}
+
+/// Returns a message for users about an error of the volume at this path.
 pub fn explain(path: &str, error: &io::Error) -> String {
     let why = match error.kind() {
         io::ErrorKind::StorageFull => {
@@ -88,19 +96,22 @@ impl VolumeRoot<'_> {
     }
 
     fn owner_in_image(&self) -> io::Result<Option<Owner>> {
-        let dir =
-            self.content_path().filter(|_| !self.owners.is_user_declared).map(fs::metadata).transpose()?;
-        Ok(dir.map(|dir| Owner::of(&dir)))
+        if self.owners.is_user_declared {
+            return Ok(None);
+        }
+        let Some(dir) = self.content_path() else { return Ok(None) };
+        Ok(Some(Owner::of(&fs::metadata(dir)?)))
     }
 
-    /// Who is to own the files in a directory of it.
+    /// Decides who is to own the files in a directory of the volume.
     pub fn ownership(&self, dir: File, role: Role) -> io::Result<Ownership> {
         let wanted = self.owners.declared.unwrap_or(self.usual_owner()?);
-        let of_image = self.owner_in_image()?.filter(|_| self.owners.declared.is_none());
+        let owner_in_image = self.owner_in_image()?;
+        let of_image = if self.owners.declared.is_none() { owner_in_image } else { None };
         Ok(Ownership { dir, owners: self.owners, wanted, of_image, role })
     }
 
-    /// The same for all of it, if the instance has it to itself.
+    /// Decides who is to own all files of a volume that the instance has to itself.
     pub fn exclusive_ownership(&self) -> io::Result<Ownership> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         self.ownership(rustix::fs::open(self.dir, flags, Mode::empty())?.into(), Role::Only)
@@ -116,55 +127,71 @@ impl VolumeRoot<'_> {
         self.exclusive_ownership()?.settle()?;
         match self.change()? {
             None => Ok(()),
-            Some((Owner { uid, gid }, true)) => {
-                self.fill(self.content_path().as_deref(), uid, gid)?;
+            Some(Change::Fill(owner)) => {
+                self.fill(owner)?;
                 self.exclusive_ownership()?.settle()
             }
-            Some((Owner { uid, gid }, false)) => lchown(self.dir, Some(uid), Some(gid)),
+            Some(Change::SetOwner(Owner { uid, gid })) => lchown(self.dir, Some(uid), Some(gid)),
         }
     }
 
-    /// The owner that it is to get, and whether it is empty.
-    fn change(&self) -> io::Result<Option<(Owner, bool)>> {
-        let found = fs::symlink_metadata(self.dir)?;
-        if !found.is_dir() {
+    fn change(&self) -> io::Result<Option<Change>> {
+        let metadata = fs::symlink_metadata(self.dir)?;
+        if !metadata.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let current = Owner::of(&found);
+
+        let current = Owner::of(&metadata);
         let usual = self.usual_owner()?;
         let is_empty = fs::read_dir(self.dir)?.next().is_none();
-        let owner =
-            self.owners.declared.unwrap_or(if is_empty || current == Owner::ROOT { usual } else { current });
-        Ok((is_empty || owner != current).then_some((owner, is_empty)))
+        let owner = match self.owners.declared {
+            Some(declared) => declared,
+            None if is_empty || current == Owner::ROOT => usual,
+            None => current,
+        };
+
+        if is_empty {
+            Ok(Some(Change::Fill(owner)))
+        } else if owner != current {
+            Ok(Some(Change::SetOwner(owner)))
+        } else {
+            Ok(None)
+        }
     }
 
-    fn fill(&self, content: Option<&Path>, uid: u32, gid: u32) -> io::Result<()> {
+    fn fill(&self, owner: Owner) -> io::Result<()> {
         let new = self.dir.with_file_name(UNFINISHED);
         if new.exists() {
             fs::remove_dir_all(&new)?;
         }
-        let filled = || {
-            fs::create_dir(&new)?;
-            fs::set_permissions(&new, Permissions::from_mode(0o755))?;
-            match (&self.seed, content) {
-                (Some(seed), _) => seed.write(&new, Owner { uid, gid })?,
-                (None, Some(content)) => copy_tree(content, &new)?,
-                (None, None) => {}
-            }
-            // An image may open its directory to the user that its entry point switches to.
-            if let (Some(_), Some(content)) = (&self.seed, content) {
-                fs::set_permissions(&new, fs::metadata(content)?.permissions())?;
-            }
-            lchown(&new, Some(uid), Some(gid))?;
-            let parent = File::open(new.parent().expect("it is in the volume's file system"))?;
-            rustix::fs::syncfs(&parent)?;
-            // This fails unless the directory is still empty.
-            fs::rename(&new, self.dir)?;
-            parent.sync_all()
-        };
-        filled().inspect_err(|_| {
+        let filled = self.fill_and_rename(&new, owner);
+        if filled.is_err() {
             let _retried_next_time = fs::remove_dir_all(&new);
-        })
+        }
+        filled
+    }
+
+    /// Makes the directory `new` with the first content of the volume, and durably puts it in the place of the empty one.
+    fn fill_and_rename(&self, new: &Path, owner: Owner) -> io::Result<()> {
+        fs::create_dir(new)?;
+        fs::set_permissions(new, Permissions::from_mode(0o755))?;
+        let content = self.content_path();
+        if let Some(seed) = &self.seed {
+            seed.write(new, owner)?;
+            // An image may open its directory to the user that its entry point switches to.
+            if let Some(content) = content {
+                fs::set_permissions(new, fs::metadata(content)?.permissions())?;
+            }
+        } else if let Some(content) = content {
+            copy_tree(&content, new)?;
+        }
+        lchown(new, Some(owner.uid), Some(owner.gid))?;
+
+        let parent = File::open(new.parent().expect("it is in the volume's file system"))?;
+        rustix::fs::syncfs(&parent)?;
+        // This fails unless the directory is still empty.
+        fs::rename(new, self.dir)?;
+        parent.sync_all()
     }
 }
 
@@ -177,21 +204,22 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         for entry in fs::read_dir(&from)? {
             let entry = entry?;
             // This does not follow links.
-            let found = entry.metadata()?;
+            let metadata = entry.metadata()?;
+            let inode = (metadata.dev(), metadata.ino());
             let target = to.join(entry.file_name());
-            if found.is_dir() {
+            if metadata.is_dir() {
                 fs::create_dir(&target)?;
                 pending.push((entry.path(), target));
-            } else if found.is_symlink() {
+            } else if metadata.is_symlink() {
                 symlink(fs::read_link(entry.path())?, &target)?;
-                copy_attributes(&found, &target)?;
-            } else if let Some(first) = linked.get(&(found.dev(), found.ino())) {
+                copy_attributes(&metadata, &target)?;
+            } else if let Some(first) = linked.get(&inode) {
                 fs::hard_link(first, &target)?;
-            } else if found.is_file() {
+            } else if metadata.is_file() {
                 io::copy(&mut File::open(entry.path())?, &mut File::create_new(&target)?)?;
-                copy_attributes(&found, &target)?;
-                if found.nlink() > 1 {
-                    linked.insert((found.dev(), found.ino()), target);
+                copy_attributes(&metadata, &target)?;
+                if metadata.nlink() > 1 {
+                    linked.insert(inode, target);
                 }
             }
         }
@@ -200,12 +228,12 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn copy_attributes(of: &Metadata, to: &Path) -> io::Result<()> {
-    lchown(to, Some(of.uid()), Some(of.gid()))?;
-    if !of.is_symlink() {
-        fs::set_permissions(to, Permissions::from_mode(of.mode() & 0o7777))?;
+fn copy_attributes(source: &Metadata, to: &Path) -> io::Result<()> {
+    lchown(to, Some(source.uid()), Some(source.gid()))?;
+    if !source.is_symlink() {
+        fs::set_permissions(to, Permissions::from_mode(source.mode() & 0o7777))?;
     }
-    let time = Timespec { tv_sec: of.mtime(), tv_nsec: of.mtime_nsec() };
+    let time = Timespec { tv_sec: source.mtime(), tv_nsec: source.mtime_nsec() };
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(rustix::fs::utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
