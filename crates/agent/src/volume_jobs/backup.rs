@@ -1,0 +1,265 @@
+//! Backups: a temporary snapshot is copied to the volume's repository, and old backups are removed from it.
+
+use super::{
+    background::progress,
+    database_steps::DatabaseSteps,
+    error::Failed,
+    inherited_backups,
+    repository::{Listing, Repository, WhenGone},
+    retention,
+    schedule::{NOW, remaining},
+    snapshots_and_commands,
+    tasks::finish,
+};
+use crate::volumes::{Record, RecordError, Volume, archive_state};
+use holdfast_agent_host::blocking::blocking;
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    DurationMs,
+    volume::{Backup, Failure, Origin, TaskResult},
+};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// The shortest time between two prunes of a volume's repository, unless [`VOLUME_PRUNE_BATCH`] backups have expired.
+const VOLUME_PRUNE_INTERVAL: DurationMs = DurationMs::from_secs(3600);
+/// So many expired backups are pruned without waiting.
+const VOLUME_PRUNE_BATCH: usize = 16;
+
+/// A backup that was made.
+struct BackupOutcome {
+    backup: Backup,
+    /// From before it was made.
+    listed: Listing,
+    /// Why the `after` command failed.
+    warning: Option<Failed>,
+    repository: Repository,
+}
+
+/// Makes a backup and records how that ended, unless it was cancelled.
+pub(super) async fn run(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    database: &dyn DatabaseSteps,
+    cancel: &CancellationToken,
+) -> Result<(), RecordError> {
+    volume.set_activity(Some("backing up".into()));
+    let outcome = back_up(volume, task, database, cancel).await;
+    if outcome.is_err() && cancel.is_cancelled() {
+        return Ok(());
+    }
+
+    volume.context.jobs.backups.add(outcome.as_ref().err());
+    let BackupOutcome { backup, listed, warning, repository } = match outcome {
+        Ok(outcome) => outcome,
+        Err(error) => return record_failure(volume, task, error).await,
+    };
+    tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, "backed up");
+    let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
+    record_backup(volume, task, backup, listed, warning.clone()).await?;
+
+    // The backup is recorded by now, so a failure to remove old data cannot lose it.
+    if let Some(pruned) = prune(volume, &repository).await
+        && !cancel.is_cancelled()
+    {
+        record_prune(volume, pruned, warning).await?;
+    }
+    if let Err(error) = prune_wal(volume, &repository).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove expired WAL; retrying after the next backup");
+    }
+    if !cancel.is_cancelled() {
+        inherited_backups::prune(volume, cancel).await?;
+    }
+    Ok(())
+}
+
+async fn record_failure(volume: &Arc<Volume>, task: Option<u64>, error: Failed) -> Result<(), RecordError> {
+    tracing::warn!(volume = %volume.id, %error, "backup failed");
+    let result = task.map(|task| (task, TaskResult::Failed(error.text())));
+    finish(volume, result, move |record| {
+        record.jobs.schedule.backup.fail(SystemClock.now());
+        record.jobs.repository.needs_repair |= matches!(error, Failed::Repository(_));
+        record.report.backup_failure = Some(error.report());
+    })
+    .await
+}
+
+/// Adds a new backup to the report, and takes those out that have expired with it.
+async fn record_backup(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    backup: Backup,
+    listed: Listing,
+    warning: Option<Failure>,
+) -> Result<(), RecordError> {
+    let is_manual = task.is_some();
+    let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
+    let policy = volume.plan.borrow().backup.clone();
+    let needed = needed_for_restores(volume);
+    let series = archive_state::current(volume);
+
+    finish(volume, result, move |record| {
+        archive_state::report_end(record, series.as_ref());
+
+        // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
+        let attempts = &mut record.jobs.schedule.backup;
+        match attempts.completed {
+            Some(last_completed) if is_manual => attempts.complete(last_completed),
+            _ => attempts.complete(backup.at),
+        }
+
+        reconcile(record, listed);
+        let report = &mut record.report;
+        let upkeep = &mut record.jobs.repository;
+        upkeep.manual.retain(|id| report.backups.iter().any(|backup| backup.id == *id));
+        if is_manual {
+            upkeep.manual.insert(backup.id.clone());
+        }
+        report.backups.push(backup);
+
+        let expired = retention::expired_backups(&report.backups, policy.as_ref(), &upkeep.manual, &needed);
+        upkeep.expired.extend(expired);
+        report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
+
+        // Otherwise the alert would end with each backup, and begin again with its prune.
+        if !upkeep.has_prune_failed {
+            report.backup_failure = warning;
+        }
+    })
+    .await
+}
+
+/// Removes the expired WAL of a database, once the report no longer promises it.
+async fn prune_wal(volume: &Arc<Volume>, repository: &Repository) -> Result<(), Failed> {
+    let plan = volume.plan.borrow().clone();
+    let record = volume.record();
+    if plan.database.is_none() {
+        return Ok(());
+    }
+    let Some(policy) = plan.backup else { return Ok(()) };
+    let [.., before, newest] = &record.report.backups[..] else { return Ok(()) };
+
+    // By the backup before the newest, so that one pause or one wrong clock expires nothing.
+    let since = before.at.min(newest.at).minus(policy.wal_span());
+    let kept_from = record.report.archive.kept_from.max(Some(since)).min(Some(newest.at));
+    volume.update(move |record| record.report.archive.kept_from = kept_from).await?;
+
+    let open = record.report.archive.open.or(Some(newest.at.as_ms()));
+    repository.call(move |repository| repository.prune_wal(since, open)).await
+}
+
+/// Records which backups were forgotten. `warning` is what remains to be said of the backup if the prune succeeded.
+async fn record_prune(
+    volume: &Arc<Volume>,
+    pruned: Result<Vec<String>, Failed>,
+    warning: Option<Failure>,
+) -> Result<(), RecordError> {
+    let update = volume.update(move |record| {
+        let upkeep = &mut record.jobs.repository;
+        upkeep.has_prune_failed = pruned.is_err();
+        match pruned {
+            Ok(forgotten) => {
+                upkeep.expired.retain(|id| !forgotten.contains(id));
+                upkeep.pruned = Some(SystemClock.now());
+                record.report.backup_failure = warning;
+            }
+            Err(error) => {
+                upkeep.needs_repair |= matches!(error, Failed::Repository(_));
+                let failure =
+                    Failed::from(format!("the backup was made, but removing old ones failed: {error}"));
+                record.report.backup_failure = Some(failure.report());
+            }
+        }
+    });
+    update.await
+}
+
+/// Compares the report with what the repository has.
+pub(super) fn reconcile(record: &mut Record, mut listed: Listing) {
+    let expired = &mut record.jobs.repository.expired;
+    expired.retain(|id| listed.backups.iter().any(|backup| backup.id == *id));
+    listed.backups.retain(|backup| !expired.contains(&backup.id));
+    record.report.backups = retention::reconcile(&record.report.backups, listed);
+}
+
+async fn back_up(
+    volume: &Arc<Volume>,
+    task: Option<u64>,
+    database: &dyn DatabaseSteps,
+    cancel: &CancellationToken,
+) -> Result<BackupOutcome, Failed> {
+    // The repository is opened first, so that the app is not disturbed for a store that cannot be used.
+    let when_gone = if task.is_some() { WhenGone::StartAgain } else { WhenGone::Fail };
+    let repository = Repository::open_to_write(volume, when_gone, cancel).await?;
+    if volume.record().jobs.repository.needs_repair {
+        volume.set_activity(Some("repairing the repository".into()));
+        let damaged = repository.call(holdfast_restic::Repository::repair).await?;
+        tracing::warn!(volume = %volume.id, damaged, "removed damaged files from the repository");
+        volume.update(|record| record.jobs.repository.needs_repair = false).await?;
+    }
+
+    // It is listed before the upload, so that nothing can fail between the upload and its record.
+    let listed = repository.list().await?;
+    let series = archive_state::for_backup(volume, repository.url()).await?;
+    let snapshot = snapshots_and_commands::take_for_backup(volume, database).await?;
+    let wal = series.map(|series| series.start_of_backup(SystemClock.now().plus(DurationMs::from_ms(1))));
+
+    let own = Arc::clone(volume);
+    let plan = volume.plan.borrow().clone();
+    let at = snapshot.taken.at;
+    let upload = repository.call(move |repository| {
+        let image = &own.context.pool.snapshot_path(own.id, holdfast_pool::Snapshot::Backup);
+        let source = holdfast_restic::Source {
+            image,
+            is_guest_written: holdfast_pool::is_marked(image),
+            cluster: &own.cluster(),
+            volume: own.id,
+            label: &plan.label,
+            at,
+            wal,
+            rate: plan.backup.and_then(|policy| policy.rate),
+        };
+        repository.back_up(&source, &progress(&own, "backing up"))
+    });
+    let backup = upload.await;
+
+    // The snapshot is removed also if the upload has failed.
+    let own = Arc::clone(volume);
+    let removed = blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Backup));
+    if let Err(error) = removed.await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
+    }
+    Ok(BackupOutcome { backup: backup?, listed, warning: snapshot.after, repository })
+}
+
+/// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.
+async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<Vec<String>, Failed>> {
+    let upkeep = volume.record().jobs.repository.clone();
+    let needed = needed_for_restores(volume);
+    let mut forget = upkeep.expired;
+    forget.retain(|id| !needed.iter().any(|prefix| id.starts_with(prefix)));
+
+    let has_interval_passed =
+        upkeep.pruned.is_none_or(|last| remaining(last, VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
+    let smallest_batch = if has_interval_passed { 1 } else { VOLUME_PRUNE_BATCH };
+    let is_due = forget.len() >= smallest_batch;
+    if !is_due && !upkeep.has_prune_failed {
+        return None;
+    }
+
+    volume.set_activity(Some("removing old backups".into()));
+    Some(repository.call(move |repository| repository.prune(&forget).map(|()| forget)).await)
+}
+
+/// The ids, or their beginnings, of backups that volumes of this node are still to be made from.
+fn needed_for_restores(volume: &Volume) -> Vec<String> {
+    let Some(plan) = volume.context.plans.borrow().clone() else { return Vec::new() };
+
+    let mut ids = Vec::new();
+    for planned in plan.volumes.values() {
+        if let Some(Origin::Backup { id, .. }) = &planned.origin {
+            ids.push(id.clone());
+        }
+    }
+    ids
+}
