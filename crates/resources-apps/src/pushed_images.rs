@@ -318,7 +318,8 @@ fn check_range(headers: &HeaderMap, length: u64) -> Result<()> {
 pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawRequest) -> Result<Response> {
     let RegistryRequest { http, caller, repository, .. } = &call;
     let digest = digest_of(&body);
-    let references = References::parse(&body).map_err(|why| refused(Code::ImageInvalid, why))?;
+    let references =
+        References::parse(&body).map_err(|error| refused(Code::ImageInvalid, error.to_string()))?;
 
     // The reference is a digest or a tag. A build may not move a tag.
     let reference = &call.path["reference"];

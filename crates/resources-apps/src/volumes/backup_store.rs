@@ -64,7 +64,8 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
     let Some(store) = open(&read.http, &read.state, org).await? else {
         return Err(missing("the backup store").with_hint("holdfast volumes store set URL"));
     };
-    let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why))?;
+    let all =
+        catalog::repositories(&store).await.map_err(|error| refused(Code::Conflict, error.to_string()))?;
 
     let limit = read.query.limit.map_or(LISTED_REPOSITORIES, |limit| limit.min(LISTED_REPOSITORIES));
     let query = PageQuery { limit: Some(limit), ..read.query.clone() };

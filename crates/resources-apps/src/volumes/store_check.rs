@@ -84,7 +84,7 @@ pub(super) async fn run(
     let is_new_url = old.is_none_or(|old| old.url != new.url);
     let volume_store = if org.is_some() { store.clone() } else { store.of_volumes() };
     if org.is_none() {
-        catalog::create_folder(&volume_store).await.map_err(|why| invalid("url", why))?;
+        catalog::create_folder(&volume_store).await.map_err(|error| invalid("url", error.to_string()))?;
         if is_new_url {
             warnings.extend(other_logs(http, &store, deadline).await?);
         }
@@ -93,8 +93,8 @@ pub(super) async fn run(
     // If the time runs out, the test goes on with the repositories that were read so far.
     let state = http.core.state();
     let mut foreign = ForeignBackups::default();
-    if let Ok(Err(why)) = timeout_at(deadline, foreign.read(&state, &volume_store)).await {
-        return Err(invalid("url", why));
+    if let Ok(Err(error)) = timeout_at(deadline, foreign.read(&state, &volume_store)).await {
+        return Err(invalid("url", error.to_string()));
     }
 
     // A new password for a store that has this cluster's own repositories is a rotation, and need not open the others.
@@ -138,7 +138,7 @@ fn store_of_node(store: &Store, org: Option<OrgId>, node: NodeId) -> Store {
 async fn probe(http: &Http, store: &Store, deadline: Instant) -> Result<Deletion> {
     match timeout_at(deadline, catalog::probe(store, http.core.random().u128())).await {
         Ok(Ok(deletion)) => Ok(deletion),
-        Ok(Err(why)) => Err(invalid("url", why)),
+        Ok(Err(error)) => Err(invalid("url", error.to_string())),
         Err(_) => Err(invalid("url", format!("cannot use {}: no answer within {CHECK_TIMEOUT}", store.url))),
     }
 }
@@ -163,7 +163,7 @@ struct ForeignRepository {
 }
 
 impl ForeignBackups {
-    async fn read(&mut self, state: &State, store: &Store) -> std::result::Result<(), String> {
+    async fn read(&mut self, state: &State, store: &Store) -> std::result::Result<(), catalog::CatalogError> {
         let mut repositories = catalog::repositories(store).await?;
         self.has_own = repositories.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
         repositories.retain(|(name, _)| state.volumes.get(name.volume).is_none());
@@ -191,9 +191,9 @@ impl ForeignBackups {
 
 /// Refuses a store whose backups of other logs all have another key, and warns of those with this key.
 async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Option<String>> {
-    let key = catalog::key_of(store).map_err(|why| invalid("password", why))?.id().to_string();
+    let key = catalog::key_of(store).map_err(|error| invalid("password", error.to_string()))?.id().to_string();
     let Ok(listing) = timeout_at(deadline, catalog::logs(store)).await else { return Ok(None) };
-    let mut logs = listing.map_err(|why| invalid("url", why))?;
+    let mut logs = listing.map_err(|error| invalid("url", error.to_string()))?;
 
     let own_cluster = http.core.cluster_id();
     logs.retain(|(cluster, _)| *cluster != own_cluster);

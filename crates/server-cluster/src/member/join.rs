@@ -468,9 +468,11 @@ impl Cluster {
 
         // Only a voter gets the master keys.
         let master_keys = match core.keyring() {
-            Ok(keyring) if body.votes => keyring
-                .for_joiner(offer.master_keys.as_deref())
-                .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?,
+            Ok(keyring) if body.votes => {
+                keyring.for_joiner(offer.master_keys.as_deref()).map_err(|error| {
+                    AdmissionError::Refused(JoinRefusal::MasterKey { detail: error.to_string() })
+                })?
+            }
             _ => None,
         };
 

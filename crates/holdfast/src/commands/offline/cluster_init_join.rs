@@ -113,7 +113,7 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
     settings.failover = args.failover.unwrap_or(settings.failover);
     settings.election_ms = args.election_ms.unwrap_or(settings.election_ms);
     settings.postgres = args.standby.apply(args.database.target(settings.postgres.take())?)?;
-    settings.check().map_err(|why| Failure::usage(why, "holdfast cluster init --help"))?;
+    settings.check().map_err(|error| Failure::usage(error.to_string(), "holdfast cluster init --help"))?;
 
     let org = DEFAULT_ORG.parse().expect("a valid name");
     let server = holdfast_server::init(&data_dir, org, &settings, args.master_key.source())
@@ -189,7 +189,7 @@ fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
         settings.api = address.map_err(|why| Failure::usage(format!("--api {api}: {why}"), next))?.url;
     }
 
-    settings.check().map_err(|why| Failure::usage(why, "holdfast cluster --help"))?;
+    settings.check().map_err(|error| Failure::usage(error.to_string(), "holdfast cluster --help"))?;
     Ok(settings)
 }
 
