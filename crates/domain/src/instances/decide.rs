@@ -232,9 +232,11 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
     let is_unique =
         state.is_unique(instance) || State::declares_unique(state.release_of(target), &instance.process);
     let stops_first = is_unique || state.strategy(env) == Strategy::Recreate;
-    let is_being_replaced = target.is_none_or(|target| !stays(state, id, instance, target));
-    if stops_first && is_being_replaced {
-        return Ok(());
+    if stops_first {
+        let is_being_replaced = target.is_none_or(|target| !stays(state, id, instance, target));
+        if is_being_replaced {
+            return Ok(());
+        }
     }
 
     // A process that the target release no longer declares needs no instances.

@@ -47,11 +47,15 @@ impl Manifest {
         }
 
         for (_, mount_path) in self.mounts_of(name) {
+            if !Volume::overlap(mount_path, &file.path) {
+                continue;
+            }
+
             // A file in a folder that fills a volume is not mounted. It is copied into the empty volume.
             let folder = process.folders.iter().find(|folder| folder.path == mount_path);
             let is_copied =
                 folder.is_some_and(|folder| folder.source.is_none() && folder.below(&file.path).is_some());
-            if Volume::overlap(mount_path, &file.path) && !is_copied {
+            if !is_copied {
                 return Some(format!(
                     "a volume is at {mount_path}, and a file cannot be in one; choose a path beside it"
                 ));
