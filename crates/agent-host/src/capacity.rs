@@ -4,10 +4,10 @@ use holdfast_types::{ByteSize, MilliCpu, plan::Capacity};
 
 /// The processors, and the memory that the system and Holdfast do not need.
 pub fn capacity() -> Capacity {
-    let known = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Capacity {
-        memory: available(meminfo_bytes(&known, "MemTotal:")),
+        memory: available(meminfo_bytes(&meminfo, "MemTotal:")),
         cpu: MilliCpu::new(u32::try_from(cores).unwrap_or(u32::MAX / 1000).saturating_mul(1000)),
     }
 }

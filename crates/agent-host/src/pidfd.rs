@@ -21,8 +21,8 @@ impl Process {
     /// # Errors
     /// It has ended.
     pub fn hold(pid: i32) -> io::Result<Self> {
-        let known = Pid::from_raw(pid).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-        let handle = rustix::process::pidfd_open(known, PidfdFlags::NONBLOCK)?;
+        let valid_pid = Pid::from_raw(pid).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
+        let handle = rustix::process::pidfd_open(valid_pid, PidfdFlags::NONBLOCK)?;
         Ok(Self { pid, ..Self::from_pidfd(handle)? })
     }
 

@@ -74,8 +74,9 @@ impl IdMap {
 
     /// The host's id for an id of the container. An id that the map lacks counts as root.
     pub fn on_host(&self, id: u32) -> u32 {
-        let extent = self.extents().find(|it| (it.inside..it.inside + it.count).contains(&id));
-        extent.map_or(self.first, |it| it.outside + (id - it.inside))
+        let extent =
+            self.extents().find(|extent| (extent.inside..extent.inside + extent.count).contains(&id));
+        extent.map_or(self.first, |extent| extent.outside + (id - extent.inside))
     }
 
     /// Its lines, in ascending order.
@@ -86,7 +87,9 @@ impl IdMap {
     }
 
     fn text(&self) -> String {
-        self.extents().map(|it| format!("{} {} {}\n", it.inside, it.outside, it.count)).collect()
+        self.extents()
+            .map(|extent| format!("{} {} {}\n", extent.inside, extent.outside, extent.count))
+            .collect()
     }
 }
 

@@ -326,16 +326,25 @@ impl Status {
             volumes,
             ..
         } = &mut status.sample;
-        let spaces = volumes.values_mut().chain([scratch]).flat_map(|it| [&mut it.used, &mut it.free]);
-        spaces
-            .chain([memory, needed_memory, oom_kills, &mut written.0])
-            .for_each(|it| *it = NUMBER_MAX.min(*it));
-        let mut lists = [tcp, udp, programs, survivors];
-        lists.iter_mut().for_each(|list| list.truncate(SAMPLE_ITEMS));
-        let failure = status.failure.as_mut().map(|failure| &mut failure.text);
-        for text in lists.into_iter().flatten().chain(failure).chain([&mut written.1]) {
-            *text = shorten(text);
+
+        for number in [memory, needed_memory, oom_kills, &mut written.0] {
+            *number = NUMBER_MAX.min(*number);
         }
+        for space in volumes.values_mut().chain([scratch]) {
+            space.used = NUMBER_MAX.min(space.used);
+            space.free = NUMBER_MAX.min(space.free);
+        }
+
+        for list in [tcp, udp, programs, survivors] {
+            list.truncate(SAMPLE_ITEMS);
+            for text in list {
+                *text = shorten(text);
+            }
+        }
+        if let Some(failure) = &mut status.failure {
+            failure.text = shorten(&failure.text);
+        }
+        written.1 = shorten(&written.1);
         Some(status)
     }
 }
@@ -356,7 +365,7 @@ impl Reply {
 }
 
 fn shorten(text: &str) -> String {
-    text.chars().filter(|it| !it.is_control()).take(TEXT_CHARS).collect()
+    text.chars().filter(|character| !character.is_control()).take(TEXT_CHARS).collect()
 }
 
 fn invalid(what: impl std::fmt::Display) -> io::Error {

@@ -16,8 +16,10 @@ pub const GUEST_OWNER: u32 = 65534;
 
 /// Whether the file of an image or of a snapshot has the mark. True also if that cannot be found out.
 pub fn is_marked(image: &Path) -> bool {
-    fs::metadata(image)
-        .map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |found| found.uid() == GUEST_OWNER)
+    match fs::metadata(image) {
+        Ok(metadata) => metadata.uid() == GUEST_OWNER,
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
 }
 
 /// Marks an image that is being filled from the backup of a marked one.

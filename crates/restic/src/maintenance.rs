@@ -63,13 +63,16 @@ impl Repository {
     pub fn repair(&self) -> Result<usize> {
         let lock = Lock::take(&self.objects, &self.key, Mode::Exclusive)?;
         let snapshots = self.snapshots("")?;
-        let snapshots: Vec<_> = snapshots.iter().filter(|(_, file)| file.is_none()).collect();
-        for (id, _) in &snapshots {
+        let unreadable: Vec<_> = snapshots.iter().filter(|(_, file)| file.is_none()).collect();
+        for (id, _) in &unreadable {
             self.set_aside(Kind::Snapshot, id)?;
         }
-        let first = self.index()?;
-        let known = snapshots.len() + first.cut.len() + first.unreadable.len();
-        drop(first);
+
+        // An exact index no longer lists the cut packs and unreadable index files, so they are counted first.
+        let old_index = self.index()?;
+        let set_aside_count = unreadable.len() + old_index.cut.len() + old_index.unreadable.len();
+        drop(old_index);
+
         let index = self.exact_index(&lock)?;
         let packs: Vec<_> = index.packs.iter().enumerate().collect();
         let damaged = parallel(&packs, |(): &mut (), (number, id)| {
@@ -83,7 +86,7 @@ impl Repository {
         if !damaged.is_empty() {
             self.reindex(&lock, &damaged, &[])?;
         }
-        Ok(known + damaged.len())
+        Ok(set_aside_count + damaged.len())
     }
 
     /// The index, after packs of an interrupted backup were added to it and lost ones were removed.

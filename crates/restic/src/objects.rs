@@ -160,21 +160,24 @@ impl Objects {
         self.call(&kind.name(id), |store, name| async move { Ok(store.head(&name).await?.size) })
     }
 
-    /// A whole file as it is.
+    /// Reads a whole file, without checking its hash.
     pub(crate) fn get_unchecked(&self, kind: Kind, id: &Id) -> Result<Bytes> {
         let name = kind.name(id);
-        let found = self.call(&name, |store, name| async move {
-            let found = store.get(&name).await?;
-            if found.meta.size > VOLUME_BACKUP_FILE_BYTES {
+        let download = self.call(&name, |store, name| async move {
+            let object = store.get(&name).await?;
+            if object.meta.size > VOLUME_BACKUP_FILE_BYTES {
                 return Ok(None);
             }
-            found.bytes().await.map(Some)
+            object.bytes().await.map(Some)
         })?;
-        let found = found.ok_or_else(|| self.damaged(format!("{name} is missing")))?;
-        found.ok_or_else(|| self.damaged(format!("{name} is too large")))
+        match download {
+            Some(Some(bytes)) => Ok(bytes),
+            Some(None) => Err(self.damaged(format!("{name} is too large"))),
+            None => Err(self.damaged(format!("{name} is missing"))),
+        }
     }
 
-    /// A whole file, checked against the hash that is its name.
+    /// Reads a whole file, and checks it against the hash that is its name.
     pub(crate) fn get(&self, kind: Kind, id: &Id) -> Result<Bytes> {
         let bytes = self.get_unchecked(kind, id)?;
         if kind == Kind::Config || hash(&bytes) == *id {
@@ -184,13 +187,14 @@ impl Objects {
         }
     }
 
-    /// A part of a file.
+    /// Reads a part of a file.
     pub(crate) fn get_range(&self, kind: Kind, id: &Id, range: Range<u64>) -> Result<Bytes> {
         let name = kind.name(id);
         let length = range.end - range.start;
-        let found = self.call(&name, |store, name| async move { store.get_range(&name, range).await })?;
-        let found = found.filter(|bytes| bytes.len() as u64 == length);
-        found.ok_or_else(|| self.damaged(format!("{name} is missing or too short")))
+        match self.call(&name, |store, name| async move { store.get_range(&name, range).await })? {
+            Some(bytes) if bytes.len() as u64 == length => Ok(bytes),
+            _ => Err(self.damaged(format!("{name} is missing or too short"))),
+        }
     }
 
     /// Writes a whole file durably, or nothing.
@@ -204,7 +208,9 @@ impl Objects {
     pub(crate) fn add(&self, kind: Kind, bytes: Vec<u8>) -> Result<Id> {
         let id = hash(&bytes);
         self.put(kind, &id, bytes)?;
-        guard(&self.known).extend((kind == Kind::Snapshot).then_some(id));
+        if kind == Kind::Snapshot {
+            guard(&self.known).insert(id);
+        }
         Ok(id)
     }
 
@@ -213,7 +219,7 @@ impl Objects {
         self.call(&kind.name(id), |store, name| async move { store.delete(&name).await }).map(drop)
     }
 
-    /// The same, but returns `false` if the store forbids it.
+    /// Removes a file as [`Self::remove`] does, but returns `false` if the store forbids it.
     pub(crate) fn try_remove(&self, kind: Kind, id: &Id) -> Result<bool> {
         let removed = self.call(&kind.name(id), |store, name| async move {
             match store.delete(&name).await {
@@ -232,9 +238,10 @@ impl Objects {
         if kind != Kind::Snapshot {
             return self.list_unchecked(kind);
         }
-        let known = guard(&self.known).clone();
+
+        let expected = guard(&self.known).clone();
         let listed = self.list_unchecked(kind)?;
-        for id in known.iter().filter(|id| !listed.contains_key(*id)) {
+        for id in expected.iter().filter(|id| !listed.contains_key(*id)) {
             if self.size(kind, id)?.is_some() {
                 let why =
                     format!("its listing is incomplete: it has {}, and does not list it", kind.name(id));

@@ -58,8 +58,11 @@ impl AgentState {
         let Some(plan) = self.plan.borrow().clone() else { return gauges };
         let asleep = self.shared.sleepers.asleep();
         gauges.pool = ByteSize::from_bytes(plan.sleep.parts.values().map(|part| part.bytes()).sum());
-        for spec in
-            plan.instances.values().map(|it| &it.spec).filter(|it| plan.sleep.envs.contains_key(&it.env_id))
+        for spec in plan
+            .instances
+            .values()
+            .map(|instance| &instance.spec)
+            .filter(|spec| plan.sleep.envs.contains_key(&spec.env_id))
         {
             gauges.is_asleep.insert(
                 [&spec.org, &spec.app, &spec.env].map(Clone::clone),

@@ -112,7 +112,7 @@ pub(super) async fn drain(volume: &Arc<Volume>) {
             record.report.archive.failure.get_or_insert(why.to_owned());
             archive_state::report_end(record, series.as_ref());
         }
-        if record.report.archive.open == series.as_ref().map(|it| it.id) {
+        if record.report.archive.open == series.as_ref().map(|series| series.id) {
             record.jobs.series = series;
         }
     });
@@ -131,17 +131,21 @@ async fn report_lag(volume: &Arc<Volume>, last_error: &Mutex<Option<String>>) {
         if !volume.is_writer_ready() || !is_wanted {
             runs_since = now;
         }
+
         let archived = volume.jobs.database.borrow().archived.map_or(Timestamp::ZERO, |(_, end)| end.at);
-        let known = volume.record().report.archive.failure.clone();
-        let failure = match now.since(archived.max(runs_since)) > LAG_MAX {
-            // The text of an error may differ each time, and each change is an event.
-            true if known.as_deref().is_none_or(|it| it == SLOW_STORE) => {
-                last_error.lock().clone().or(Some(SLOW_STORE.to_owned()))
-            }
-            false if archived > runs_since || !is_wanted => None,
-            _ => continue,
+        let reported = volume.record().report.archive.failure.clone();
+        let is_behind = now.since(archived.max(runs_since)) > LAG_MAX;
+        // The text of an error may differ each time, and each change is an event.
+        let has_reported_error = reported.as_deref().is_some_and(|text| text != SLOW_STORE);
+        let failure = if is_behind && !has_reported_error {
+            last_error.lock().clone().or(Some(SLOW_STORE.to_owned()))
+        } else if !is_behind && (archived > runs_since || !is_wanted) {
+            None
+        } else {
+            continue;
         };
-        if failure != known {
+
+        if failure != reported {
             // After a crash, this end tells whether a snapshot is newer than the archive.
             let series = archive_state::current(volume);
             let saved = volume.update(move |record| {
@@ -199,7 +203,7 @@ impl Archiver<'_> {
 
         let series = archive_state::current(volume);
         let at = SystemClock.now();
-        let sample = client.sample(series.as_ref().map(|it| it.id)).await?;
+        let sample = client.sample(series.as_ref().map(|series| series.id)).await?;
         volume.jobs.database.send_modify(|usage| usage.connections = Some(sample.connections));
         let archived = self.archive(&mut client, series, &sample, at).await;
 
@@ -249,7 +253,7 @@ impl Archiver<'_> {
         let volume = self.volume;
         let written = SystemClock.now().plus(DurationMs::from_ms(1));
         if sample.has_old_slots {
-            client.drop_old_slots(series.as_ref().map(|it| it.id)).await?;
+            client.drop_old_slots(series.as_ref().map(|series| series.id)).await?;
         }
 
         let is_wanted = volume.plan.borrow().backup.is_some();
@@ -318,7 +322,9 @@ impl Archiver<'_> {
 
     /// Takes the repository. After an error it is opened again, and gets the whole segment again, since it may be a new one.
     async fn open(&mut self) -> Result<Repository, Failed> {
-        if let Some(repository) = self.repository.take().filter(|it| it.is_current(self.volume)) {
+        if let Some(repository) =
+            self.repository.take().filter(|repository| repository.is_current(self.volume))
+        {
             return Ok(repository);
         }
         self.last = None;

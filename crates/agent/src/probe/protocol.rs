@@ -130,7 +130,10 @@ pub(crate) fn mismatch(host: &str, port: u16, needed: Protocol, found: Option<Pr
         (_, Some(HTTP2)) => "set mode = \"http\" on the route and protocol = \"h2c\" on the port",
         (_, _) => "enable TLS in the app, or give the route a dedicated port (mode = \"tcp\")",
     };
-    let found = found.map_or("does not speak it".to_owned(), |found| format!("speaks {found}"));
+    let found = match found {
+        Some(protocol) => format!("speaks {protocol}"),
+        None => "does not speak it".to_owned(),
+    };
     format!(
         "the route {host} needs {needed} at port {port}, and the app {found}: its clients get no answer; {advice}"
     )

@@ -11,7 +11,10 @@ use tokio_util::sync::CancellationToken;
 pub(super) async fn prune(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<(), RecordError> {
     let all = store::get(volume).await.map(|access| access.earlier).unwrap_or_default();
     let mut forgotten = Vec::new();
-    for EarlierRepository { url, expired, .. } in all.into_iter().filter(|it| !it.expired.is_empty()) {
+    for EarlierRepository { url, expired, .. } in all {
+        if expired.is_empty() {
+            continue;
+        }
         match forget(volume, &url, expired, cancel).await {
             Ok(ids) => forgotten.extend(ids),
             Err(error) => {

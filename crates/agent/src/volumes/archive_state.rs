@@ -40,7 +40,7 @@ pub(crate) async fn begin(volume: &Arc<Volume>, series: Series) -> Result<(), Re
 /// Puts the end of the open series into the report.
 pub(crate) fn report_end(record: &mut Record, series: Option<&Series>) {
     let archive = &mut record.report.archive;
-    if let Some(series) = series.filter(|it| archive.open == Some(it.id)) {
+    if let Some(series) = series.filter(|series| archive.open == Some(series.id)) {
         archive.ends.insert(series.id, series.end);
         record.jobs.series = Some(series.clone());
     }

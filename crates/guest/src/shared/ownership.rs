@@ -111,7 +111,7 @@ impl Ownership {
     }
 
     fn current(&self) -> io::Result<Owner> {
-        self.dir.metadata().map(|found| Owner::of(&found))
+        self.dir.metadata().map(|metadata| Owner::of(&metadata))
     }
 
     fn read(&self, name: &str) -> Option<Owner> {
@@ -144,13 +144,13 @@ fn pass_below(top: &File, from: Owner, to: Owner) -> io::Result<()> {
             Err(Errno::NOENT) => continue,
             file => file?,
         };
-        let found = fs::fstat(&file)?;
-        if found.st_uid == from.uid {
-            let group = (found.st_gid == from.gid).then(|| Gid::from_raw(to.gid));
+        let stat = fs::fstat(&file)?;
+        if stat.st_uid == from.uid {
+            let group = (stat.st_gid == from.gid).then(|| Gid::from_raw(to.gid));
             let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
             fs::chownat(&file, c"", Some(Uid::from_raw(to.uid)), group, flags)?;
         }
-        if FileType::from_raw_mode(found.st_mode) == FileType::Directory && open.len() < DEPTH_MAX {
+        if FileType::from_raw_mode(stat.st_mode) == FileType::Directory && open.len() < DEPTH_MAX {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
             open.push(Dir::new(fs::openat(&file, c".", flags, Mode::empty())?)?);
         }

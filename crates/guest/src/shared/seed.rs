@@ -59,14 +59,14 @@ impl Seed {
 fn give(top: &Path, owner: Owner) -> io::Result<()> {
     let mut pending = vec![top.to_owned()];
     while let Some(path) = pending.pop() {
-        let found = fs::symlink_metadata(&path)?;
+        let metadata = fs::symlink_metadata(&path)?;
         lchown(&path, Some(owner.uid), Some(owner.gid))?;
-        if found.is_symlink() {
+        if metadata.is_symlink() {
             continue;
         }
-        let mode = if found.is_dir() || found.mode() & 0o100 != 0 { 0o755 } else { 0o644 };
+        let mode = if metadata.is_dir() || metadata.mode() & 0o100 != 0 { 0o755 } else { 0o644 };
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
-        if found.is_dir() {
+        if metadata.is_dir() {
             for entry in fs::read_dir(&path)? {
                 pending.push(entry?.path());
             }
