@@ -314,9 +314,12 @@ pub fn difference(view: &ChangeView) -> Vec<String> {
     view.edits.iter().flat_map(|row| three_way(&view.change, row)).collect()
 }
 
-/// Shows how a change affects one key, and warns if another version was published since it was drafted.
+/// Returns the lines that show how `change` affects the key of `row`.
+///
+/// They end with a warning if another version of the key was published after the change was drafted.
 fn three_way(change: &ChangeRow, row: &ThreeWayRow) -> Vec<String> {
-    // A published change is compared with its base: the current value is already its result, or that of a later one.
+    // A draft is compared with the current value. A published change is compared with the value that it was based
+    // on, because the current value already includes the change.
     let is_published = change.stage == ChangeStage::Published;
     let before = if is_published { row.base.as_ref() } else { row.now.as_ref() };
 
@@ -347,7 +350,7 @@ fn three_way(change: &ChangeRow, row: &ThreeWayRow) -> Vec<String> {
         text.push(format!("      now inherited from {}", before.from));
     }
     if !is_published && row.base_version != row.now_version {
-        let base = based(row.base_version, row.base.as_ref());
+        let base = describe_base(row.base_version, row.base.as_ref());
         text.push(format!(
             "      ! drafted on {base}; {} has been published since",
             version(row.now_version)
@@ -356,7 +359,7 @@ fn three_way(change: &ChangeRow, row: &ThreeWayRow) -> Vec<String> {
     text
 }
 
-fn based(version_then: u32, value: Option<&ValueRow>) -> String {
+fn describe_base(version_then: u32, value: Option<&ValueRow>) -> String {
     let value = value.map(|row| format!(" = {}", Side::from(row).short())).unwrap_or_default();
     format!("{}{value}", version(version_then))
 }

@@ -15,10 +15,12 @@ const UNTIMED_LINES_MAX: usize = 1000;
 /// as replaced. So a diff is always complete, but two calls can give different results.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted. Between two unchanged
-/// lines the deleted lines come first.
+/// Computes a line diff of two texts.
+///
+/// Returns each line with a mark: ` ` if it is unchanged, `-` if it is deleted and `+` if it is inserted. Within a
+/// changed block, the deleted lines come first.
 pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
-    // A line that only one text has cannot be unchanged. Without those lines, ordinary edits leave almost nothing to search.
+    // Only lines that occur in both texts can be unchanged. Leaving out all other lines makes the search much faster.
     let (old_positions, old_lines) = lines_also_in(before, after);
     let (new_positions, new_lines) = lines_also_in(after, before);
 
@@ -34,6 +36,8 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
         deadline,
     );
 
+    // Map each unchanged line back to its positions in the full texts. The lines that were skipped since the previous
+    // unchanged line are deletions and insertions.
     let mut script = Vec::new();
     let mut old_end = 0;
     let mut new_end = 0;

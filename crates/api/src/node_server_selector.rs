@@ -69,7 +69,7 @@ fn timeout_after(pause: Duration) -> Duration {
 }
 
 impl Servers {
-    /// Parses a list of URLs separated by commas.
+    /// Creates a selector from a comma-separated list of server URLs. The first server is selected at the start.
     pub(crate) fn new(servers: &str, credential: &str) -> Result<Self, ClientError> {
         let mut urls = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
         let first_url = urls.next().unwrap_or_default();
@@ -83,10 +83,12 @@ impl Servers {
             other_urls.push(address.to_string());
         }
 
-        // Each node begins at another of the announced servers.
+        // A hash of the credential picks the announced server that this node tries first. That spreads the nodes
+        // over the servers.
         let spread = Sha256::digest(credential.as_bytes())[0];
+        let learned_urls = Vec::new();
         Ok(Self {
-            known: KnownServers::new(home.pinned_url(), other_urls, Vec::new(), spread.into()),
+            known: KnownServers::new(home.pinned_url(), other_urls, learned_urls, spread.into()),
             moved: watch::Sender::new(None),
             selection: watch::Sender::new(Selection {
                 wire: home.clone(),

@@ -97,6 +97,8 @@ impl fmt::Display for ServerAddress {
 impl FromStr for ServerAddress {
     type Err = String;
 
+    /// Parses a server's URL, which may be followed by `#` and the fingerprint of the server's certificate.
+    ///
     /// # Errors
     /// The URL is invalid, has a malformed fingerprint, or would send a token unencrypted over a network.
     fn from_str(text: &str) -> Result<Self, String> {

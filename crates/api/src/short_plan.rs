@@ -161,7 +161,9 @@ impl Subject<'_> {
         }
     }
 
-    /// Describes a new subject: one line with its essentials, and then a line for each other setting.
+    /// Describes something that the plan creates, such as a process or a volume.
+    ///
+    /// The first line summarizes the essential fields. Every other field gets a line of its own.
     fn describe_new(&self, mut fields: Vec<Field<'_>>) -> Vec<String> {
         // The image or the size comes first.
         fields.sort_by_key(|field| if matches!(field.key, "image" | "size") { 0 } else { 1 });
@@ -174,6 +176,7 @@ impl Subject<'_> {
             match (self.kind, field.key) {
                 (_, "image") => essentials.push(format!("image {}", short_image(value))),
                 (_, "database.version") => essentials.insert(0, format!("PostgreSQL {value}")),
+                // These fields of a database are left out of the short plan.
                 (_, "database.engine" | "stop_grace" | "env.APP_USER" | "env.APP_PASSWORD")
                     if is_database => {}
                 (_, "memory") => essentials.push(format!("{value} of memory")),
@@ -195,6 +198,7 @@ impl Subject<'_> {
         details
     }
 
+    /// Describes the change of one field in one line. Image digests and hashes are shortened.
     fn detail(&self, field: &Field<'_>) -> String {
         let is_image = self.image_role(field).is_some();
         let key = match field.key {
@@ -205,9 +209,11 @@ impl Subject<'_> {
         let may_name_image = is_image || key.starts_with("folders.");
         let shorten = if may_name_image { short_image } else { short_hash };
 
+        // The plan has this pseudo-field when it repeats a release after a failed deploy.
+        let is_repeated_deploy = self.kind == Kind::Table && self.name == "deploy" && key.is_empty();
+
         let text = match (field.before, field.after) {
-            // This is no setting: the plan repeats a release after a failed deploy.
-            (Some(_), Some(_)) if self.kind == Kind::Table && self.name == "deploy" && key.is_empty() => {
+            (Some(_), Some(_)) if is_repeated_deploy => {
                 "the last one failed, so this release is deployed again".to_owned()
             }
             // Shortening would hide the difference.
@@ -215,7 +221,7 @@ impl Subject<'_> {
                 format!("{key} {before} → {after}")
             }
             (Some(before), Some(after)) => format!("{key} {} → {}", shorten(before), shorten(after)),
-            // An element of a list has this value if it has no other keys than those that identify it.
+            // "declared" is the placeholder value of a list element that has no settings of its own.
             (None, Some("declared")) if !key.starts_with("env.") => format!("{key} is added"),
             (None, Some(after)) if key.is_empty() => shorten(after),
             (None, Some(after)) => format!("{key} = {}", shorten(after)),

@@ -193,10 +193,10 @@ impl Write for FrameWriter<'_> {
     }
 }
 
-/// Gives `read` the content of frames, on a thread that may block, and waits for it.
+/// Decodes a stream of frames, and lets `read` consume their data on a blocking thread.
 ///
 /// # Errors
-/// Why the stream broke, its sender failed, or `read` failed.
+/// The stream broke, its sender reported a failure, or `read` failed.
 pub async fn consume<E: Display>(
     bytes: impl Stream<Item = Result<Bytes, E>>,
     read: impl FnOnce(&mut dyn Read) -> io::Result<()> + Send + 'static,
@@ -225,6 +225,7 @@ pub async fn consume<E: Display>(
     };
     drop(sender);
 
+    // An error of the stream is reported first, because it may be the cause of an error in `read`.
     let read_result = reading.await.map_err(|error| error.to_string())?;
     received?;
     read_result.map(drop).map_err(|error| error.to_string())

@@ -42,9 +42,11 @@ const LOCK: &str = "holdfast-drill.lock";
 /// How many events are read at once.
 const PAGE: usize = 4096;
 
-/// Tests the newest backup: restores it and the archive into a temporary directory within `scratch`, opens
-/// the log, passes every event to `fold`, and removes the directory. Leftovers of an interrupted drill are
-/// removed first. [`DRILL_MIN_FREE_BYTES`] of the disk stay free.
+/// Tests that the newest backup can be restored.
+///
+/// The backup and the archived log are restored into a temporary directory within `scratch`. Every event of the
+/// restored log is passed to `fold`, and then the directory is removed. The drill leaves at least
+/// [`DRILL_MIN_FREE_BYTES`] free on the disk.
 ///
 /// # Errors
 /// The backup cannot be restored, or the restored log does not read back as it was written.
@@ -61,13 +63,17 @@ pub async fn drill(
     let _lock = disk.lock(&scratch.join(LOCK), "a drill")?;
     let dir = Scratch::make(scratch.join(DRILL))?;
 
+    // The restored log is thrown away, so its identity is a placeholder.
     let node = NodeId::from_u128(1);
     let cluster = format!("a drill at {started}");
     let identity = NewIdentity { cluster, node };
     let destination = Destination { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
-    let restored = restore_into(store, key, None, destination, To::Last, &identity, |_| None).await?;
+    let newest_backup = None;
+    let no_event_time = |_: &Record| None;
+    let restored =
+        restore_into(store, key, newest_backup, destination, To::Last, &identity, no_event_time).await?;
 
-    // The restored log is opened and read as a server would do it.
+    // Open the restored log and read all of it, as a starting server would.
     let (wal, _) = Wal::open(disk, &dir.0, Options::default())?;
     let mut read_back = Fingerprinter::default();
     let mut cursor = EventId::ZERO;

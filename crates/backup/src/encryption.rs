@@ -131,8 +131,8 @@ pub(crate) fn key_of(sealed: &[u8]) -> Option<KeyId> {
 
 /// Checks the header of an object, decrypts its chunks, and decompresses the result.
 ///
-/// `decrypt` gets each chunk with its number and whether it is the last. It decrypts in place, and returns the length
-/// of the plain text.
+/// `decrypt` is called with the cipher, the number of a chunk, whether that chunk is the last, and its bytes. It must
+/// decrypt the bytes in place and return the length of the plain text. `limit` bounds the decompressed size.
 fn unseal(
     key: &Key,
     sealed: &[u8],
@@ -149,24 +149,26 @@ fn unseal(
         Some(_) => {}
     }
 
-    let cipher = cipher(key, &sealed[16..HEADER]);
+    let salt = &sealed[16..HEADER];
+    let cipher = cipher(key, salt);
     let body = &sealed[HEADER..];
-    let chunks = body.len().div_ceil(CHUNK + TAG);
-    let mut packed = Vec::with_capacity(body.len());
+    let chunk_count = body.len().div_ceil(CHUNK + TAG);
+    let mut compressed = Vec::with_capacity(body.len());
 
-    for (chunk, encrypted) in body.chunks(CHUNK + TAG).enumerate() {
-        let offset = HEADER + chunk * (CHUNK + TAG);
-        let number = chunk as u64;
-        let is_last = chunk + 1 == chunks;
-        let start = packed.len();
-        packed.extend_from_slice(encrypted);
-        let Some(plain_length) = decrypt(&cipher, number, is_last, &mut packed[start..]) else {
+    for (index, encrypted) in body.chunks(CHUNK + TAG).enumerate() {
+        let offset = HEADER + index * (CHUNK + TAG);
+        let is_last = index + 1 == chunk_count;
+
+        // The chunk is appended and decrypted in place. Then its authentication tag is cut off.
+        let start = compressed.len();
+        compressed.extend_from_slice(encrypted);
+        let Some(plain_length) = decrypt(&cipher, index as u64, is_last, &mut compressed[start..]) else {
             return Err(damaged(offset, "decryption failed: the data is modified or incomplete"));
         };
-        packed.truncate(start + plain_length);
+        compressed.truncate(start + plain_length);
     }
 
-    match zstd::bulk::decompress(&packed, limit) {
+    match zstd::bulk::decompress(&compressed, limit) {
         Ok(content) => Ok(content.into()),
         Err(_) => Err(damaged(0, "decompression failed")),
     }

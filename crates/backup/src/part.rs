@@ -71,8 +71,10 @@ impl Part {
         Ok(Self { before, end, content, full })
     }
 
-    /// Verifies the entries of the part, and passes those after `from` to `each` until it stops. Returns the head
-    /// after the last accepted entry. An error contains the offset in the part.
+    /// Verifies the entries of this part, and calls `each` for every entry after `from`.
+    ///
+    /// `each` can end the walk by returning [`Walk::Stop`]. Returns the log's head after the last entry that `each`
+    /// has accepted. An error consists of an offset in the part and a reason.
     pub(crate) fn walk(
         &self,
         from: Head,
@@ -80,6 +82,8 @@ impl Part {
     ) -> Result<Head, (u64, String)> {
         let mut rest = self.content.slice(HEADER..);
         let mut head = self.before;
+
+        // The part may begin before `from`. In that case its first entries are verified, but not passed on.
         let mut has_reached_from = self.before.index >= from.index;
         if has_reached_from && self.before != from {
             return Err((0, "it does not begin where the one before it ends".into()));

@@ -26,7 +26,7 @@ pub struct Pruned {
     pub objects: Sum,
 }
 
-/// Removes all but the last `keep` backups, and the objects and archived parts that only the others need.
+/// Removes all backups except the newest `keep`, together with the data that no remaining backup needs.
 ///
 /// Objects younger than `grace` stay, because they may belong to a backup in progress. Use
 /// [`holdfast_types::limits::BACKUP_GRACE`], unless nothing else can write to the store.
@@ -43,14 +43,22 @@ pub async fn prune(
 ) -> Result<Pruned, ObjectError> {
     let cluster = store.owner().await?.cluster;
 
-    // The objects are listed before the manifests, so that those of a newer backup are not taken for unused.
+    // The objects are listed before the backups. In the opposite order, the objects of a backup that finishes in
+    // between would look unused.
     let objects = store.list(OBJECTS).await?;
     let archived_parts = store.list(LOG).await?;
     let backups = survey(store, key).await?;
-    let foreign_shares = shares(&backups, &cluster).unwrap_or_default();
-    if let Some(share) = foreign_shares.into_iter().next() {
-        let object = share.backups[0].object();
-        return Err(ObjectError::Mixed { store: store.to_string(), owner: cluster, object, other: share.of });
+
+    // A store that also has backups of another cluster is not pruned.
+    let foreign_groups = shares(&backups, &cluster).unwrap_or_default();
+    if let Some(foreign) = foreign_groups.into_iter().next() {
+        let object = foreign.backups[0].object();
+        return Err(ObjectError::Mixed {
+            store: store.to_string(),
+            owner: cluster,
+            object,
+            other: foreign.of,
+        });
     }
 
     let ids: Vec<Id> = backups.into_iter().map(|backup| backup.id).collect();
@@ -65,10 +73,13 @@ pub async fn prune(
     for id in old_ids {
         store.remove(&id.object()).await?;
     }
+
     let mut freed = Sum::default();
     let now = clock.now();
     for object in &objects {
-        if !used_objects.contains(&object.name) && object.written.plus(grace) <= now {
+        let is_used = used_objects.contains(&object.name);
+        let is_past_grace = object.written.plus(grace) <= now;
+        if !is_used && is_past_grace {
             store.remove(&object.name).await?;
             freed.add(object.bytes);
         }
@@ -78,13 +89,15 @@ pub async fn prune(
     if let Some(newest) = kept_ids.last() {
         for part in &archived_parts {
             let is_in_backup = span(&part.name).is_some_and(|(_, last)| last <= newest.index());
-            if is_in_backup && part.written.plus(grace.min(ARCHIVE_GRACE)) <= now {
+            let is_past_grace = part.written.plus(grace.min(ARCHIVE_GRACE)) <= now;
+            if is_in_backup && is_past_grace {
                 store.remove(&part.name).await?;
                 freed.add(part.bytes);
             }
         }
     }
 
+    // Remove the leftovers of interrupted uploads.
     for folder in [OBJECTS, MANIFESTS, LOG] {
         for bytes in store.remove_unfinished(folder, now.minus(grace))? {
             freed.add(bytes);

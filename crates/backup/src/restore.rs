@@ -223,8 +223,10 @@ impl Destination<'_> {
     }
 }
 
-/// Restores the backup `id`, or else the newest, into a new log that ends at `to`. A failure removes the partial
-/// log.
+/// Restores a backup into a new log, up to the point `to`. If the restore fails, the partial log is removed.
+///
+/// Without an `id`, the newest backup is used. `time_of` returns the time of an event, and is needed only if `to` is
+/// a time.
 pub(crate) async fn restore_into(
     store: &Store,
     key: &Key,
@@ -334,7 +336,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
             self.read.add(run.object.stored);
             let name = run.object.name();
             let part = Part::read(content).map_err(|why| self.store.damaged(&name, 0, why))?;
-            if self.take(&part, &name)? == Walk::Stop {
+            if self.append_part(&part, &name)? == Walk::Stop {
                 return Ok(Walk::Stop);
             }
         }
@@ -349,7 +351,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
                 return Ok(Walk::On);
             };
             self.read.add(bytes);
-            if self.take(&part, &name)? == Walk::Stop {
+            if self.append_part(&part, &name)? == Walk::Stop {
                 return Ok(Walk::Stop);
             }
             cursor.advance_to(self.log.head());
@@ -370,8 +372,8 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         }
     }
 
-    /// Appends the entries of one part to the new log. Returns [`Walk::Stop`] when the target is reached.
-    fn take(&mut self, part: &Part, name: &str) -> Result<Walk, RestoreError> {
+    /// Appends the entries of `part` to the new log. Returns [`Walk::Stop`] when the restore has reached its target.
+    fn append_part(&mut self, part: &Part, name: &str) -> Result<Walk, RestoreError> {
         self.destination.check_space(part.content.len())?;
 
         let mut write_error = None;
@@ -386,7 +388,8 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
                 To::Time(target) => records.iter().filter_map(&*time_of).any(|time| time > target),
             };
             if is_past_target {
-                // An entry is restored whole or not at all, also if the target is one of its events.
+                // An entry is restored whole or not at all. If the target event lies inside this entry, the entry is
+                // left out, and its last event is noted for the report.
                 if let To::Event(target) = *to
                     && entry.header.first <= target
                 {

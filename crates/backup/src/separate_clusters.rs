@@ -152,7 +152,7 @@ fn precedes(backup: &Surveyed, other: &Surveyed) -> bool {
     is_older && backup.id.index() <= other.id.index()
 }
 
-/// Returns the only cluster that has backups in the store under this key.
+/// Returns the id of the cluster that made the backups which `key` decrypts. Fails unless there is exactly one.
 fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String, RepairError> {
     let mut oldest_by_cluster: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for backup in backups {
@@ -173,7 +173,7 @@ fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String
         return Err(RepairError::Several { store: store.to_string(), clusters });
     }
 
-    // This key opens no backup. The newest one shows why.
+    // The key decrypts none of the backups. Report why it fails for the newest backup.
     let Some(newest) = backups.last() else {
         return Err(VerifyError::None { store: store.to_string() }.into());
     };
@@ -187,28 +187,32 @@ fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String
     Err(error.into())
 }
 
-/// Separates the backups as planned, and returns what was copied. Repeating it continues an interrupted run.
+/// Moves the backups of other clusters out of the store, as `plan` describes. Returns the amount of data copied.
+///
+/// An interrupted repair can be continued by calling this function again.
 ///
 /// # Errors
-/// The newest backup of the owner fails its verification, and nothing was changed. Or the store failed during the
-/// repair, or another cluster still writes to it.
+/// If the owner's newest backup fails verification, nothing is changed. The repair also fails if the store fails, or
+/// if another cluster still writes to the store.
 pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, RepairError> {
+    // Check that the owner has a working backup before anything is changed.
     let newest = *plan.backups.last().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
     let manifest = Manifest::fetch(store, key, &plan.owner, newest).await?;
     verify::objects(store, key, &manifest).await?;
     store.mark(&plan.owner).await?;
 
-    // Objects and parts are copied first, so that no moved manifest refers to a missing one.
+    // The data is copied before the manifests, so that a moved manifest never refers to missing data.
     let mut copied = Sum::default();
     for share in &plan.others {
-        for object in objects(store, key, share).await? {
+        for object in object_names(store, key, share).await? {
             copy(store, &store.within(&share.to), &object, &mut copied).await?;
         }
     }
     if !plan.others.is_empty() {
-        parts(store, key, &plan.others, &mut copied).await?;
+        copy_archived_parts(store, key, &plan.others, &mut copied).await?;
     }
 
+    // Move the manifests.
     for share in &plan.others {
         let destination = store.within(&share.to);
         if let Origin::Cluster(cluster) = &share.of {
@@ -220,12 +224,16 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
         }
     }
 
+    // This fails if another cluster has written to the store during the repair.
     store.is_of(key, &plan.owner).await?;
     Ok(copied)
 }
 
-/// The objects of these backups. If the manifests cannot be read, all objects with the same key.
-async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
+/// Returns the names of the objects that belong to the backups in `share`.
+///
+/// If those backups are encrypted with another key, their manifests cannot be read. Then all objects with that key
+/// are returned.
+async fn object_names(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
     let mut names = BTreeSet::new();
     match &share.of {
         Origin::Cluster(cluster) => {
@@ -255,7 +263,12 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
 }
 
 /// Moves what was archived of others.
-async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> Result<(), ObjectError> {
+async fn copy_archived_parts(
+    store: &Store,
+    key: &Key,
+    others: &[Share],
+    copied: &mut Sum,
+) -> Result<(), ObjectError> {
     for found in store.list(LOG).await? {
         let Some(bytes) = if_present(store.get(&found.name, BACKUP_OBJECT_BYTES).await)? else { continue };
         let Some(share) = others.iter().find(|share| is_of(key, &share.of, &found.name, &bytes)) else {

@@ -90,10 +90,10 @@ pub struct Done {
     pub took: DurationMs,
 }
 
-/// Backs up the log up to its current head. Appends continue meanwhile.
+/// Backs up the log up to its current head. The log keeps accepting appends during the backup.
 ///
 /// # Errors
-/// See [`BackupError`]. Nothing that was there before is changed.
+/// See [`BackupError`]. A failed backup leaves the existing backups unchanged.
 pub async fn backup(
     store: &Store,
     key: &Key,
@@ -110,8 +110,9 @@ pub async fn backup(
     let identity = entries.identity().clone();
     store.claim(key, &identity.cluster).await?;
 
-    // A log that is shorter than the previous backup must not replace it.
-    let previous = previous(store, key, &identity.cluster).await?;
+    // The head that the source has reported may lag behind the previous backup, so the log is read on up to that
+    // backup's head. A log that really is shorter is refused.
+    let previous = previous_manifest(store, key, &identity.cluster).await?;
     if let Some(previous) = &previous {
         let reported_index = head.index;
         let previous_head = previous.head.head();
@@ -150,9 +151,9 @@ pub async fn backup(
         snapshot,
     };
 
-    // The manifest is written last, when all its objects have been read back.
+    // Read all objects back, and check that no other cluster has taken over the store. Only then is the manifest
+    // written, which makes the backup visible.
     verify::objects(store, key, &manifest).await?;
-    // Another cluster may have taken over the store meanwhile.
     store.is_of(key, &manifest.cluster).await?;
     store.put_verified(&manifest.id.object(), manifest.seal(key)).await?;
 
@@ -162,7 +163,7 @@ pub async fn backup(
 }
 
 /// The newest backup with this key. Backups with another key cannot be continued.
-async fn previous(store: &Store, key: &Key, cluster: &str) -> Result<Option<Manifest>, ObjectError> {
+async fn previous_manifest(store: &Store, key: &Key, cluster: &str) -> Result<Option<Manifest>, ObjectError> {
     for listed in list(store).await?.into_iter().rev() {
         match Manifest::fetch(store, key, cluster, listed.id).await {
             Ok(manifest) => return Ok(Some(manifest)),
@@ -183,7 +184,7 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends everything after the full parts of the previous backup.
+    /// Uploads the log up to `head` in parts. Returns the list of all parts, and hands the reader `entries` back.
     async fn log(
         &mut self,
         mut entries: Entries,
@@ -191,16 +192,21 @@ impl Sender<'_> {
         previous: Option<Manifest>,
     ) -> Result<(Vec<Run>, Entries), BackupError> {
         let previous_head = previous.as_ref().map(|manifest| manifest.head.head());
+
+        // The full parts of the previous backup never change, so they need not be uploaded again.
         let mut runs = previous.map(|manifest| manifest.log).unwrap_or_default();
-        let reusable = if self.reuse == Reuse::Objects { runs.partition_point(|run| run.full) } else { 0 };
-        runs.truncate(reusable);
+        let reusable_count =
+            if self.reuse == Reuse::Objects { runs.partition_point(|run| run.full) } else { 0 };
+        runs.truncate(reusable_count);
         for run in &runs {
             self.reused.add(run.object.stored);
         }
 
-        // The reader moves into each blocking task, and comes back with its result.
+        // Reading the log blocks, so `entries` is moved into a blocking task for each step and returned from it.
         let start = runs.last().map_or(Head::NOTHING, |run| run.end.head());
         entries = blocking(move || entries.seek(&start).map(|()| entries)).await?;
+
+        // Cut, encrypt and upload one part at a time.
         loop {
             let key = self.key.clone();
             let cluster = self.cluster.to_owned();

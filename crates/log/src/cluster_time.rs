@@ -61,19 +61,19 @@ impl Clocks {
 
     /// Computes cluster time, and finds the clocks that differ too much from it.
     pub(crate) fn of(readings: &ClockReadings<'_>) -> Self {
-        let ClockReadings { node, all, voters, before } = readings;
-        let own = all.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
+        let ClockReadings { node, all: all_readings, voters, before: previously_off } = readings;
+        let own = all_readings.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
 
         // Cluster time is the latest time that the clocks of a majority have reached.
         let majority = voters.len() / 2 + 1;
-        let mut votes: Vec<_> = all.iter().filter(|(id, _)| voters.contains(id)).collect();
-        votes.sort_by_key(|(_, reading)| std::cmp::Reverse(reading.reached));
-        let Some((_, majority_reading)) = votes.get(majority - 1) else {
+        let mut voter_readings: Vec<_> = all_readings.iter().filter(|(id, _)| voters.contains(id)).collect();
+        voter_readings.sort_by_key(|(_, reading)| std::cmp::Reverse(reading.reached));
+        let Some((_, majority_reading)) = voter_readings.get(majority - 1) else {
             return Self { time: None, agree: false, ..Self::of_one(own) };
         };
         let time = majority_reading.reached;
 
-        let agreeing_voters: Vec<NodeId> = votes
+        let agreeing_voters: Vec<NodeId> = voter_readings
             .iter()
             .filter(|(_, reading)| reading.is_near(time, limits::CLOCK_SKEW_MAX))
             .map(|(id, _)| **id)
@@ -81,18 +81,20 @@ impl Clocks {
 
         // The answers of the other members may be late, so allow for their uncertainty.
         let voter_uncertainty =
-            votes.iter().map(|(_, reading)| reading.uncertainty).max().unwrap_or_default();
+            voter_readings.iter().map(|(_, reading)| reading.uncertainty).max().unwrap_or_default();
         let skew_max_ms = limits::CLOCK_SKEW_MAX.as_ms();
 
         let mut members = BTreeMap::new();
         let mut off = BTreeSet::new();
-        for (id, reading) in all {
+        for (id, reading) in all_readings {
             let ahead_ms = reading.reached.as_ms().wrapping_sub(time.as_ms()).cast_signed();
             members.insert(*id, ahead_ms);
 
-            // A clock that was off must come well within the bound to count as right again.
-            let bound_ms = if before.contains(id) { skew_max_ms / 2 } else { skew_max_ms };
+            // A clock that was off before must meet a tighter bound, so that its state does not flap.
+            let bound_ms = if previously_off.contains(id) { skew_max_ms / 2 } else { skew_max_ms };
             let widened = Reading { uncertainty: voter_uncertainty.max(reading.uncertainty), ..*reading };
+
+            // A clock counts as off only if a majority without it agrees on the time.
             let agreeing_others = agreeing_voters.iter().filter(|other| *other != id).count();
             if agreeing_others >= majority && !widened.is_near(time, DurationMs::from_ms(bound_ms)) {
                 off.insert(*id);

@@ -53,7 +53,7 @@ impl Default for MemoryLog {
 }
 
 impl MemoryLog {
-    /// An empty log with an open epoch.
+    /// Creates an empty in-memory log, and opens its first epoch so that it accepts appends.
     pub fn new() -> Self {
         let node = NodeId::from_u128(0);
         let head = Head {

@@ -59,14 +59,20 @@ const FIXED: usize = 8;
 /// The size of the kernel's longest datagram.
 const DATAGRAM_BYTES: usize = 32 << 10;
 
-/// Asks the kernel for addresses only, as rtnetlink(7) describes. `getifaddrs` would also fetch the settings and
-/// statistics of every instance's interface, which costs many times as much.
+/// Lists the routable IP addresses of this machine with a netlink request, as rtnetlink(7) describes.
+///
+/// `getifaddrs` is avoided because it also fetches the settings and statistics of every interface. That is slow on a
+/// host with many containers.
 fn list() -> io::Result<BTreeSet<IpAddr>> {
     let socket = net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+
+    // The request's header begins with its length, its type and its flags. All other fields stay zero.
     let mut query = [0; HEADER + FIXED];
-    query[..4].copy_from_slice(&((HEADER + FIXED) as u32).to_ne_bytes());
+    let query_length = query.len() as u32;
+    let flags = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
+    query[..4].copy_from_slice(&query_length.to_ne_bytes());
     query[4..6].copy_from_slice(&libc::RTM_GETADDR.to_ne_bytes());
-    query[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
+    query[6..8].copy_from_slice(&flags.to_ne_bytes());
     net::send(&socket, &query, SendFlags::empty())?;
 
     let mut addresses = BTreeSet::new();
@@ -86,9 +92,10 @@ fn list() -> io::Result<BTreeSet<IpAddr>> {
                 return Ok(addresses);
             }
 
-            let (libc::RTM_NEWADDR, Some(message)) = (kind, rest.get(HEADER..length)) else {
+            if kind != libc::RTM_NEWADDR {
                 return Err(io::ErrorKind::InvalidData.into());
-            };
+            }
+            let message = rest.get(HEADER..length).ok_or(io::ErrorKind::InvalidData)?;
             if let Some(address) = routable_address(&socket, message) {
                 addresses.insert(address);
             }

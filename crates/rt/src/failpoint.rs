@@ -160,8 +160,10 @@ mod armed {
         Some((name, times, action.unwrap_or_default()))
     }
 
-    /// Kills, stops, hangs or panics here if the file in `HOLDFAST_KILL_AT` names this failpoint and its count has
-    /// run out.
+    /// Injects a fault if a test has armed `failpoint`.
+    ///
+    /// The variable `HOLDFAST_KILL_AT` names a file that holds a failpoint's name, a count and an action. Each call
+    /// for that failpoint counts down. The last call performs the action: it kills, stops, hangs or panics.
     pub(super) fn trigger(failpoint: Failpoint) {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
         // Serializes the counting of failpoints that are reached concurrently.
@@ -182,10 +184,15 @@ mod armed {
                 .expect("the failpoint file is writable");
             return;
         }
+
         fs::remove_file(file).expect("the failpoint file is writable");
         if matches!(action, "panic" | "hang") {
             drop(counting);
-            assert!(action == "hang", "a test panics at {name}");
+            if action == "panic" {
+                panic!("a test panics at {name}");
+            }
+
+            // Hang until the test creates the file with the extension `wake`.
             while fs::remove_file(file.with_extension("wake")).is_err() {
                 std::thread::park_timeout(std::time::Duration::from_millis(20));
             }

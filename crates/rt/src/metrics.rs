@@ -217,11 +217,13 @@ pub async fn serve(
     }
 }
 
+/// Serves one HTTP request for the metrics on `stream`. `text` renders the metrics for the client's audience.
 async fn answer(
     mut stream: TcpStream,
     token: &TokenFile,
     text: &(impl Fn(Audience) -> String + Sync),
 ) -> io::Result<()> {
+    // Read up to the blank line that ends the headers. An oversized or incomplete request gets no response.
     let mut request = Vec::with_capacity(512);
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
         if request.len() > holdfast_types::limits::METRICS_REQUEST_BYTES {

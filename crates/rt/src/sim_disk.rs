@@ -115,8 +115,9 @@ impl Change {
         }
     }
 
-    /// Applies the part of this change that survives a crash, chosen at random.
+    /// Applies a random part of this change to `content`, as if a crash had interrupted it.
     fn apply_torn(&self, content: &mut Vec<u8>, random: &SimRandom) {
+        // Only a write can be torn. Any other change is either applied or lost.
         let Self::Write { offset, bytes } = self else {
             if random.percent(50) {
                 self.apply(content);
@@ -139,12 +140,12 @@ impl Change {
                 let mut start = *offset;
                 while start < end {
                     let next_sector = (start / SECTOR + 1) * SECTOR;
-                    let stop = next_sector.min(end);
+                    let piece_end = next_sector.min(end);
                     if random.percent(50) {
-                        let piece = bytes[start - offset..stop - offset].to_vec();
+                        let piece = bytes[start - offset..piece_end - offset].to_vec();
                         Self::Write { offset: start, bytes: piece }.apply(content);
                     }
-                    start = stop;
+                    start = piece_end;
                 }
             }
             // Only the beginning or the end of the write is durable.
@@ -256,6 +257,7 @@ impl DiskState {
             file.current.clone_from(&file.durable);
         }
 
+        // A change to a directory cannot be torn: it survives or it is lost.
         for change in std::mem::take(&mut self.name_changes) {
             let survives = match outcome {
                 Outcome::Lost => false,
@@ -267,6 +269,7 @@ impl DiskState {
             }
         }
 
+        // Restart from the durable state. Files that no longer have a name are gone.
         self.names.clone_from(&self.durable_names);
         let linked_files: BTreeSet<u64> = self.names.values().copied().collect();
         self.files.retain(|file, _| linked_files.contains(file));

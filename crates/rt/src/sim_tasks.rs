@@ -280,7 +280,7 @@ impl SimTasks {
         drop(slots);
     }
 
-    /// Polls one ready task of these processes; false when there is none.
+    /// Polls one ready task of a process for which `is_runnable` returns true. Returns false if there is no such task.
     fn step(&self, is_runnable: impl Fn(Process) -> bool) -> bool {
         let Some(Chosen { task, process, mut future, wake }) = self.choose(is_runnable) else { return false };
         self.0.polls.set(self.0.polls.get() + 1);
@@ -292,11 +292,13 @@ impl SimTasks {
         let polled =
             catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
 
+        // The future is dropped while its process is still the current one, and while the slots are not borrowed.
         match polled {
             Ok(Poll::Pending) => {
                 // The slot is gone if the process was killed during the poll.
                 if let Some(slot) = self.0.slots.borrow_mut().get_mut(&task) {
                     slot.future = Some(future);
+                    // Leave a placeholder for the `drop` below.
                     future = Box::pin(std::future::ready(()));
                 }
             }

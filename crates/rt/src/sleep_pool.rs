@@ -114,7 +114,7 @@ impl SleepPool {
     /// Whether the environments have left all memory that is not in the pool of this plan. Until then no other instance
     /// may take more memory.
     pub fn fits(&self, plan: &SleepPlan) -> bool {
-        self.used().bytes() <= size(plan)
+        self.used().bytes() <= pool_bytes(plan)
     }
 
     /// Whether an instance of an environment may get the higher cap that the plan of the last step gives it.
@@ -233,13 +233,15 @@ impl SleepPool {
         }
     }
 
-    /// Gives memory to the waiting environments of an org in the order of their queue, and stops others to make room.
+    /// Grants memory to the environments that wait for it, in queue order. `part` is one org's share of the pool.
+    ///
+    /// If the share is too small, other environments of the org are stopped to make room.
     fn admit(&mut self, part: &Part<'_>) {
         let queue: BTreeSet<QueuePosition> =
             part.envs.iter().filter_map(|id| self.queue_position(part, *id)).collect();
         let is_any_starting = part.envs.iter().any(|id| self.envs[id].activity.is_starting);
 
-        // This memory goes to earlier environments in the queue, once others have stopped.
+        // `promised` is the memory that environments earlier in the queue will get once their victims have stopped.
         let mut promised = 0;
         for position in queue {
             let id = position.env;
@@ -258,25 +260,26 @@ impl SleepPool {
                 self.stop(victims, shortfall, part.now);
             }
 
-            // An environment that is stopping still holds its memory.
+            // Grant the memory if it is free already. An environment that is stopping still holds its memory.
             let taken = self.charged(part, Phase::Awake) + self.charged(part, Phase::Stopping) + promised;
-            if taken + needed <= part.bytes && self.used().bytes() + needed <= size(part.plan) {
+            let fits_in_part = taken + needed <= part.bytes;
+            if fits_in_part && self.used().bytes() + needed <= pool_bytes(part.plan) {
                 self.envs.entry(id).and_modify(|entry| entry.admit(planned));
                 continue;
             }
 
-            // A permanent environment does not wait long for a preview to stop.
+            // Previews that are slow to stop are killed when a permanent environment waits for their memory.
             if !planned.is_preview {
                 self.kill_stopping(part, |other, entry| {
-                    other.is_preview && entry.after_stop(RETURN_WAIT) <= Some(part.now)
+                    other.is_preview && entry.has_waited_since_stop(RETURN_WAIT, part.now)
                 });
             }
             if can_make_room {
                 promised += needed;
             }
 
-            // Memory may soon be free if some was promised, or if an environment is starting: that one has usually
-            // answered its requests a moment later.
+            // The environment counts as blocked only if no memory is about to become free. Memory may become free
+            // when victims have stopped, or when a starting environment has answered its requests and goes idle.
             let entry = self.envs.get_mut(&id).expect("it is in the queue");
             if promised > 0 || is_any_starting {
                 entry.unblock();
@@ -323,7 +326,7 @@ struct Part<'a> {
     now: Timestamp,
 }
 
-fn size(plan: &SleepPlan) -> u64 {
+fn pool_bytes(plan: &SleepPlan) -> u64 {
     plan.parts.values().map(|part| part.bytes()).sum()
 }
 
@@ -355,36 +358,46 @@ impl Entry {
         self.grant.memory.bytes()
     }
 
-    /// Records the activity, and makes the decisions that depend on no other environment.
+    /// Records the latest activity of this environment, and updates its phase and its place in the queue for memory.
     fn observe(&mut self, planned: &SleepingEnv, activity: Activity, now: Timestamp) {
         self.activity = activity;
-        let is_needed = activity.is_held || activity.has_new_instance || planned.after.is_none();
+        let never_sleeps = planned.after.is_none();
+        let is_needed = activity.is_held || activity.has_new_instance || never_sleeps;
         if is_needed {
             self.idle_since = None;
         } else {
             self.idle_since.get_or_insert(now);
         }
 
-        // A plan asks for less only when the node has reported that it uses less.
+        // The grant can shrink at once, because a plan lowers the memory only after the node has reported less use.
         self.grant.memory = self.grant.memory.min(planned.memory);
-        let is_due = self.sleeps_at(planned).is_some_and(|sleeps_at| now >= sleeps_at);
+
+        let is_idle_too_long = self.sleeps_at(planned).is_some_and(|sleeps_at| now >= sleeps_at);
+        let is_settled = !activity.is_failing && !activity.is_starting;
         match self.grant.phase {
-            Phase::Awake if is_due && !activity.is_failing && !activity.is_starting => self.stop(now),
+            Phase::Awake if is_idle_too_long && is_settled => self.stop(now),
+            // The plan needs no more memory, so its instances are admitted without a wait.
             Phase::Awake if self.grant.memory == planned.memory => self.admit(planned),
             Phase::Stopping if !activity.has_processes => self.grant = Grant::default(),
             _ => {}
         }
 
-        let is_wanted = is_needed || (activity.is_failing && self.after_stop(FAILING_PAUSE) <= Some(now));
-        let waits = match self.grant.phase {
+        // A failing environment is woken again after a pause, so that its instances are retried.
+        let is_retry_due = activity.is_failing && self.has_waited_since_stop(FAILING_PAUSE, now);
+        let needs_memory = match self.grant.phase {
             Phase::Awake => self.grant.memory < planned.memory,
-            Phase::Asleep | Phase::Stopping => is_wanted,
+            Phase::Asleep | Phase::Stopping => is_needed || is_retry_due,
         };
-        if waits {
+        if needs_memory {
             self.waiting_since.get_or_insert(now);
         } else {
             self.leave_queue();
         }
+    }
+
+    /// Returns true if `wait` has passed since this environment was stopped, or if it was never stopped.
+    fn has_waited_since_stop(&self, wait: DurationMs, now: Timestamp) -> bool {
+        self.after_stop(wait).is_none_or(|wait_end| wait_end <= now)
     }
 
     fn after_stop(&self, wait: DurationMs) -> Option<Timestamp> {

@@ -191,6 +191,9 @@ fn checksum(header: &[u8], bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(header), bytes)
 }
 
+/// Decodes and verifies the content of a slot file.
+///
+/// The header consists of the magic bytes, a version byte, a counter, the length of the payload and a checksum.
 fn decode(content: &[u8]) -> Content {
     if content.len() < HEADER {
         return Content::Damaged(format!("it has {} bytes, less than its header", content.len()));

@@ -31,23 +31,26 @@ pub(crate) async fn run(
     let _: Option<()> = shutdown.run_until_cancelled(follow(&core, configured.as_ref(), tls.as_ref())).await;
 }
 
+/// Records the console's `configured` host name in the log, and keeps `tls` supplied with the console's current
+/// certificate. Never returns.
 async fn follow(core: &Core, configured: Option<&HostPattern>, tls: Option<&ApiCertificates>) {
     let mut served = None;
     loop {
         record_name(core, configured).await;
 
-        let wanted = wanted(core);
+        let current = host_and_certificate(core);
         if let Some(tls) = tls
-            && wanted != served
+            && current != served
         {
-            let opened = match &wanted {
-                Some((_, Some(certificate))) => open(core, certificate).await.map(Some),
+            let tls_config = match &current {
+                Some((_, Some(certificate))) => server_config(core, certificate).await.map(Some),
                 _ => Ok(None),
             };
-            match opened {
+            match tls_config {
                 Ok(config) => {
-                    tls.set_console(wanted.as_ref().map(|(host, _)| host.clone()), config);
-                    served = wanted;
+                    let host = current.as_ref().map(|(host, _)| host.clone());
+                    tls.set_console(host, config);
+                    served = current;
                 }
                 Err(why) => {
                     tracing::error!(why, "the certificate of the console cannot be served");
@@ -71,14 +74,14 @@ async fn record_name(core: &Core, host: Option<&HostPattern>) {
 }
 
 /// The name and its certificate, as the log has them.
-fn wanted(core: &Core) -> Option<(HostName, Option<Arc<Certificate>>)> {
+fn host_and_certificate(core: &Core) -> Option<(HostName, Option<Arc<Certificate>>)> {
     let state = core.state();
     let host = state.certificates.console.as_ref()?;
     let certificate = state.certificates.chosen(NO_ORG, host).map(|stored| stored.certificate.clone());
     Some((host.exact()?, certificate))
 }
 
-async fn open(core: &Core, certificate: &Certificate) -> Result<ServerConfig, String> {
+async fn server_config(core: &Core, certificate: &Certificate) -> Result<ServerConfig, String> {
     let context = certificate_context(&certificate.facts.fingerprint);
     let key = core.decrypt_password(NO_ORG, &context, &certificate.sealed).await;
     let key = key.map_err(|error| error.to_string())?;

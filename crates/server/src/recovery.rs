@@ -245,7 +245,10 @@ impl Recovery {
         moved.map_err(|error| self.failure(&error))?
     }
 
-    /// Adapts the restored log to this machine: its backup store, images, nodes, volumes and owner token.
+    /// Adapts a restored cluster to this machine, and returns `recovered` with the details and warnings filled in.
+    ///
+    /// It updates the backup store's settings, restores the images, and creates a new owner token. If `host` is given,
+    /// this machine also replaces the old nodes and takes over their volumes.
     async fn move_in(
         &self,
         core: &Core,
@@ -256,6 +259,8 @@ impl Recovery {
     ) -> Result<Recovered> {
         let state = core.state();
         recovered.at = state.at;
+
+        // If the cluster already uses the features of version 1.1, mark the log so that older servers refuse it.
         if state.supports(Feature::V1_1) {
             holdfast_log::wal::raise_version(&RealDisk, &dir.join("log"))
                 .map_err(|error| failed(error.to_string()))?;
@@ -291,11 +296,13 @@ impl Recovery {
             move_volumes_to(core, host, volumes, &mut recovered).await?;
         }
 
+        // Create a token with which the operator can log in to the recovered cluster.
         let (secret, token) = new_token(core, "recovered-owner");
         let org = state.first_org.ok_or_else(|| failed("the log has no org".to_owned()))?;
         submit(core, Command::Token(TokenCommand::Create { org, role: Role::Owner, token })).await?;
         write(dir, OWNER_FILE, secret.reveal())?;
 
+        // If the old cluster had members, note where the recovery happened, so that they are not added again.
         if state.members.values().any(|member| member.is_present()) {
             let settings = Settings { recovered_at: Some(recovered.event.get()), ..Settings::default() };
             settings.save(dir).map_err(|error| self.failure(&error))?;
@@ -378,9 +385,10 @@ async fn find_backups(
     Ok(restorable)
 }
 
-/// Reads the backups of a volume from its newest repository that has any.
+/// Reads the backups of the volume `id` from the newest generation of its repositories that has any.
 ///
-/// The result may be empty if the volume was restored, and has made no backup since.
+/// `repositories` holds the name and the URL of each repository in `store`. Having no backup is an error, unless the
+/// volume was itself restored and has not been backed up since.
 async fn backups_of(
     store: &Store,
     repositories: &[(RepositoryName, String)],
@@ -391,11 +399,13 @@ async fn backups_of(
     let mut copies = StoredCopies::default();
     let mut generation = None;
     for (name, url) in repositories.iter().rev() {
-        // Other nodes can write below their own folders, so only these two places are trusted.
+        // Any node can write into its own folder, so only the store's root and the folder of the volume's node count.
         let trusted_urls = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
         if name.volume != id || !trusted_urls.contains(url) {
             continue;
         }
+
+        // Older generations are not needed once backups have been found.
         if !copies.backups.is_empty() && generation != Some(name.generation) {
             break;
         }
@@ -410,8 +420,8 @@ async fn backups_of(
         }
         generation = Some(name.generation);
 
-        // A volume whose node got its own access key has two repositories of one generation. Their backups are joined
-        // so that the repository with the newer last backup comes last.
+        // One generation has two repositories if the node got its own access key along the way. Their backups are
+        // concatenated in the order that keeps the newest backup last.
         let newest_here = contents.backups.last().map(|backup| backup.at);
         let newest_so_far = copies.backups.last().map(|backup| backup.at);
         let index = if newest_here < newest_so_far { 0 } else { copies.backups.len() };
@@ -428,8 +438,10 @@ async fn backups_of(
     Ok(copies)
 }
 
-/// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored
-/// automatically: only their snapshots say which app they belong to, and any node can write snapshots.
+/// Returns a warning for each volume that `cluster` created or restored after the end of the recovered log.
+///
+/// Such volumes are not restored automatically. Only their snapshots tell which app they belong to, and snapshots
+/// cannot be trusted because any node can write them.
 async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
     let state = core.state();
     let mut listed_stores = BTreeSet::new();
@@ -437,12 +449,14 @@ async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
 
     for org in state.orgs.keys() {
         let Some(store) = store_setting::decrypt(core, &state, Some(*org)).await? else { continue };
+        // Several orgs may share one store.
         if !listed_stores.insert(store.url.clone()) {
             continue;
         }
 
         for (name, url) in catalog::repositories(&store).await.unwrap_or_default() {
-            if state.volumes.get(name.volume).is_some_and(|volume| !volume.is_pending) {
+            let is_in_log = state.volumes.get(name.volume).is_some_and(|volume| !volume.is_pending);
+            if is_in_log {
                 continue;
             }
             let Ok(contents) = catalog::contents(&store, &url).await else { continue };
@@ -462,8 +476,9 @@ async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Revokes all nodes, and enrols this machine as a new one. If there was exactly one agent, the new node gets its
-/// labels.
+/// Revokes all nodes of the recovered cluster, and enrols this machine as a new node.
+///
+/// If the cluster had exactly one agent, the new node inherits that agent's labels.
 async fn replace_nodes(core: &Core, host: Host) -> Result<Enrolled> {
     let state = core.state();
     for node in state.nodes.keys().copied() {
@@ -478,6 +493,7 @@ async fn replace_nodes(core: &Core, host: Host) -> Result<Enrolled> {
         _ => Default::default(),
     };
 
+    // Enrol in the usual way, with a join token that is created for this purpose.
     let (_, token) = new_token(core, "join");
     let created = submit(core, Command::Node(NodeCommand::CreateJoin { token })).await?;
     let credential = Secret::make(core.random());

@@ -205,13 +205,14 @@ impl Server {
         Box::pin(Self::bind_and_open(config, stop))
     }
 
+    /// Binds the server's ports, opens its log and replays it. Clients are not served yet.
     async fn bind_and_open(config: Config, stop: CancellationToken) -> Result<Self, ServerError> {
-        // The port is bound first, so that no log is initialised by a server that cannot be reached.
+        // Bind first, so that a server whose port is taken fails before it creates a log.
         let (listener, address) = bind(config.listen)
             .await
             .map_err(|source| ServerError::Listen { address: config.listen, source })?;
         let listener = Arc::new(listener);
-        let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
+        let cluster = open_cluster(&config, address, Arc::clone(&listener), stop).await?;
 
         let stop_peers = CancellationToken::new();
         if let Some(peer_listener) = listen_for_members(&cluster).await? {
@@ -285,17 +286,18 @@ impl Server {
         Box::pin(self.serve_until(shutdown))
     }
 
-    /// Starts all parts of the server, and stops them in order at shutdown or when one of them ends.
+    /// Runs the server until `shutdown` is cancelled or one of its tasks ends, and then stops all tasks in order.
     async fn serve_until(self, shutdown: CancellationToken) -> Result<(), ServerError> {
         let Self { config, core, cluster, address, tls, listener, mut writer, stop_peers, owner: _ } = self;
         let stop = shutdown.child_token();
 
-        // The parts are boxed, so that the runtime's code for a task is compiled once for all of them.
+        // The futures are boxed, so that Tokio's task code is compiled once instead of once for each of them.
         let mut parts = JoinSet::new();
         reconciler::spawn_all(&mut parts, &core, &stop);
-        let (audit, audit_recorder) = record(&cluster, &core);
+        let (audit, audit_recorder) = start_audit(&cluster, &core);
 
         let (certificates, fingerprint) = tls.unzip();
+        // Clients of a server with a local socket do not need the certificate's fingerprint.
         let pin = if can_have_socket(address) { None } else { fingerprint };
         let names = config.names();
         let webhooks = Webhooks::new(config.webhooks, config.egress.clone());
@@ -317,7 +319,7 @@ impl Server {
             ..Options::default()
         };
 
-        // These parts talk to other systems.
+        // Start the tasks that talk to external systems.
         parts.spawn(webhooks.run(core.clone(), stop.clone()).boxed());
         parts.spawn(config.acme.run(core.clone(), stop.clone()).boxed());
         parts.spawn(
@@ -326,7 +328,7 @@ impl Server {
         let (router, http) = crate::router::with_state(core.clone(), options);
         parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()).boxed());
 
-        // These parts keep backups, images and graphs.
+        // Start the tasks that maintain backups, images and graphs.
         let backups = config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
             let log = Arc::new(cluster.log().clone());
@@ -337,7 +339,7 @@ impl Server {
         parts.spawn(cluster.pushed_images(images.clone()).run(core.clone(), stop.clone()).boxed());
         parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()).boxed());
 
-        // These parts serve other members and clients.
+        // Start serving other members and clients.
         let services =
             Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
         let serve_opened_api =
@@ -349,6 +351,7 @@ impl Server {
         let transport = transport(address, certificates);
         parts.spawn(serve::serve_with(listener, transport, router, stop.clone()).boxed());
 
+        // Wait for the shutdown. A task that ends before it is a failure, and stops the server too.
         let early_end = tokio::select! {
             biased;
             () = shutdown.cancelled() => None,
@@ -358,8 +361,8 @@ impl Server {
         stop.cancel();
         join_all(parts).await;
 
-        // The writer and the audit journal stop after HTTP, so that all accepted requests are answered and recorded.
-        // A forwarded request that is refused from here on is recorded by the member that forwarded it.
+        // The log writer and the audit journal stop after the HTTP server, so that every accepted request is answered
+        // and recorded.
         cluster.stop_services().await;
         writer.end().await;
         audit_recorder.end().await;
@@ -507,8 +510,8 @@ fn url(listen: SocketAddr, pin: Option<Fingerprint>) -> String {
     ServerAddress { url: format!("https://{reached}"), pin }.to_string()
 }
 
-/// Opens the log. While a damaged log is repaired, a status server on `listener` reports the progress.
-async fn open(
+/// Opens the cluster's log. If the log must be repaired first, a status server on `listener` reports the progress.
+async fn open_cluster(
     config: &Config,
     address: SocketAddr,
     listener: Arc<Listener>,
@@ -545,7 +548,7 @@ async fn open(
 }
 
 /// Opens the audit journal and starts the task that writes it.
-fn record(cluster: &Cluster, core: &Core) -> (Audit, Task) {
+fn start_audit(cluster: &Cluster, core: &Core) -> (Audit, Task) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let journal = holdfast_server_storage::audit::Journal::open(&disk, cluster.data_dir())
         .inspect_err(|error| tracing::error!(%error, "the audit journal cannot be written; actions that need a confirmation are refused"))
@@ -567,8 +570,9 @@ pub struct Initialised {
     pub before: bool,
 }
 
-/// Makes a data directory the first member of a cluster that others can join. If it has a log already, only the
-/// settings are changed.
+/// Initialises `data_dir` as the first member of a new cluster that other servers can join.
+///
+/// If the directory already has a log, only its settings are updated.
 ///
 /// # Errors
 /// See [`ServerError`]; the same call can be repeated.
@@ -593,8 +597,9 @@ pub async fn init(
     let dir = data_dir.to_owned();
     let runtime = Handle::current();
     let opening = tokio::task::spawn_blocking(move || -> Result<Cluster, OpenError> {
-        let cluster = Cluster::open_as(&dir, runtime, Some(settings.clone()), None)?;
-        // The log is locked now, so these cannot be the settings of a running server.
+        let repair_progress = None;
+        let cluster = Cluster::open_as(&dir, runtime, Some(settings.clone()), repair_progress)?;
+        // Save the settings only now. Opening the log has locked it, which proves that no server is running.
         settings.save(&dir)?;
         Ok(cluster)
     });
@@ -664,7 +669,9 @@ struct Replayed {
     owner: Option<Secret>,
 }
 
-/// Replays the log, starts the writer, and initialises a new log.
+/// Rebuilds the state by replaying the log, loads the master keys, and starts the log writer.
+///
+/// If the log is new and this server is its only voter, the cluster is also bootstrapped with the org `org`.
 async fn replay_and_bootstrap(
     cluster: &Cluster,
     org: &Name,
@@ -674,8 +681,8 @@ async fn replay_and_bootstrap(
     let status = cluster.log().status();
     let is_alone = status.voters.iter().eq([&status.own]);
 
-    // A single member elects itself at once, and then knows that its whole log is committed. If a full disk prevents
-    // that, it still serves reads.
+    // Wait until a sole voter has elected itself, because only then is its whole log known to be committed. If the
+    // election fails, for example on a full disk, the server still starts and serves reads.
     let mut has_lost_own_election = false;
     if is_alone {
         let mut authority = cluster.log().authority();
@@ -707,17 +714,18 @@ async fn replay_and_bootstrap(
     }
 
     let writer = Task::spawn("the log writer", |stop| driver.run(stop));
-    if has_lost_own_election && core.state().cluster.is_empty() {
+    let is_new_log = core.state().cluster.is_empty();
+    if has_lost_own_election && is_new_log {
         writer.end().await;
         let why = "this node could not become the leader of its own log: is its disk full?";
         return Err(ServerError::Begin(cluster.database_error().unwrap_or_else(|| why.to_owned())));
     }
 
-    // Only a single member that leads can initialise a new log.
-    if !is_alone || has_lost_own_election {
+    let can_bootstrap = is_alone && !has_lost_own_election;
+    if !can_bootstrap {
         return Ok(Replayed { core, writer, owner: stored_owner_token(dir) });
     }
-    match begin(&core, dir, org, cluster.name().to_owned()).await {
+    match bootstrap(&core, dir, org, cluster.name().to_owned()).await {
         Ok(owner) => Ok(Replayed { core, writer, owner }),
         Err(why) => {
             writer.end().await;
@@ -734,7 +742,7 @@ fn stored_owner_token(dir: &Path) -> Option<Secret> {
     Some(Secret::from_text(text.trim()))
 }
 
-async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<Option<Secret>, String> {
+async fn bootstrap(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<Option<Secret>, String> {
     let stored_token = stored_owner_token(dir);
     if !core.state().cluster.is_empty() {
         return Ok(stored_token);

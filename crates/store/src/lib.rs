@@ -118,12 +118,12 @@ impl Location {
         Ok(Self { objects, prefix: Name::default(), shown, dir: Some(dir.into()) })
     }
 
-    /// Opens a bucket with these settings.
+    /// Opens the S3 bucket at `url` as a store. `settings` supply the endpoint and the credentials.
     ///
     /// # Errors
     /// The URL is not `s3://BUCKET/PREFIX`, or a setting is missing or invalid.
     pub fn bucket(settings: AmazonS3Builder, url: &str) -> Result<Self, OpenStoreError> {
-        // Installing the provider fails only if one was installed before.
+        // Rustls needs a default crypto provider. Installing one fails only if that was done before.
         let _installed_before = rustls::crypto::ring::default_provider().install_default();
 
         let path = url.strip_prefix("s3://").unwrap_or_default();
@@ -148,7 +148,7 @@ impl Location {
             .with_retry(retry)
             .with_client_options(options)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
-            // Not every server has `DeleteObjects`, and objects are deleted one by one anyway.
+            // Some S3-compatible servers lack the `DeleteObjects` call, so objects are deleted one by one.
             .with_disable_bulk_delete(true)
             .with_http_connector(http::Connector)
             .build()

@@ -102,14 +102,17 @@ impl Wire {
         addresses.take(limits::SERVER_ADDRESSES).map(|address| address.to_string()).collect()
     }
 
-    /// Probes these servers, and returns the first that is ready within `wait`, or else the first that answers at all.
+    /// Probes `servers` in order, and returns a connection to the first server that is ready within `wait`.
     ///
-    /// A probe starts when the one before it has failed or is late. The first has a fifth of the time to itself.
+    /// If no server is ready, it returns the first server that has answered at all. The probes overlap: the next one
+    /// starts as soon as a probe fails, or after a short head start.
     pub(crate) async fn first_ready(&self, servers: &[String], wait: Duration) -> Option<Self> {
         let mut unprobed = servers.iter();
         let mut probes = FuturesUnordered::new();
         let mut deadline = Instant::now() + wait;
+        // The first server is preferred, so it gets a longer head start than the others.
         let mut head_start = wait / 5;
+        let later_head_start = wait / 50;
         let mut first_unready = None;
 
         while Instant::now() < deadline {
@@ -118,7 +121,7 @@ impl Wire {
             }
             let has_unprobed = !unprobed.as_slice().is_empty();
             let wait_until = if has_unprobed { deadline.min(Instant::now() + head_start) } else { deadline };
-            head_start = wait / 50;
+            head_start = later_head_start;
 
             match timeout_at(wait_until, probes.next()).await {
                 Ok(Some((wire, Ok(())))) => return Some(wire),
@@ -127,6 +130,7 @@ impl Wire {
                     first_unready.get_or_insert(wire);
                     deadline = deadline.min(Instant::now() + wait / 5);
                 }
+                // A probe has failed, or the head start is over. The next server is probed.
                 Ok(Some((_, Err(_)))) | Err(_) => {}
                 // Every probe has ended.
                 Ok(None) => break,
@@ -157,8 +161,9 @@ impl Wire {
 }
 
 impl Failover {
-    /// Sends a request that was built for the server `first` to the current server. If it cannot be sent there, it is
-    /// sent to another one.
+    /// Sends `request` to the server that is currently selected, and fails over to another server if it cannot be sent.
+    ///
+    /// `first` is the server for which the request was built. The request is redirected from there.
     pub(super) async fn send(&self, first: &Wire, request: RequestBuilder) -> Result<Response, ClientError> {
         let mut request = request.build().map_err(|error| first.failed(&error))?;
         if self.is_learning {
@@ -168,8 +173,8 @@ impl Failover {
         let retry_request = request.try_clone();
         let servers = self.known.all();
 
-        // The first request probes the servers. One on this machine needs no probe, since it fails at once if it
-        // is down.
+        // The client's first request probes the servers to select one. A server on this machine needs no probe,
+        // because a request to it fails at once if it is down, and can then be retried elsewhere.
         let fails_fast = retry_request.is_some() && first.is_loopback();
         let needs_probe = servers.len() > 1 && !fails_fast;
         let is_first_request = !self.is_reachable.initialized();
@@ -179,10 +184,11 @@ impl Failover {
 
         let wire = first.current();
         let mut result = wire.send_here(wire.redirect(first, request)).await;
-        if matches!(result, Err(ClientError::NotSent { .. }))
-            && !has_probe_just_failed
-            && let Some(retry_request) = retry_request
-        {
+
+        // Retry once on another server, unless the probe above has just shown that no server answers.
+        let was_not_sent = matches!(result, Err(ClientError::NotSent { .. }));
+        let should_retry = was_not_sent && !has_probe_just_failed;
+        if should_retry && let Some(retry_request) = retry_request {
             let failed_server = wire.pinned_url();
             let others: Vec<String> =
                 servers.iter().filter(|server| **server != failed_server).cloned().collect();
@@ -193,10 +199,13 @@ impl Failover {
         }
 
         let response = result?;
+
+        // Remember the servers that the cluster announces, for later failovers.
         if self.is_learning
             && let Some(announced) = response.headers().get(routes::HOLDFAST_SERVERS)
         {
-            self.known.learn(first.usable(announced.to_str().unwrap_or_default().split(',')));
+            let announced_urls = announced.to_str().unwrap_or_default().split(',');
+            self.known.learn(first.usable(announced_urls));
         }
         Ok(response)
     }

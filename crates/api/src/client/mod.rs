@@ -307,10 +307,11 @@ impl Wire {
 
     /// Sends a request to this wire's server, without failover. A response with an error status becomes an error.
     async fn send_here(&self, request: RequestBuilder) -> Result<Response, ClientError> {
+        // A server on this machine is reached through its Unix socket, which is checked before anything is sent.
         if let Some((address, socket)) = self.local.as_deref()
             && let Err(why) = local_socket::check(socket)
         {
-            return Err(self.unproven(*address, why.to_string()).await);
+            return Err(self.local_server_missing(*address, why.to_string()).await);
         }
 
         let response = match request.send().await {
@@ -320,7 +321,7 @@ impl Wire {
                 if error.is_connect()
                     && let Some((address, _)) = self.local.as_deref()
                 {
-                    return Err(self.unproven(*address, innermost(&error)).await);
+                    return Err(self.local_server_missing(*address, innermost(&error)).await);
                 }
                 return Err(self.failed(&error));
             }
@@ -333,6 +334,7 @@ impl Wire {
             return Ok(response);
         }
 
+        // The body of an error response should be a `Problem`. Any other body is quoted in the error.
         let body = self.body(response).await?;
         let Ok(problem) = serde_json::from_slice::<Problem>(&body) else {
             let excerpt = String::from_utf8_lossy(&body[..body.len().min(200)]);
@@ -371,7 +373,7 @@ impl Wire {
     }
 
     /// Nothing was sent, because there is no server at the socket. Reports whether another program uses its port.
-    async fn unproven(&self, address: SocketAddr, why: String) -> ClientError {
+    async fn local_server_missing(&self, address: SocketAddr, why: String) -> ClientError {
         let connect =
             tokio::time::timeout(limits::CLIENT_CONNECT_TIMEOUT.into(), TcpStream::connect(address));
         let connected = connect.await;

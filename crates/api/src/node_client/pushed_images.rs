@@ -7,10 +7,12 @@ use holdfast_types::{Digest, limits, registry::Repository};
 use reqwest::Response;
 
 impl NodeClient {
-    /// Downloads a blob of an image in this node's plan, from the offset `from` on. The servers are asked in turn.
+    /// Downloads a blob of an image in this node's plan, starting at the byte offset `from`.
+    ///
+    /// If the current server cannot deliver the blob, the other servers are tried in turn.
     ///
     /// # Errors
-    /// As any call; *image not found* only if every server says so.
+    /// The request fails on every server. The error is *image not found* only if all servers report that.
     pub async fn blob(
         &self,
         repository: &Repository,
@@ -29,8 +31,9 @@ impl NodeClient {
             untried.retain(|server| *server != last_tried);
             let Some(next_server) = untried.first().cloned() else { break };
 
-            // The servers are probed side by side, since many of their addresses may drop packets.
+            // The remaining servers are probed concurrently, because an unreachable address may never answer.
             let Some(ready) = wire.first_ready(&untried, limits::CLIENT_CONNECT_TIMEOUT.into()).await else {
+                // A server that does not answer may have the image, so "not found" would be the wrong error.
                 if is_missing_so_far {
                     let why = "it does not answer, and the servers that do lack the image".to_owned();
                     result = Err(ClientError::not_sent(next_server, why));
@@ -38,9 +41,11 @@ impl NodeClient {
                 break;
             };
 
-            // Any other error is kept: a server that has failed may have the image.
             wire = ready;
             let next_result = wire.send(wire.download(&path)).await;
+
+            // A new error replaces only "not found". Any other earlier error is kept, because the server that failed
+            // may have the image.
             if next_result.is_ok() || is_missing_so_far {
                 result = next_result;
             }

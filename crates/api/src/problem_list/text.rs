@@ -50,7 +50,7 @@ impl FaultText {
 }
 
 impl Fault {
-    /// Describes the fault for people, with what to do about it.
+    /// Returns a readable description of the fault, and the next step that the operator can take.
     pub fn text(&self) -> FaultText {
         match self {
             Self::Unchecked { check, detail, hint } => {
@@ -209,6 +209,7 @@ fn log_backup_text(fault: &BackupFault) -> FaultText {
     }
 }
 
+/// Returns a readable description of a fault of the host `name`, and the next step if there is one.
 fn host_text(name: &Name, fault: &NodeFault) -> FaultText {
     let text = FaultText::new(host_status(fault), format!("Host {name}"), fault.to_string()).named(name);
 

@@ -131,7 +131,8 @@ impl Start {
         let log = Arc::clone(&self.log);
         let steps_down_on_stop = self.options.failover == Failover::Automatic;
         let gate = Arc::clone(&self.gate);
-        let greeting = greet(raft.clone(), self.network.clone(), self.options.election.1);
+        let (_, election_timeout_max) = self.options.election;
+        let start_announcements = greet(raft.clone(), self.network.clone(), election_timeout_max);
         let fitness_monitor = self.watch_fitness(raft.metrics());
         let health_checks =
             check_others(raft.server_metrics(), |metrics| metrics.current_leader, Arc::clone(&self.own));
@@ -141,11 +142,12 @@ impl Start {
             biased;
             _stopped_or_gone = stopped => false,
             () = fitness_monitor => false,
-            () = greeting => false,
+            () = start_announcements => false,
             () = health_checks => false,
             () = self.follow_authority(raft.clone()) => true,
         };
 
+        // On an orderly stop, a leader first tries to hand its leadership to another voter.
         if steps_down_on_stop && !has_failed && log.fenced().is_none() {
             let wait = Duration::from(LEADER_TRANSFER_STOP_TIMEOUT);
             let _not_in_time = tokio::time::timeout(wait, step_down(&raft, &gate)).await;
@@ -155,8 +157,8 @@ impl Start {
             tracing::error!(%error, "consensus shut down with an error");
         }
 
-        // A request that was sent just as openraft ended can stay in its channel for ever. Its caller is told that the
-        // outcome is unknown.
+        // A request that was sent just as openraft shut down may never get a reply. Tell the callers of all such
+        // requests that the outcome is unknown.
         let unanswered = lock(&gate).answer_unknown();
         unanswered.send();
 
@@ -171,25 +173,31 @@ impl Start {
             metrics,
             log: Arc::clone(&self.log),
             gate: Arc::clone(&self.gate),
-            by_itself: self.options.failover == Failover::Automatic,
+            has_automatic_failover: self.options.failover == Failover::Automatic,
             disk_timeout: self.options.election.1.max(limits::DISK_STALL_THRESHOLD.into()),
             ignores_hanging_disk: self.options.wal.mistake == Some(Mistake::HangingLeads),
         };
         fitness.run(Arc::clone(&self.own))
     }
 
-    /// Opens an epoch after each election that this node wins, and holds the authority while it leads. Returns when
-    /// consensus has stopped. See the invariant `one_authority`.
+    /// Keeps this node's authority, its right to append, in step with its Raft role. Returns when consensus stops.
+    ///
+    /// After winning an election, the node proposes an entry that opens a new epoch. It has the authority from the
+    /// commit of that entry until it stops leading. See the invariant `one_authority`.
     async fn follow_authority(self, raft: Raft<TypeConfig, StateMachine>) {
         let mut metrics = raft.server_metrics();
         let mut epochs = self.epochs.clone();
         let mut fence = self.fence.clone();
-        // The leadership for which this process has proposed an epoch. Epochs of earlier processes give no authority.
+        // The leadership for which this process has proposed an epoch. An epoch from before a restart does not count.
         let mut attempted_for = None;
         // The leadership whose epoch entry is proposed, but not committed yet.
         let mut pending_for = None;
         let mut last_stood_at = None::<Instant>;
+        let (election_timeout_min, election_timeout_max) = self.options.election;
         let election_pause = self.pause();
+
+        // A `Mistake` is a deliberate bug, which only tests turn on.
+        let skips_epoch_wait = self.options.wal.mistake == Some(Mistake::EpochNotAwaited);
         if self.options.wal.mistake == Some(Mistake::LeaderResumes) {
             self.resume_last_epoch().await;
         }
@@ -205,9 +213,9 @@ impl Start {
             // A fenced node neither leads nor stands for election.
             let leadership = leadership.filter(|_| !is_fenced);
             let has_no_leader = has_no_leader && !is_fenced;
-            let has_lost_quorum = leadership.is_some() && is_cut_off(&raft, self.options.election.1 * 3);
+            let has_lost_quorum = leadership.is_some() && is_cut_off(&raft, election_timeout_max * 3);
 
-            // A new election discards the votes of the last one, so that one gets time to finish.
+            // Starting an election discards the votes of the previous election, so elections are spaced out.
             let is_election_due =
                 has_no_leader && last_stood_at.is_none_or(|stood_at| stood_at.elapsed() >= election_pause);
             if is_election_due && self.may_stand(last_epoch) {
@@ -217,20 +225,18 @@ impl Start {
                 }
             }
 
+            let is_own_epoch_committed = |leader| {
+                attempted_for == Some(leader) && last_epoch.is_some_and(|epoch| epoch.id.leader_id == leader)
+            };
             match leadership {
                 None => self.set_authority(None),
                 // Another node may lead already, so nothing new is accepted until a majority answers again.
                 Some(leader) if attempted_for == Some(leader) && has_lost_quorum => self.set_authority(None),
-                // The epoch that this process has proposed is committed.
-                Some(leader)
-                    if self.options.wal.mistake == Some(Mistake::EpochNotAwaited)
-                        || attempted_for == Some(leader)
-                            && last_epoch.is_some_and(|last_epoch| last_epoch.id.leader_id == leader) =>
-                {
+                Some(leader) if is_own_epoch_committed(leader) || skips_epoch_wait => {
                     let epoch = self.log.head().epoch;
                     self.set_authority(Some((Authority { epoch, term: Term::new(leader.term) }, leader)));
                 }
-                // The proposal may still be committed, and a second one would open a second epoch.
+                // Wait for the pending proposal. Proposing again could open a second epoch.
                 Some(leader) if pending_for == Some(leader) => self.set_authority(None),
                 // This node has just become the leader, or its last proposal was refused.
                 Some(leader) => {
@@ -249,6 +255,7 @@ impl Start {
                 }
             }
 
+            // Wait until something changes. A closed channel means that consensus has stopped.
             tokio::select! {
                 biased;
                 changed = role_changed(&mut metrics, current_metrics) => {
@@ -256,7 +263,8 @@ impl Start {
                 }
                 changed = epochs.changed() => if changed.is_err() { return self.set_authority(None) },
                 changed = fence.changed() => if changed.is_err() { return self.set_authority(None) },
-                () = tokio::time::sleep(self.options.election.0), if leadership.is_some() => {}
+                // A leader checks periodically whether it still has a quorum.
+                () = tokio::time::sleep(election_timeout_min), if leadership.is_some() => {}
                 // Retry an election that was not won: the other voters may have been
                 // unreachable, or the chosen successor did not take over.
                 () = tokio::time::sleep(election_pause), if has_no_leader && self.options.failover == Failover::Operator => {}
@@ -379,9 +387,10 @@ impl Start {
         self.authority.send_replace(held.map(|(authority, _)| authority));
     }
 
-    /// Proposes the entry that opens this node's epoch in a term that it leads, and waits for the commit.
+    /// Proposes the entry that opens a new epoch for `leader`, which is this node, and waits for its commit.
     ///
-    /// The entry carries the reason that an operator or the former leader has given, or else a default one.
+    /// The entry records why the leader has changed. The reason comes from an operator or from the former leader, and
+    /// otherwise a default is used.
     async fn open_epoch(
         &self,
         raft: &Raft<TypeConfig, StateMachine>,
@@ -392,7 +401,7 @@ impl Start {
         let is_promotion = self.options.failover == Failover::Operator && !self.is_named(last_epoch);
         let default_reason = if is_promotion { REASON_PROMOTION_INTERRUPTED } else { REASON_ELECTED };
 
-        // A reason is used for one epoch only. It is taken out now, and put back only if the entry is in no log.
+        // A given reason applies to one epoch only, so it is taken out of its slot. An expired reason is dropped.
         let reason = lock(&self.reason).take().filter(EpochReason::holds);
         let why = reason.as_ref().map(|reason| &reason.why[..]);
         let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
@@ -406,26 +415,28 @@ impl Start {
             let _gone = sender.send(result.map(|_| ()).map_err(|_| is_refused));
         }) as Box<dyn FnOnce(_) + Send>);
         let written = raft.write(data).responder(callback).with_leader(leader).await;
+
         // The wait has a timeout, because the callback may never be called once this node has lost its leadership.
+        let (_, election_timeout_max) = self.options.election;
+        let is_refused = true;
         let reply = match written {
-            Ok(()) => tokio::time::timeout(self.options.election.1 * 3, reply).await,
-            Err(_) => Ok(Ok(Err(true))),
+            Ok(()) => tokio::time::timeout(election_timeout_max * 3, reply).await,
+            Err(_) => Ok(Ok(Err(is_refused))),
         };
 
         match reply {
             Ok(Ok(Ok(()))) => Opening::Committed,
-            // The entry is in no log, so the next attempt may use the reason.
-            Ok(Ok(Err(true))) => {
+            // The entry has reached no log, so the reason is put back for the next attempt.
+            Ok(Ok(Err(is_refused))) if is_refused => {
                 let mut slot = lock(&self.reason);
                 if slot.is_none() {
                     *slot = reason;
                 }
                 Opening::Refused
             }
-            // Another entry is at its index, or consensus has dropped it.
-            Ok(Ok(Err(false)) | Err(_)) => Opening::Refused,
-            // The wait has timed out.
-            Err(_) => Opening::Pending,
+            // Another entry has replaced this entry, or consensus has dropped the callback.
+            Ok(Ok(Err(_)) | Err(_)) => Opening::Refused,
+            Err(_timed_out) => Opening::Pending,
         }
     }
 }
@@ -492,19 +503,22 @@ struct FitnessMonitor {
     log: Arc<MemberLog>,
     gate: Arc<Mutex<ProposalQueue>>,
     /// Whether it may do so without an operator.
-    by_itself: bool,
+    has_automatic_failover: bool,
     /// How long a write to disk may take. Followers wait as long for a silent leader.
     disk_timeout: Duration,
     ignores_hanging_disk: bool,
 }
 
 impl FitnessMonitor {
-    /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
-    async fn run(mut self, own: Arc<OnceLock<Weak<Inner>>>) {
+    /// Monitors this node's health, and hands the leadership to another voter if this node is unfit to lead, for
+    /// example because its disk hangs. Never returns.
+    async fn run(mut self, weak_inner: Arc<OnceLock<Weak<Inner>>>) {
         let mut logged_unfit = Unfit::default();
         let mut last_probe_at = Instant::now();
         loop {
             tokio::time::sleep(FITNESS_CHECK_INTERVAL).await;
+
+            // Write to the disk periodically, so that a hanging disk is noticed even while the log is idle.
             if last_probe_at.elapsed() > DISK_PROBE_INTERVAL.into() && !is_alone(&self.metrics) {
                 last_probe_at = Instant::now();
                 self.log.probe();
@@ -519,13 +533,15 @@ impl FitnessMonitor {
             }
 
             // Only a leader with automatic failover looks for a successor.
-            let Some(inner) = own.get().and_then(Weak::upgrade).filter(|_| is_leader && self.by_itself)
-            else {
+            let may_transfer = is_leader && self.has_automatic_failover;
+            let Some(inner) = weak_inner.get().and_then(Weak::upgrade).filter(|_| may_transfer) else {
                 continue;
             };
             let log = ClusterLog::borrowed(inner);
             let is_disk_hanging = self.log.busy().is_some_and(|busy| busy > self.disk_timeout);
             let unfit = log.unfit().set(Unfit::DISK, is_disk_hanging && !self.ignores_hanging_disk);
+
+            // There is nothing to do if this node is fit, or if it is the only voter.
             if unfit.is_none() || is_alone(&self.metrics) {
                 logged_unfit = Unfit::default();
                 if is_alone(&self.metrics) {
@@ -535,10 +551,12 @@ impl FitnessMonitor {
                 continue;
             }
 
+            // Warn only when the reason changes.
             if std::mem::replace(&mut logged_unfit, unfit) != unfit {
                 tracing::warn!(why = %unfit, "this node is unfit to lead; looking for a new leader");
             }
-            if !log.yield_lead(unfit).await {
+            let has_transferred = log.yield_lead(unfit).await;
+            if !has_transferred {
                 tokio::time::sleep(UNFIT_RETRY_DELAY).await;
             }
         }

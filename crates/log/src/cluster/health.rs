@@ -126,8 +126,9 @@ impl Monitor {
         Self { mistake, ..Self::default() }
     }
 
-    /// Compares the clock of this member, `own`, with those that the others have reported. `steady` is the
-    /// monotonic time.
+    /// Computes cluster time from this member's wall clock and the clocks that the other members have reported.
+    ///
+    /// `own` is the current wall-clock time of this member, and `steady` is its current monotonic time.
     fn clocks(
         &mut self,
         node: NodeId,
@@ -135,14 +136,15 @@ impl Monitor {
         own: Timestamp,
         steady: Timestamp,
     ) -> Clocks {
+        // A `Mistake` is a deliberate bug, which only tests turn on.
         if self.mistake == Some(Mistake::OwnTime) {
             return Clocks::of_one(own);
         }
 
         let to_duration_ms = |span: Duration| DurationMs::from_ms(span.as_millis() as u64);
         let current_reading = |checked: &Checked| {
-            // A reported clock is advanced by the steady time since the report. That time continues while this machine
-            // is suspended, as wall clocks do.
+            // Estimate what the member's clock shows now, by adding the monotonic time since its report. The monotonic
+            // clock keeps running while this machine is suspended.
             Reading {
                 reached: checked.health.clock.plus(steady.since(checked.steady)),
                 uncertainty: to_duration_ms(checked.took),
@@ -153,8 +155,7 @@ impl Monitor {
             self.checked.iter().map(|(id, checked)| (*id, current_reading(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
 
-        let before = &self.off;
-        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before });
+        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before: &self.off });
         self.off.clone_from(&clocks.off);
 
         if !voters.contains(&node) {
@@ -162,8 +163,8 @@ impl Monitor {
         } else if let Some(time) = clocks.time {
             self.last_time = Some((time, steady));
         } else {
-            // A new voter has not reported its clock yet. The last cluster time is advanced instead, since a leader
-            // without a time would use its own clock.
+            // Too few voters have reported their clocks, as happens when a voter is new. Extrapolate from the last
+            // cluster time, because the leader would otherwise fall back to its own clock.
             clocks.time = self.last_time.map(|(time, steady_then)| time.plus(steady.since(steady_then)));
         }
         clocks
@@ -312,7 +313,7 @@ pub(super) async fn check_others<M: Send + Sync>(
     let mut in_flight = BTreeSet::new();
     let mut answers = FuturesUnordered::new();
     loop {
-        // Neither future ends unless the leader changes: the second only drives the checks that are in flight.
+        // Wait for the next round. Meanwhile `collect_answers`, which never ends, drives the pending checks.
         let leader_changed = async {
             while leader_of(&metrics.borrow_watched()) == leader {
                 if metrics.changed().await.is_err() {
@@ -338,8 +339,11 @@ pub(super) async fn check_others<M: Send + Sync>(
         let log = ClusterLog::borrowed(inner);
         let members = log.status().members;
         log.set_members(&members);
+
+        // `insert` returns false for a member whose previous check is still pending.
         for (node, member) in members.into_iter().filter(|(node, _)| in_flight.insert(*node)) {
-            answers.push(check_member(log.clone(), node, member, leader == Some(node)));
+            let is_leader = leader == Some(node);
+            answers.push(check_member(log.clone(), node, member, is_leader));
         }
     }
 }

@@ -147,6 +147,8 @@ impl ClusterLog {
     }
 
     /// Transfers the leadership to the voter `to`, and waits until that voter has opened its epoch.
+    ///
+    /// `why` is the reason that the new epoch records. `in_flight` decides whether pending appends finish first.
     async fn transfer(
         &self,
         to: NodeId,
@@ -161,11 +163,12 @@ impl ClusterLog {
         }
 
         let status = self.status();
-        let voter = status.members.get(&to).filter(|_| to != status.own && status.voters.contains(&to));
+        let is_other_voter = to != status.own && status.voters.contains(&to);
+        let voter = status.members.get(&to).filter(|_| is_other_voter);
         let member = voter.ok_or(HandOverError::NotAVoter { to })?;
 
-        // The successor gets the reason once it has nearly caught up, while appends still go on.
-        self.follows(to, MAX_LAG_ENTRIES, deadline).await?;
+        // Wait until the successor has nearly caught up, and then announce the transfer to it. Appends continue.
+        self.wait_until_caught_up(to, MAX_LAG_ENTRIES, deadline).await?;
         let announced: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
         announced.map_err(|source| HandOverError::NotTaken { to, source })?;
         Failpoint::HandoverAnnounced.reached();
@@ -174,14 +177,17 @@ impl ClusterLog {
         let _pause = self.pause(to)?;
         let paused_at = Instant::now();
         if in_flight == InFlight::Finish {
-            self.drained(deadline).await?;
+            self.wait_until_drained(deadline).await?;
         }
         Failpoint::HandoverDrained.reached();
-        self.follows(to, 0, deadline).await?;
+        let no_lag = 0;
+        self.wait_until_caught_up(to, no_lag, deadline).await?;
         Failpoint::HandoverCaughtUp.reached();
 
         self.ask_to_lead(to, member).await?;
         Failpoint::HandoverAsked.reached();
+
+        // The new epoch may show up in this node's log, or the successor may report it first.
         let new_epoch = async {
             tokio::select! {
                 epoch = self.wait_for_epoch(to, authority) => epoch,
@@ -247,7 +253,7 @@ impl ClusterLog {
     }
 
     /// Waits until pending writes are answered.
-    async fn drained(&self, deadline: Instant) -> Result<(), HandOverError> {
+    async fn wait_until_drained(&self, deadline: Instant) -> Result<(), HandOverError> {
         loop {
             let in_flight = lock(&self.0.gate).in_flight;
             if in_flight == 0 {
@@ -261,7 +267,12 @@ impl ClusterLog {
     }
 
     /// Waits until a member lacks at most `lacks` entries.
-    async fn follows(&self, to: NodeId, lacks: u64, deadline: Instant) -> Result<(), HandOverError> {
+    async fn wait_until_caught_up(
+        &self,
+        to: NodeId,
+        lacks: u64,
+        deadline: Instant,
+    ) -> Result<(), HandOverError> {
         loop {
             let needed = Index::new(self.0.log.newest().get().saturating_sub(lacks));
             let metrics = self.0.backend.metrics().borrow_watched().clone();

@@ -203,13 +203,15 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ClusterLog {
-    /// Opens the log of a member and joins its cluster. A log without members founds a cluster of its
-    /// own; one made by [`crate::wal::Wal::create_member`] waits until it is added.
+    /// Opens the log of a cluster member, and starts consensus on it.
+    ///
+    /// A standalone log becomes the first member of a new cluster. A log that was made by
+    /// [`crate::wal::Wal::create_member`] waits until an existing cluster adds it.
     ///
     /// Blocks until the log is recovered, so do not call it from an async task.
     ///
     /// # Errors
-    /// The log cannot be opened, or consensus does not start. Only crash recovery has changed the directory then.
+    /// The log cannot be opened, or consensus does not start. Crash recovery may still have changed the directory.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -226,10 +228,12 @@ impl ClusterLog {
         let machine = StateMachine::new(Arc::clone(&log), on_epoch).map_err(OpenError::from)?;
         let members = machine.members();
 
+        // These values are shared between the consensus thread and the handle that is returned.
         let reason = Arc::default();
         let weak_inner = Arc::new(OnceLock::new());
         let (fence_sender, fence) = watch::channel(log.fenced());
-        let rpc_timeout = options.election.1;
+        let (_, election_timeout_max) = options.election;
+        let rpc_timeout = election_timeout_max;
         let failover = options.failover;
         let catch_up = options.catch_up;
         let network_log = Arc::clone(&log);

@@ -111,7 +111,7 @@ pub(super) fn alone(node: NodeId, own: Member) -> Membership<NodeId, Member> {
 }
 
 impl ClusterLog {
-    /// The state of the cluster as this member knows it.
+    /// Returns the state of the cluster, as far as this member knows it.
     pub fn status(&self) -> Status {
         let metrics = self.0.backend.metrics().borrow_watched().clone();
         let members = match metrics.membership_config.membership() {
@@ -121,7 +121,8 @@ impl ClusterLog {
             stored => stored,
         };
 
-        let matched = metrics.replication.iter().flatten();
+        // Only a leader knows how far each member has replicated the log, and when a quorum last answered.
+        let replicated_log_ids = metrics.replication.iter().flatten();
         let quorum_silent = metrics.last_quorum_acked.map(|acked_at| openraft::Instant::elapsed(&*acked_at));
         let log = &self.0.log;
         let head = log.head();
@@ -134,7 +135,7 @@ impl ClusterLog {
             voters: members.voter_ids().collect(),
             stable_voters: intersection(members.get_joint_config()),
             members: members.nodes().map(|(id, member)| (*id, member.clone())).collect(),
-            matched: matched
+            matched: replicated_log_ids
                 .filter_map(|(id, log_id)| Some((*id, from_raft_index((*log_id)?.index))))
                 .collect(),
             quorum_silent,

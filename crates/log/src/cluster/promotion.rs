@@ -154,8 +154,9 @@ impl ClusterLog {
         }
     }
 
-    /// Asks every voter whether it would elect this node, and whether the leader is alive. Changes
-    /// nothing.
+    /// Checks whether this node could be promoted to leader, without changing anything.
+    ///
+    /// Every other voter is asked whether it would elect this node, and whether the current leader is alive.
     pub async fn validate(&self) -> Validation {
         Failpoint::PromotionAsked.reached();
         let own = self.position();
@@ -174,11 +175,11 @@ impl ClusterLog {
         let answers: BTreeMap<NodeId, PreVote> =
             futures_util::future::join_all(requests).await.into_iter().collect();
 
-        let configs = members.get_joint_config().clone();
+        let voter_sets = members.get_joint_config().clone();
         let verdict = match self.postgres() {
-            None => judge(self.node(), own, &answers, &configs),
-            // With PostgreSQL no other vote is needed: the database decides, and it fences a leader that is only
-            // cut off.
+            None => judge(self.node(), own, &answers, &voter_sets),
+            // With PostgreSQL, this node's own vote is enough, provided that it can read the database. The database
+            // rejects the writes of a former leader that is still running.
             Some(postgres) => {
                 let only_this_node = [members.voter_ids().filter(|id| *id == self.node()).collect()];
                 judge(self.node(), own, &answers, &only_this_node)
@@ -238,25 +239,27 @@ impl ClusterLog {
         self.set_reason(why, deadline + ELECTION_TIMEOUT);
         let mut guard = ReasonGuard(Some(self));
 
-        // The election is requested repeatedly. openraft does not stand while this node has recently heard the old
-        // leader, and does not report whether it stood.
+        // Request an election repeatedly until this node has won or the deadline passes. openraft silently ignores
+        // the request while it has recently heard from the old leader.
         let mut was_requested = false;
-        let won = loop {
+        let election_result = loop {
             if self.0.backend.elect().await.is_err() {
                 // Consensus has stopped, perhaps after the election.
                 return if was_requested { Promotion::Unknown } else { Promotion::NotWon };
             }
             was_requested = true;
             let retry_at = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
-            let won =
+            let new_authority =
                 authority.wait_for(|current| current.is_some_and(|current| current.epoch > epoch_before));
-            let won = tokio::time::timeout_at(retry_at, won).await.map(|won| won.map(|current| *current));
-            if won.is_ok() || retry_at == deadline {
-                break won;
+            let result = tokio::time::timeout_at(retry_at, new_authority)
+                .await
+                .map(|changed| changed.map(|current| *current));
+            if result.is_ok() || retry_at == deadline {
+                break result;
             }
         };
 
-        let promotion = match won {
+        let promotion = match election_result {
             Ok(Ok(current)) => match current {
                 Some(current) => {
                     Failpoint::PromotionSucceeded.reached();
@@ -264,11 +267,11 @@ impl ClusterLog {
                 }
                 None => Promotion::Unknown,
             },
-            Ok(Err(_)) => Promotion::Unknown,
-            Err(_) => self.outcome_after_timeout(why),
+            Ok(Err(_consensus_stopped)) => Promotion::Unknown,
+            Err(_timed_out) => self.outcome_after_timeout(why),
         };
         if promotion == Promotion::Unknown {
-            // This node may still win, and then its epoch must contain the reason. So the guard must not remove it.
+            // Disarm the guard, which would clear the reason. This node may still win, and its epoch then needs it.
             guard.0 = None;
         }
         promotion
@@ -303,7 +306,9 @@ impl Drop for ReasonGuard<'_> {
     }
 }
 
-/// Decides from the answers of the voters whether this node may be elected. It needs a majority in each of `configs`.
+/// Decides from the voters' `answers` whether `node`, whose log is at the position `own`, may be elected.
+///
+/// `configs` holds one set of voters, or two during a membership change. A majority is needed in each set.
 fn judge(
     node: NodeId,
     own: Position,
@@ -320,7 +325,7 @@ fn judge(
         return Err(Denied::NotAVoter);
     }
 
-    // One sign that the leader is alive is enough to deny, however many would vote.
+    // The promotion is denied if any voter leads or hears from a leader, even if a majority would vote for this node.
     for (by, answer) in answers {
         if matches!(answer, PreVote::Leads(_) | PreVote::HearsLeader(_)) {
             return Err(Denied::PrimaryAlive { by: *by });
@@ -339,8 +344,12 @@ fn judge(
         // Without a majority, the most specific reason is reported.
         for (by, answer) in answers {
             match answer {
-                PreVote::IsAhead(its) => {
-                    return Err(Denied::Behind { by: *by, its: index_of(its.last), own: index_of(own.last) });
+                PreVote::IsAhead(voter_position) => {
+                    return Err(Denied::Behind {
+                        by: *by,
+                        its: index_of(voter_position.last),
+                        own: index_of(own.last),
+                    });
                 }
                 PreVote::KnowsLater(_) => return Err(Denied::Later { by: *by }),
                 _ => {}

@@ -138,10 +138,10 @@ impl ProposalQueue {
         answers
     }
 
-    /// Queues an append that must follow the event `expected`.
+    /// Queues `batch` to be appended directly after the event `expected`, and returns a future for the result.
     ///
-    /// `committed_head` is called only if no append is in flight, and `describe_leader` only if this node has no
-    /// authority.
+    /// `committed_head` returns the last committed event. `describe_leader` returns the explanation for the error if
+    /// this node is not the leader.
     pub(super) fn take(
         &mut self,
         expected: EventId,
@@ -161,6 +161,7 @@ impl ProposalQueue {
             });
         }
 
+        // With no append in flight, the queue ends where the committed log ends.
         if self.in_flight == 0 {
             self.sent = committed_head();
             self.end = self.sent;
@@ -284,9 +285,12 @@ impl<B: Backend> PendingAnswers<B> {
         self.answer(answer);
     }
 
-    /// Answers each append in the entry: with its event ids, or with the error.
+    /// Sends the result of one log entry to all the appends that were combined into it. A second call does nothing.
+    ///
+    /// On success, `answer` holds the last event before the entry, and the index of the entry.
     pub(super) fn answer(&mut self, answer: Result<(EventId, holdfast_types::Index), AppendError>) {
-        if std::mem::replace(&mut self.is_settled, true) {
+        let was_settled = std::mem::replace(&mut self.is_settled, true);
+        if was_settled {
             return;
         }
 
@@ -307,16 +311,20 @@ impl<B: Backend> PendingAnswers<B> {
             (parts, refusals)
         };
 
+        // Each append gets its own range of the entry's event ids.
         let mut answers = Vec::with_capacity(parts.len());
-        let mut before = answer.as_ref().map_or(EventId::ZERO, |(before, _)| *before);
+        let mut previous_event = answer.as_ref().map_or(EventId::ZERO, |(event, _)| *event);
         for part in parts {
-            let last = before.plus(part.events);
-            let appended = answer.clone().map(|(_, index)| Appended { first: before.next(), last, index });
-            before = last;
+            let last = previous_event.plus(part.events);
+            let appended =
+                answer.clone().map(|(_, index)| Appended { first: previous_event.next(), last, index });
+            previous_event = last;
             answers.push((part.pending, appended));
         }
         Answers(answers).send();
         refusals.send();
+
+        // Propose the appends that were queued in the meantime.
         self.backend.propose(&self.gate);
     }
 }

@@ -151,7 +151,7 @@ impl Default for RepairTimeouts {
     }
 }
 
-/// Repairs one damaged range after another with entries from the other members, until the log opens.
+/// Repairs the log in `dir` with entries from the other members, one damaged range at a time, until it can be opened.
 pub(super) async fn repair_within(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -167,24 +167,27 @@ pub(super) async fn repair_within(
         let what = work.problem().to_string();
         let failed = |source| NotRepaired::Failed { what: what.clone(), source };
 
-        let own = work.node();
+        let own_id = work.node();
         let members = work.members().map_err(|error| failed(error.into()))?;
         let members = members.and_then(|members| decode_members(&members).ok());
         let nodes = members.iter().flat_map(|members| members.nodes());
-        let known: BTreeMap<NodeId, Member> =
-            nodes.filter(|(node, _)| **node != own).map(|(node, member)| (*node, member.clone())).collect();
-        if known.is_empty() {
+        let peers: BTreeMap<NodeId, Member> = nodes
+            .filter(|(node, _)| **node != own_id)
+            .map(|(node, member)| (*node, member.clone()))
+            .collect();
+        if peers.is_empty() {
             return Err(NotRepaired::Alone { what });
         }
 
         Failpoint::RepairBegun.reached();
         others.report_status(&what);
-        tracing::warn!(%what, members = known.len(),
+        tracing::warn!(%what, members = peers.len(),
             "damaged record; fetching the lost entries from other members");
 
-        let run = RepairRun { others, known, what: what.clone(), waits: *waits };
+        let run = RepairRun { others, known: peers, what: what.clone(), waits: *waits };
         let outcome = run.restore(work).await?;
-        tracing::warn!(%what, first = %outcome.entries.0, last = %outcome.entries.1, kept = ?outcome.kept,
+        let (first_entry, last_entry) = outcome.entries;
+        tracing::warn!(%what, first = %first_entry, last = %last_entry, kept = ?outcome.kept,
             "log repaired; the damaged files are kept");
         repaired.push(outcome);
     }
@@ -232,6 +235,9 @@ impl Replies {
 }
 
 impl RepairRun<'_> {
+    /// Fetches the lost entries of one damaged range from the other members, and completes its repair.
+    ///
+    /// It retries until it succeeds, or until no member has answered for too long.
     async fn restore(&self, mut work: Repair) -> Result<Repaired, NotRepaired> {
         let failed = |source| NotRepaired::Failed { what: self.what.clone(), source };
         let started_at = Instant::now();
@@ -240,16 +246,18 @@ impl RepairRun<'_> {
         loop {
             // Damage at the end of the log is repaired from the leader, if there is one.
             if work.is_end()
-                && let Some((leader, end)) = self.by_leader(&mut work, &mut replies).await.map_err(failed)?
+                && let Some((leader, end)) =
+                    self.fetch_from_leader(&mut work, &mut replies).await.map_err(failed)?
             {
                 return work.finish(&end, Some(leader)).map_err(failed);
             }
 
-            // Otherwise the target is the head that the readable records prove. At the end of the log, that is
-            // used only after a wait for a leader.
-            let awaits_leader = started_at.elapsed() < self.waits.leader;
-            if let Some(end) = work.target().filter(|_| !(work.is_end() && awaits_leader))
-                && self.by_own_end(&mut work, end, &mut replies).await.map_err(failed)?
+            // Otherwise any member can supply the entries, up to the end that the undamaged records show. For damage
+            // at the end of the log this is only a fallback, so a leader gets some time to appear first.
+            let is_within_leader_wait = started_at.elapsed() < self.waits.leader;
+            let awaits_leader = work.is_end() && is_within_leader_wait;
+            if let Some(end) = work.target().filter(|_| !awaits_leader)
+                && self.fetch_from_any_member(&mut work, end, &mut replies).await.map_err(failed)?
             {
                 return work.finish(&end, None).map_err(failed);
             }
@@ -267,7 +275,7 @@ impl RepairRun<'_> {
     }
 
     /// Fetches everything up to the end of the current leader's log. Returns the leader and that end.
-    async fn by_leader(
+    async fn fetch_from_leader(
         &self,
         work: &mut Repair,
         replies: &mut Replies,
@@ -287,7 +295,7 @@ impl RepairRun<'_> {
 
     /// Fetches everything up to an end that the readable part of the local log proves, from any
     /// member.
-    async fn by_own_end(
+    async fn fetch_from_any_member(
         &self,
         work: &mut Repair,
         end: Head,
@@ -336,7 +344,7 @@ impl RepairRun<'_> {
         leader
     }
 
-    /// Fetches the entries up to `target` from one member.
+    /// Fetches the entries up to `target` from the member `node`, and adds them to the repair `work`.
     async fn fetch(
         &self,
         work: &mut Repair,
@@ -345,14 +353,18 @@ impl RepairRun<'_> {
         replies: &mut Replies,
     ) -> Result<Fetched, RepairError> {
         let member = &self.known[&node];
+
+        // An earlier attempt may have fetched beyond this target.
         if work.head().index > target.index {
             work.start_over()?;
         }
+
         loop {
             let head = work.head();
-            let has_begun = work.has_begun();
+            let has_fetched_entries = work.has_begun();
             if head.index >= target.index {
-                return match (head == *target, has_begun) {
+                let is_at_target = head == *target;
+                return match (is_at_target, has_fetched_entries) {
                     (true, _) => Ok(Fetched::All),
                     (false, true) => {
                         work.start_over()?;
@@ -381,8 +393,8 @@ impl RepairRun<'_> {
                         Err(error) => return Err(error),
                     }
                 }
-                // The entries that were fetched so far may have been truncated on every member since.
-                Ok(Answer::Differs) if has_begun => work.start_over()?,
+                // The entries from an earlier attempt may have been truncated in the cluster since, so drop them.
+                Ok(Answer::Differs) if has_fetched_entries => work.start_over()?,
                 Ok(Answer::Differs) => return Ok(Fetched::Differs),
                 Ok(Answer::Short) => return Ok(Fetched::Not("its log is too short".into())),
                 Ok(_) => return Ok(Fetched::Not("unexpected response".into())),
@@ -393,30 +405,31 @@ impl RepairRun<'_> {
 }
 
 impl ClusterLog {
-    /// Answers a member whose log is damaged.
+    /// Answers a request from another member that is repairing its damaged log.
     ///
     /// # Errors
-    /// Why there is no answer, for it to read.
+    /// The request cannot be answered. The message is sent to the other member.
     pub async fn answer(&self, question: Question) -> Result<Answer, String> {
         match question {
             Question::Lead => {
-                let lead =
+                let confirmation =
                     tokio::time::timeout(REPAIR_LEADER_SYNC_TIMEOUT.into(), self.end_of_leader()).await;
-                let end = lead.map_err(|_| "it did not confirm its leadership in time".to_owned())??;
+                let end =
+                    confirmation.map_err(|_| "it did not confirm its leadership in time".to_owned())??;
                 Ok(Answer::Leads(end.to_bytes().to_vec()))
             }
             Question::Entries { after, until } => {
                 let after: [u8; Head::BYTES] =
                     after.try_into().map_err(|_| "invalid log head length".to_owned())?;
-                let log = self.clone();
+                let cluster_log = self.clone();
                 let after = Head::from_bytes(&after);
-                let read = holdfast_rt::blocking(move || {
-                    let log = &log.0.log;
-                    let read = log.export(&after, until, REPAIR_CHUNK_BYTES);
-                    // This member keeps running. Its next start repairs the record.
-                    read.inspect_err(|error| log.note_damage(error))
+                let export_task = holdfast_rt::blocking(move || {
+                    let member_log = &cluster_log.0.log;
+                    let exported = member_log.export(&after, until, REPAIR_CHUNK_BYTES);
+                    // If this member's own log is damaged too, note that for a repair at its next start.
+                    exported.inspect_err(|error| member_log.note_damage(error))
                 });
-                match read.await.map_err(|error| error.to_string())? {
+                match export_task.await.map_err(|error| error.to_string())? {
                     Ok(Export::Entries(entries)) => Ok(Answer::Entries(entries)),
                     Ok(Export::Differs) => Ok(Answer::Differs),
                     Ok(Export::Short) => Ok(Answer::Short),

@@ -157,9 +157,9 @@ impl From<ReceiveError> for TransportError {
     }
 }
 
-/// Decodes the header of a message or response, and checks that its sender is not a stale copy of a member.
+/// Decodes the header of a message from another member. Returns the message's kind code, its sender and its body.
 ///
-/// Returns the code of its kind, its sender and its body.
+/// The message is rejected if its sender runs from an outdated copy of its data directory.
 async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes), ReceiveError> {
     let refused = |why: String| Err(ReceiveError::Other(TransportError::Refused(why)));
     match bytes.first() {
@@ -175,19 +175,24 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
     let Some(header) = bytes.get(..HEADER) else {
         return refused("truncated message header".into());
     };
+
+    // The header holds the version (at byte 0), the kind (1), the sender (2), the sender's start count (18) and start
+    // nonce (26), and the term (42) and last index (50) that the sender had when it started.
     let sender = Message::sender(header).expect("it has a header");
     let number_at = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
     let nonce = u128::from_le_bytes(header[26..42].try_into().expect("a range of sixteen bytes"));
     let incarnation = Incarnation { count: number_at(18), nonce };
 
-    // The first message of each start of a member is checked and recorded on disk, which may block.
+    // Each start of a member is checked once, on its first message. The result is written to disk, which blocks.
     let admission = match log.incarnations().known(sender, incarnation) {
         Some(earlier_admission) => earlier_admission,
         None => {
-            let has = DurableState { vote: Term::new(number_at(42)), entry: Index::new(number_at(50)) };
+            let sender_state =
+                DurableState { vote: Term::new(number_at(42)), entry: Index::new(number_at(50)) };
             let log = Arc::clone(log);
             let admitted =
-                holdfast_rt::blocking(move || log.incarnations().admit(sender, incarnation, has)).await;
+                holdfast_rt::blocking(move || log.incarnations().admit(sender, incarnation, sender_state))
+                    .await;
             admitted.map_err(|error| TransportError::Lost(error.to_string()))?
         }
     };

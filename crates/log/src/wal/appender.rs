@@ -278,8 +278,9 @@ impl Wal {
         }
     }
 
-    /// Appends entries with one write and one sync. They are durable when it returns, and visible to readers
-    /// after [`Self::commit`].
+    /// Appends `entries` with a single write and a single sync.
+    ///
+    /// The entries are durable when this function returns. Readers see them only after [`Self::commit`].
     pub fn append(&mut self, entries: &[RawEntry]) -> Result<(), GroupError> {
         if self.stopped {
             return Err(GroupError::Stopped);
@@ -288,6 +289,7 @@ impl Wal {
             return Ok(());
         }
 
+        // Encode all entries into one buffer, and remember where each entry ends in it.
         self.buffer.clear();
         let mut encoded = Vec::with_capacity(entries.len());
         let mut tail = self.tail();
@@ -303,7 +305,7 @@ impl Wal {
 
         self.make_durable()?;
 
-        // The entries are durable now, and wait in memory for their commit.
+        // Add the new entries to the segment's index, and queue them until they are committed.
         let mut view = self.store.change();
         let view = &mut *view;
         let segment = view.segments.last_mut().expect("a log has a segment");
@@ -492,10 +494,12 @@ impl Wal {
         self.cut_files(head, offset, &file).map_err(GroupError::Failed)
     }
 
+    /// Truncates the log on disk so that it ends at `head`, which lies at `offset` in the segment `file`.
     fn cut_files(&mut self, head: Head, offset: u64, file: &Arc<dyn DiskFile>) -> Result<(), DiskError> {
         let store = Arc::clone(&self.store);
         let disk = &*store.disk;
-        // Newest first, each durably, so that a crash never leaves a gap.
+
+        // Remove the segments after `head`, newest first. Each removal is synced, so that a crash leaves no gap.
         loop {
             let path = {
                 let mut view = store.change();

@@ -90,10 +90,10 @@ pub struct NewLog {
 }
 
 impl NewLog {
-    /// Starts a log in an empty or missing directory.
+    /// Starts writing a new log in `dir`, which must be empty or missing.
     ///
     /// # Errors
-    /// It is not empty, or the disk failed.
+    /// The directory is not empty, the identity is invalid, or the disk failed.
     pub fn begin(disk: Arc<dyn Disk>, dir: &Path, cluster: &str, node: NodeId) -> Result<Self, NewLogError> {
         let format = Format::new(Mode::Standalone, cluster, node);
         if !format.is_writable() {
@@ -101,18 +101,18 @@ impl NewLog {
         }
 
         disk.create_dir(dir)?;
-        for found in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
-            // `abandon` leaves these two directories behind, empty.
+        for name in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
+            // An abandoned earlier attempt leaves these two directories behind. They are allowed if they are empty.
             let is_empty_subdir =
-                [ARCHIVE, SNAPSHOTS].contains(&&*found) && disk.list(&dir.join(&found))?.is_empty();
+                [ARCHIVE, SNAPSHOTS].contains(&name.as_str()) && disk.list(&dir.join(&name))?.is_empty();
             if !is_empty_subdir {
-                return Err(NewLogError::NotEmpty { dir: dir.into(), found });
+                return Err(NewLogError::NotEmpty { dir: dir.into(), found: name });
             }
         }
 
         let lock = disk.lock(&dir.join(LOCK), "restoring the log\n")?;
-        for part in [ARCHIVE, SNAPSHOTS] {
-            disk.create_dir(&dir.join(part))?;
+        for subdir in [ARCHIVE, SNAPSHOTS] {
+            disk.create_dir(&dir.join(subdir))?;
         }
         Ok(Self {
             disk,

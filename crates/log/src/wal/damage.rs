@@ -44,7 +44,7 @@ pub(super) struct DamagedRange {
     pub members: Option<(Index, Bytes)>,
 }
 
-/// Finds the first range of damaged or missing files; none if the log opens.
+/// Finds the first range of damaged or missing log files. Returns `None` if the log can be opened as it is.
 pub(super) fn first_damaged_range(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -58,23 +58,27 @@ pub(super) fn first_damaged_range(
     };
 
     let mut checked = check_files(&**disk, dir, format)?;
-    join(&mut checked);
+    mark_gaps(&mut checked);
 
     let first_damaged = checked.iter().position(|file| file.problem.is_some());
     let lacks_first_file =
         checked.first().is_some_and(|file| file.problem.is_none() && file.before != Some(NOTHING));
-    let is_short = checked.last().is_none_or(|file| file.part.archived)
-        || matches!(refusal, OpenError::Shortened { .. }) && first_damaged.is_none();
+    let lacks_live_segment = checked.last().is_none_or(|file| file.part.archived);
+    let was_shortened = matches!(refusal, OpenError::Shortened { .. }) && first_damaged.is_none();
+    let is_short = lacks_live_segment || was_shortened;
+
+    // `span` is the range of positions in `checked` that must be restored.
     let span = match first_damaged {
+        // The start of the log is missing, so the range is the gap before the first file.
         _ if lacks_first_file => 0..0,
         Some(start) => {
             let damaged_count = checked[start..].iter().position(|file| file.problem.is_none());
             start..damaged_count.map_or(checked.len(), |count| start + count)
         }
-        // All files are good, but the end of the log is missing. The range is the last plain segment, if any.
+        // All files are intact, but the end of the log is missing. The range is the last file, unless that is archived.
         None if is_short => {
-            let is_last_plain = checked.last().is_some_and(|file| !file.part.archived);
-            checked.len() - usize::from(is_last_plain)..checked.len()
+            let is_last_live = checked.last().is_some_and(|file| !file.part.archived);
+            checked.len() - usize::from(is_last_live)..checked.len()
         }
         None => return Err(refusal),
     };
@@ -87,7 +91,7 @@ pub(super) fn first_damaged_range(
 }
 
 /// If entries are missing between two good files, the first one is incomplete.
-fn join(checked: &mut [CheckedFile]) {
+fn mark_gaps(checked: &mut [CheckedFile]) {
     for position in 1..checked.len() {
         let (left, right) = checked.split_at_mut(position);
         let current = &mut left[position - 1];
@@ -100,19 +104,22 @@ fn join(checked: &mut [CheckedFile]) {
     }
 }
 
-/// Describes the damaged files at the positions `span`; none if the good files do not belong to one history.
+/// Describes the damaged files `checked[span]` for a repair.
+///
+/// Returns `None` if the intact files do not all belong to the same log history, which a repair cannot fix.
 fn describe_range(
     checked: &[CheckedFile],
     span: std::ops::Range<usize>,
     dir: &Path,
     refusal: &OpenError,
 ) -> Option<DamagedRange> {
-    let base = span.start.checked_sub(1).map_or(NOTHING, |last| checked[last].end);
+    // The restored entries must lead from the end of the previous file to the start of the next file.
+    let base = span.start.checked_sub(1).map_or(NOTHING, |previous| checked[previous].end);
     let next = checked.get(span.end);
     let target = next.and_then(|next| next.before);
     let files: Vec<LogFile> = checked[span.clone()].iter().map(|file| file.part).collect();
 
-    // Good neighbours must continue each other, or the files belong to different histories.
+    // Of two adjacent intact files, the second must begin where the first ends.
     let is_one_history = checked.windows(2).all(|pair| {
         pair[0].problem.is_some() || pair[1].problem.is_some() || Some(pair[0].end) == pair[1].before
     });
@@ -120,7 +127,7 @@ fn describe_range(
         return None;
     }
 
-    // Inside the log, the restored files begin where the damaged ones did.
+    // Plan where each restored file begins. In the middle of the log, the boundaries of the damaged files are kept.
     let mut begins = Vec::new();
     if let Some(next) = next {
         let is_archived = files.first().map_or(next.part.archived, |file| file.archived);
@@ -136,12 +143,15 @@ fn describe_range(
         None => problem_of(refusal, dir),
     };
 
-    let earlier_plain_segments = (0..span.start).rev().filter(|position| !checked[*position].part.archived);
-    let before = earlier_plain_segments.map(|position| {
-        (checked[position].part, position.checked_sub(1).map_or(NOTHING, |last| checked[last].end))
+    // The repair may have to extend the range backwards. List the unarchived segments before it, newest first, each
+    // with the head at which it begins.
+    let earlier_positions = (0..span.start).rev().filter(|position| !checked[*position].part.archived);
+    let earlier_segments = earlier_positions.map(|position| {
+        (checked[position].part, position.checked_sub(1).map_or(NOTHING, |previous| checked[previous].end))
     });
-    let behind = checked[span.end..].iter().map(|file| file.part).collect();
-    let members = checked.iter().filter_map(|file| file.members.clone()).max_by_key(|(index, _)| *index);
+    let later_files = checked[span.end..].iter().map(|file| file.part).collect();
+    let latest_members =
+        checked.iter().filter_map(|file| file.members.clone()).max_by_key(|(index, _)| *index);
 
     Some(DamagedRange {
         base,
@@ -149,10 +159,10 @@ fn describe_range(
         files,
         begins,
         is_end: next.is_none(),
-        before: before.collect(),
-        behind,
+        before: earlier_segments.collect(),
+        behind: later_files,
         problem,
-        members,
+        members: latest_members,
     })
 }
 

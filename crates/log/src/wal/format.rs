@@ -149,11 +149,12 @@ impl Format {
         format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()))
     }
 
-    /// Parses the file `format`: a title, lines with a name and a value, and a checksum.
+    /// Parses the log's `format` file. It consists of a title line, several `name value` lines, and a checksum line.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatProblem> {
         let text = std::str::from_utf8(bytes).map_err(|_| FormatProblem::Unreadable)?;
         let mut lines = text.lines();
-        // Check the version first: a later version may write the rest differently.
+
+        // Check the version first, because a later version may write the rest differently.
         let has_title = lines.next() == Some(TITLE);
         let version = lines.next().and_then(|line| line.strip_prefix("version ")?.parse::<u32>().ok());
         let version = match version {

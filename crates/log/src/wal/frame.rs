@@ -99,6 +99,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 /// Decodes the record at the start of `buffer`.
 pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
+    // Zero bytes are the unused space after the last record.
     if buffer.len() < PREFIX {
         return if buffer.iter().all(|byte| *byte == 0) { Decoded::Nothing } else { Decoded::Needs(FRAME) };
     }
@@ -150,7 +151,7 @@ pub(super) fn may_begin(bytes: &[u8], range: &std::ops::RangeInclusive<u64>) -> 
 }
 
 impl Frame {
-    /// Checks that the record follows the head `before`: its index, first event, hash chain, epoch, term and events.
+    /// Checks that this record is a valid continuation of a log that ends at `before`.
     pub(super) fn follows(&self, before: &crate::Head, check: Check) -> Result<(), String> {
         let header = &self.header;
         if header.index != before.index.next() {
@@ -173,13 +174,15 @@ impl Frame {
 
         let has_right_count = match header.kind {
             Kind::Batch => header.count > 0,
-            // A proposal has events exactly if it takes effect after this head.
+            // A proposal that takes effect at this position must have events. Any other proposal must have none.
             Kind::Proposal => entry::takes_effect(&self.payload, before)? == (header.count > 0),
             Kind::Blank | Kind::Membership | Kind::Epoch => header.count == 0,
         };
         if !has_right_count {
             return Err("it has the wrong number of events for its kind and position".into());
         }
+
+        // Finally, the payload must decode into events.
         self.events().map(|_| ())
     }
 

@@ -201,13 +201,19 @@ impl Incarnations {
         self.others().get(&node).copied().unwrap_or_default().known(node, incarnation)
     }
 
-    /// Decides whether messages of this start are accepted. `has` is what the member had when it started. A
-    /// new start or its refusal is stored first, so this may block for one sync, once for each start of a
-    /// member.
+    /// Decides whether to accept messages from the member `node` after it has restarted as `incarnation`.
+    ///
+    /// `state_at_start` is the vote and the log position that the member had on disk when it started. The decision is
+    /// stored before it is returned, so the first call for an incarnation blocks for one sync.
     ///
     /// # Errors
-    /// It may not, and why.
-    pub fn admit(&self, node: NodeId, incarnation: Incarnation, has: DurableState) -> Result<(), Stale> {
+    /// The member runs from an outdated copy of its data, or its start could not be stored.
+    pub fn admit(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+        state_at_start: DurableState,
+    ) -> Result<(), Stale> {
         let mut file = self.file();
         let mut others = self.others().clone();
         let other = others.entry(node).or_default();
@@ -215,20 +221,23 @@ impl Incarnations {
             return admission;
         }
 
+        // A member that has less on disk than it has acknowledged before has lost data, and is refused.
         let promised = other.promised;
-        let forgot = (has < promised).then_some(Stale::Forgot { node, count: incarnation.count, promised });
-        match &forgot {
+        let refusal =
+            (state_at_start < promised).then_some(Stale::Forgot { node, count: incarnation.count, promised });
+        match &refusal {
             Some(_) => other.refused = incarnation,
             None => other.heard = incarnation,
         }
 
+        // `others` is a copy. The shared state is updated only after the write, and a refusal holds even if that fails.
         let stored = file.store(&*self.disk, &encode(&self.own, &others));
-        if let Some(forgot) = forgot {
+        if let Some(refusal) = refusal {
             if let Err(error) = stored {
                 tracing::warn!(%error, "cannot record that a member was rejected");
             }
             self.others().entry(node).or_default().refused = incarnation;
-            return Err(forgot);
+            return Err(refusal);
         }
 
         stored.map_err(|error| Stale::NotNoted { node, why: error.to_string() })?;

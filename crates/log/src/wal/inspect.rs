@@ -147,7 +147,7 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Report, ScanError> {
         verify_snapshot(disk, &snapshot_path(dir, *event), *event, &format, &mut report)?;
     }
 
-    // An earlier problem already explains a log that ends before its mark.
+    // The mark records how far the log was durable. A shorter log is reported, unless an earlier problem explains it.
     if let Some(mark) = load_mark(disk, dir)?
         && mark.index > report.head.index
         && report.problems.is_empty()
@@ -242,7 +242,9 @@ pub(super) fn check_files(
     parts.into_iter().map(|part| check_file(disk, dir, format, part, Some(part) == last)).collect()
 }
 
-/// Reads one segment, and records its first problem. Only the last segment of a log may have a torn tail.
+/// Reads the log file `part`, and returns its extent and its first problem, if any.
+///
+/// `is_last` is true for the log's last segment, which alone may end with an incomplete write.
 fn check_file(
     disk: &dyn Disk,
     dir: &Path,
@@ -265,18 +267,19 @@ fn check_file(
     }
 
     let mut checked = CheckedFile::new(part, header.before);
-    let (used, stop) = checked.read(Source::File(Arc::clone(&file)))?;
+    let (valid_length, stop) = checked.read(Source::File(Arc::clone(&file)))?;
     match stop {
         Stop::Misplaced(offset, why) => checked.problem = Some((offset, why)),
         Stop::Broken(offset, why) if !is_last => checked.problem = Some((offset, why)),
+        // In the last segment, an incomplete write from a crash must be told apart from real damage.
         stop if is_last => {
             let mut segment = Segment::new(header.before, path, file);
-            segment.cut(used, checked.end);
+            segment.cut(valid_length, checked.end);
             match classify_live_tail(&segment, stop) {
                 Ok(dropped) => checked.torn_tail = dropped,
                 Err(OpenError::Damaged { offset, why, .. }) => checked.problem = Some((offset, why)),
                 Err(OpenError::Disk(error)) => return Err(error),
-                Err(error) => checked.problem = Some((used, error.to_string())),
+                Err(error) => checked.problem = Some((valid_length, error.to_string())),
             }
         }
         _ => {}
@@ -357,10 +360,10 @@ fn verify_snapshot(
     Ok(())
 }
 
-/// Calls `each` for the entries from the event `after` on, in order.
+/// Reads the log in `dir`, and calls `each` for every entry after the event `after`, in order.
 ///
-/// `each` gets the events of a batch, or the payload of any other entry. The scan stops at a torn tail. Damage is
-/// an error, which is returned after all entries before it were passed.
+/// `each` gets the entry's header, and either its events or, for an entry without events, its payload. The scan ends
+/// quietly at an incomplete last write. Damage is returned as an error when the scan reaches it.
 pub fn scan(
     disk: &dyn Disk,
     dir: &Path,
@@ -391,6 +394,7 @@ pub fn scan(
         head = archived.end;
     }
 
+    // Continue with the segments that are not archived.
     let live: Vec<Index> = inventory.segments.iter().copied().filter(|first| *first > head.index).collect();
     for (position, first) in live.iter().enumerate() {
         let path = segment_path(dir, *first);
@@ -402,12 +406,14 @@ pub fn scan(
         let mut segment = recover::open_segment(disk, path.clone(), format.log_id(), head)?;
         let source = Source::File(segment.file.clone());
         let stop = scan_records(source, &mut head, after, &mut each)?;
-        // Only the last segment may have a torn tail.
+
+        // Only the last segment may end with an incomplete write. It is read again to tell that from damage.
+        let is_last = position + 1 == live.len();
         match stop {
-            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if position + 1 < live.len() => {
+            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if !is_last => {
                 return Err(problem(&path, offset, why));
             }
-            _ if position + 1 < live.len() => {}
+            _ if !is_last => {}
             _ => {
                 let scanned = recover::scan_segment(&mut segment, Check::Full)?;
                 classify_live_tail(&segment, scanned.stop)?;

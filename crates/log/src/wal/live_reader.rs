@@ -148,8 +148,9 @@ impl Entries {
         Ok(())
     }
 
-    /// Returns the next entry, checked against the one before it; `None` after `until`. The caller guarantees
-    /// that everything up to `until` is committed.
+    /// Reads and verifies the next entry. Returns `None` once the entry `until` has been read.
+    ///
+    /// The caller must guarantee that all entries up to `until` are committed.
     ///
     /// # Errors
     /// The entry is missing or damaged.
@@ -159,17 +160,19 @@ impl Entries {
         }
 
         if until > self.known {
-            // The buffer may contain entries that were truncated and replaced since it was filled, so it is read again.
-            // The new entries are in the same file, because a segment with committed entries is never removed.
+            // More entries are committed than at the last call. The buffer may hold uncommitted entries that have been
+            // replaced since, so it is filled again. The open file is still the right one, because a segment with
+            // committed entries is never removed.
             self.known = until;
             if let Some(open) = &mut self.open {
                 open.reread_from(open.reader.offset());
             }
         }
 
-        // A read during a write may have returned half a record, so the file is read once more before that counts.
+        // A read that races with a write may see half a record. So a bad or missing record is read a second time.
         let mut may_reread = true;
         loop {
+            // If no segment is open, open the segment that holds the next entry.
             let Some(open) = &mut self.open else {
                 let before = self.enter(self.head.index.next())?;
                 if before != self.head {
@@ -235,11 +238,11 @@ impl Entries {
         self.open = Some(Open { path, source, reader });
     }
 
-    /// The last entry that is certainly committed, according to the files on disk.
+    /// Returns the last entry that the files on disk prove to be committed.
     ///
-    /// For the log of a member this is the stored commit index, which may lag: ask the running member for the
-    /// exact one. For a log that no server has opened yet it is the end, or while it is in use, the last entry
-    /// that a later record shows to be durable.
+    /// For a cluster member this is the stored commit index, which may lag behind the running member. For a standalone
+    /// log it is the end of the log. While a writer is using a standalone log, it is the last entry that a later
+    /// record shows to be durable.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -251,7 +254,7 @@ impl Entries {
             return Ok(noted.into_iter().chain([sealed]).max_by_key(|head| head.index).unwrap_or(NOTHING));
         }
 
-        // While the lock is held, no writer can start. If it is taken, a writer may be running.
+        // Holding the lock keeps writers out. If the lock cannot be taken, a writer may be running.
         let lock = recover::lock(&*self.disk, &self.dir).ok();
         let inventory = Inventory::take(&*self.disk, &self.dir)?;
         let Some(first) = inventory.segments.last() else { return self.last_sealed(&inventory) };
@@ -266,7 +269,7 @@ impl Entries {
         let header = SegmentHeader::read(&*file)?.map_err(|why| problem(&path, 0, why))?;
         let mut segment = Segment::new(header.before, path, file);
         if lock.is_none() {
-            return witnessed(&segment);
+            return last_proven_durable(&segment);
         }
         let walked = recover::scan_segment(&mut segment, Check::Full)?;
         recover::classify_tail(&segment, walked.stop)?;
@@ -301,7 +304,7 @@ impl Entries {
 }
 
 /// The last entry that a later record of the segment shows to have been durable.
-fn witnessed(segment: &Segment) -> Result<Head, EntriesError> {
+fn last_proven_durable(segment: &Segment) -> Result<Head, EntriesError> {
     let source = Source::File(Arc::clone(&segment.file));
     let mut reader = Reader::new(source, SEGMENT_HEADER as u64, u64::MAX, Check::Full);
     // A segment begins when everything before it is durable.

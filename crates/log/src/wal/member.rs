@@ -87,8 +87,8 @@ impl Deref for MemberLog {
 impl MemberLog {
     /// Opens the log and starts its writer. Entries after the stored commit index are not visible yet.
     ///
-    /// A log without members founds a cluster whose members are `founding`. `nonce` is a random number that identifies
-    /// this start.
+    /// If the log has no members yet, it founds a cluster with the encoded members `founding`. `nonce` is a random
+    /// number that identifies this start of the member.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -106,27 +106,30 @@ impl MemberLog {
             return Err(OpenError::Refused { dir: dir.into(), why });
         }
 
-        // This start is recorded with what the log has, so that other members can detect a stale copy.
+        // Record this start with the current vote and log position. The other members use them to detect a data
+        // directory that was restored from an outdated copy.
         let vote = wal.settle_vote()?;
         let durable_state = DurableState { vote: vote.term, entry: wal.tail().index };
         let mut incarnations = Incarnations::load(Arc::clone(&store.disk), dir)?;
         wal.spend_reserve(|| incarnations.begin(nonce, durable_state))?;
         let incarnations = Arc::new(incarnations);
+
         *store.truncated_entries() = truncated::aside(&*store.disk, dir)?;
         let (fence, marker) = fence_of(&mut wal)?;
         let node = wal.node();
 
+        // The writer runs as a task if the spawner supports tasks, and on its own thread otherwise.
         let shared = Arc::new(WriterState::new(spawner.tasks().is_some(), on_fatal));
         let (durable_sender, durable) = watch::channel(wal.tail().index);
         let (promised_sender, promised) = watch::channel(vote);
-        let short = Arc::new(AtomicBool::new(false));
+        let is_short_of_space = Arc::new(AtomicBool::new(false));
         let writer = Writer {
             wal,
             shared: Arc::clone(&shared),
             store: Arc::clone(&store),
             durable: durable_sender,
             promised: promised_sender,
-            short: Arc::clone(&short),
+            short: Arc::clone(&is_short_of_space),
             incarnations: Arc::clone(&incarnations),
         };
         let handle = match spawner.tasks() {
@@ -136,12 +139,19 @@ impl MemberLog {
                 .map_err(OpenError::Thread)?,
         };
 
-        let writer = Mutex::new(Some(handle));
-        let vote = vote.into();
-        let fence = fence.into();
-        let marker = marker.into();
-        let log =
-            Self { store, shared, writer, durable, promised, node, vote, short, incarnations, fence, marker };
+        let log = Self {
+            store,
+            shared,
+            writer: Mutex::new(Some(handle)),
+            durable,
+            promised,
+            node,
+            vote: vote.into(),
+            short: is_short_of_space,
+            incarnations,
+            fence: fence.into(),
+            marker: marker.into(),
+        };
         Ok((log, recovered))
     }
 

@@ -195,8 +195,9 @@ fn begin(
 }
 
 impl Wal {
-    /// Completes the recovery that the file `format` announces: writes the new members and opens an epoch. Steps that
-    /// were done before a crash are skipped.
+    /// Completes a cluster recovery, if the log's `format` file records that one is in progress.
+    ///
+    /// It appends the new membership and a new epoch. After a crash it can run again, and skips the finished steps.
     pub(super) fn finish_recovery(&mut self) -> Result<(), OpenError> {
         let store = Arc::clone(&self.store);
         let disk = &*store.disk;
@@ -216,6 +217,8 @@ impl Wal {
         let entry = |kind, payload: Bytes| RawEntry { kind, term, leader: node, payload };
         let entries =
             [entry(Kind::Membership, members.clone().into()), entry(Kind::Epoch, epoch_payload(node, why))];
+
+        // An interrupted run may have written some of these entries already, after the original last entry.
         let written_count = self.tail().index.get().saturating_sub(last.get());
         let written_count = usize::try_from(written_count).unwrap_or(usize::MAX).min(entries.len());
         store.hand_over(&entries[written_count..]);

@@ -303,7 +303,9 @@ impl Store {
     }
 }
 
-/// Reads the events after `after` and up to `until` from one segment: at most `max`, and about [`READ_BYTES`].
+/// Reads the events from `after` (exclusive) to `until` (inclusive) from one segment.
+///
+/// It stops early after `max` events, or after about [`READ_BYTES`].
 fn collect(
     mut reader: Reader,
     path: &Path,
@@ -330,7 +332,8 @@ fn collect(
         for (position, event) in events.into_iter().enumerate() {
             let id = first.plus(position as u64);
             if id > after && id <= until && records.len() < max {
-                if id != records.last().map_or(after, |last| last.id).next() {
+                let expected_id = records.last().map_or(after, |last| last.id).next();
+                if id != expected_id {
                     return Err(damaged(offset, "its events do not follow those before"));
                 }
                 bytes += event.len();

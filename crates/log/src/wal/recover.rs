@@ -211,6 +211,7 @@ pub(super) struct Inspected {
     twice: Vec<PathBuf>,
 }
 
+/// Checks that the log in `dir` can be opened, and returns its files. Nothing is changed on disk.
 pub(super) fn inspect_dir(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -230,15 +231,19 @@ pub(super) fn inspect_dir(
 
     let log_id = format.log_id();
     let check = if options.mistake == Some(Mistake::ChecksumIgnored) { Check::Ignored } else { Check::Full };
-    // Read the notes first: a running writer may advance them during the check.
+
+    // Read the stored durable and committed positions before the segments. A running writer may advance them, and
+    // they must not be ahead of the segments that are checked.
     let mark = load_mark(&**disk, dir)?;
     let noted = CommittedNote::load(&**disk, dir)?;
 
     let inventory = Inventory::take(&**disk, dir)?;
     let archived = open_archive(&**disk, dir, log_id, &inventory.archived)?;
-    let history = archived.last().map_or(NOTHING, |archived| archived.end);
-    let (twice, live) = sealed_twice(&**disk, dir, &archived, &inventory.segments, history)?;
-    let segments = open_segments(disk, dir, log_id, history, &live, check)?;
+    let archive_end = archived.last().map_or(NOTHING, |archived| archived.end);
+
+    // A crash during archiving can leave a segment both in the archive and in its original file.
+    let (twice, live) = sealed_twice(&**disk, dir, &archived, &inventory.segments, archive_end)?;
+    let segments = open_segments(disk, dir, log_id, archive_end, &live, check)?;
     check_notes(&segments.all, mark, noted)?;
     check_snapshots(&**disk, dir, &segments.all, &inventory.snapshots, &log_id)?;
     Ok(Inspected { format, check, archived, segments, unfinished: inventory.unfinished, twice })
@@ -251,29 +256,30 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     }
     let lock = lock(&*disk, dir)?;
 
-    let Inspected { format, check, archived, segments, unfinished, twice } =
+    let Inspected { format, check, archived, segments, unfinished, twice: already_archived } =
         inspect_dir(&disk, dir, options)?;
     let Segments { all: segments, dropped, mut reserved, last_group } = segments;
     let log_id = format.log_id();
     let last = segments.last().expect("a log has a segment");
     let head = last.end;
 
-    // From here on the directory is changed: leftovers are removed, the tail is cut, and everything is
-    // synced.
+    // The checks have passed, so the directory may be changed now. First remove the leftovers of interrupted work.
     for path in &unfinished {
         disk.remove(path)?;
     }
     repair::clear(&*disk, dir)?;
     quarantine::clear_suspect(&*disk, dir)?;
-    if !twice.is_empty() {
-        // These segments are archived too. The names of the archived files may not be durable yet, so they are
-        // synced before the plain segments are removed.
+
+    // Remove the segments that also exist in the archive. The archive's directory is synced first, so that a crash
+    // cannot lose both copies.
+    if !already_archived.is_empty() {
         disk.sync_dir(&dir.join(ARCHIVE))?;
     }
-    for path in &twice {
+    for path in &already_archived {
         disk.remove(path)?;
     }
 
+    // Cut off an incomplete last write. Tests can turn that off with a deliberate `Mistake`.
     if let Some(dropped) = &dropped
         && options.mistake != Some(Mistake::TailNotCut)
     {

@@ -125,9 +125,10 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Begins the repair of the first damaged range in the log of a stopped member; none if the log opens.
+    /// Begins to repair the first damaged range in the log of a stopped member. Returns `None` if there is no damage
+    /// that other members can repair.
     ///
-    /// An interrupted replacement of files is completed first, and an interrupted repair is resumed.
+    /// If an earlier repair was interrupted, its work is resumed.
     ///
     /// # Errors
     /// The log cannot be repaired. It was not changed.
@@ -137,7 +138,7 @@ impl Repair {
         }
         let lock = recover::lock(&**disk, dir)?;
         let format = recover::read_format(&**disk, dir)?;
-        replace(&**disk, dir)?;
+        replace_damaged_files(&**disk, dir)?;
 
         if format.mode == Mode::Standalone || format.recovering.is_some() {
             return Ok(None);
@@ -146,7 +147,8 @@ impl Repair {
             return Ok(None);
         };
 
-        // A node that has lost its vote or the starts of the others must not take part again, so both files must load.
+        // A member that has lost its vote, or its record of the other members' starts, must not rejoin the cluster.
+        // So the repair is refused unless both files can be loaded.
         let incarnations = Incarnations::load(Arc::clone(disk), dir)?;
         let was_started = incarnations.own().count > 0;
         let vote = if was_started { Vote::load_existing(&**disk, dir) } else { Vote::load(&**disk, dir) };
@@ -328,10 +330,13 @@ impl Repair {
         Ok(())
     }
 
-    /// Continues with the segments that an interrupted repair has fetched. If they do not fit, the repair starts over.
+    /// Reuses the segments that an interrupted repair has fetched. If they do not match the damaged range, they are
+    /// discarded and the repair starts over.
     fn resume(&mut self) -> Result<(), RepairError> {
         let repair_dir = self.dir.join(REPAIR_DIR);
         let segments = Inventory::take_segments(&*self.disk, &repair_dir)?;
+
+        // The header of the first fetched segment tells where the interrupted repair began.
         let Some(earlier_base) = segments.first().map(|first| self.header_of(*first)).transpose()?.flatten()
         else {
             return self.start_over();
@@ -352,7 +357,7 @@ impl Repair {
                 return self.start_over();
             }
 
-            // The segment is cut after its last valid record. Only the last segment may have more than that.
+            // Find the end of the segment's valid records. Only the last segment may have an incomplete write after it.
             let path = segment_path(&repair_dir, *first);
             let file: Arc<dyn DiskFile> = self.disk.open(&path)?.into();
             let mut end = self.head;
@@ -361,9 +366,9 @@ impl Repair {
                 Source::File(Arc::clone(&file)),
                 self.head,
                 Check::Full,
-                |_, frame, next| {
+                |_, frame, next_offset| {
                     end = frame.head();
-                    used = next;
+                    used = next_offset;
                 },
             )?;
 
@@ -373,8 +378,8 @@ impl Repair {
             }
             file.set_len(used)?;
             if is_last {
-                // After a failed sync the kernel may consider the pages clean. Writing them again forces them
-                // to disk.
+                // Write the content again to force it to disk. After a failed sync, the kernel may treat pages as
+                // written although they are not.
                 let mut bytes = vec![0; usize::try_from(used).expect("a segment fits memory")];
                 file.read_at(0, &mut bytes)?;
                 file.write_at(0, &bytes)?;
@@ -411,15 +416,16 @@ impl Repair {
 
     /// Replaces the damaged files with the restored ones, which must end at `target`.
     ///
-    /// The log itself proves that head, or it is the end of the log of `leader`.
+    /// `leader` is given if `target` is the end of that leader's log, and not a head known from the local files.
     ///
     /// # Errors
-    /// [`RepairError::Foreign`] if the restored entries end elsewhere: then nothing was changed.
+    /// Returns [`RepairError::Foreign`], and changes nothing, if the restored entries do not end at `target`.
     pub fn finish(mut self, target: &Head, leader: Option<NodeId>) -> Result<Repaired, RepairError> {
         if self.head != *target {
             return Err(RepairError::Foreign(format!("it does not end at entry {}", target.index)));
         }
 
+        // Close the restored files. There must be at least one file, even if it has no entries.
         if self.open.is_none() {
             self.begin_file()?;
         }
@@ -429,6 +435,7 @@ impl Repair {
             self.vote_for(leader, target)?;
         }
 
+        // Keep the damaged files in quarantine.
         let disk = &*self.disk;
         let mut kept = Vec::new();
         for part in &self.damaged.files {
@@ -436,7 +443,8 @@ impl Repair {
         }
         Failpoint::RepairKept.reached();
 
-        // The marker lists the replacement, so that the next start completes it after a crash.
+        // Write a marker that lists the old and the new files. After a crash, the next start completes the replacement
+        // from this marker.
         let stored_form = |part: &LogFile| (part.first.get(), part.archived);
         let replacing = Replacing {
             old: self.damaged.files.iter().map(stored_form).collect(),
@@ -446,7 +454,7 @@ impl Repair {
         let body = postcard::to_stdvec(&replacing).expect("names are plain data");
         holdfast_rt::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
         Failpoint::RepairMarked.reached();
-        replace(disk, &self.dir)?;
+        replace_damaged_files(disk, &self.dir)?;
 
         let entries = (self.damaged.base.index.next(), self.head.index);
         Ok(Repaired { problem: self.damaged.problem, entries, kept })
@@ -486,8 +494,10 @@ fn packed_path(dir: &Path, first: Index) -> PathBuf {
     dir.join(REPAIR_DIR).join(name.file_name().expect("a file has a name"))
 }
 
-/// Replaces the files that the marker of a repair lists, if there is a marker. It can be repeated after a crash.
-fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
+/// Replaces the damaged log files with the restored files, as listed in the repair marker in `dir`.
+///
+/// It does nothing if there is no marker, and can be repeated after a crash.
+fn replace_damaged_files(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
     let path = dir.join(MARKER);
     let Some(bytes) = if_exists(disk.read(&path))? else { return Ok(()) };
     // The body lies between a magic number and a checksum, which have 12 bytes together.
@@ -513,6 +523,7 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
     disk.sync_dir(dir)?;
     disk.sync_dir(&dir.join(ARCHIVE))?;
 
+    // If the end of the log was repaired, record the new end as durable.
     if let Some(end) = replacing.end.as_deref().and_then(|end| end.try_into().ok()) {
         save_mark(disk, dir, &Head::from_bytes(end))?;
     }

@@ -217,20 +217,22 @@ impl View {
 }
 
 impl Store {
-    /// The committed part of the log, its members, and the entries after it.
+    /// Works out how much of the log is known to be committed when it is opened.
     ///
-    /// Archived entries and those in a snapshot are committed, whatever the note says. A log without members
-    /// is committed to its end.
+    /// `noted` is the stored commit position, which may lag. Returns the committed head, the membership at that head,
+    /// and the entries that still wait for their commit.
     pub(super) fn known_committed(
         &self,
         noted: Option<CommittedNote>,
-        is_plain: bool,
+        is_standalone: bool,
     ) -> Result<KnownCommitted, ReadError> {
         let noted = noted.unwrap_or(CommittedNote { head: NOTHING, members: None });
         let mut committed = noted.head;
         let mut members = noted.members;
         let mut waiting = VecDeque::new();
-        if is_plain {
+
+        // A standalone log is committed up to its end.
+        if is_standalone {
             committed = self.view().tail();
             self.walk(committed.index, |_, frame| {
                 members = members_in(&frame.header, &frame.payload);
@@ -240,6 +242,8 @@ impl Store {
         }
 
         self.check_noted(&noted.head)?;
+
+        // Entries that are archived or covered by a snapshot are committed too, even if the note is older.
         let sealed = self.view().archived.last().map_or(NOTHING, |archived| archived.end);
         let snapshot_event = snapshot::newest_after(self, noted.head.event).map_err(ReadError::Disk)?;
         self.walk(noted.head.index.next(), |head, frame| {
@@ -320,8 +324,9 @@ impl Store {
         view.tail().index.max(Index::new(handed_over))
     }
 
-    /// Makes the entries up to `index` visible to readers. Returns `None` while they are not durable here: the caller
-    /// must wait for [`super::MemberLog::durable`].
+    /// Commits the entries up to `index`, which makes them visible to readers.
+    ///
+    /// Returns `None` if they are not durable yet. The caller must then wait for [`super::MemberLog::durable`].
     pub fn commit(&self, index: Index) -> Option<Committed> {
         let mut view = self.change();
         if view.head.index >= index {
@@ -349,7 +354,7 @@ impl Store {
                         view.recent.push(record);
                     }
                 }
-                // The cache of recent events must have no gap, and this entry's events are not in memory.
+                // This entry's events were not kept in memory. The cache must not have a gap, so it is emptied.
                 None if events > 0 => view.recent.clear(),
                 None => {}
             }
@@ -455,6 +460,7 @@ impl Store {
 
     /// Finds the last entry up to `committed` that opens an epoch.
     pub(super) fn last_epoch_until(&self, committed: Index) -> Result<Option<(Index, RawEntry)>, ReadError> {
+        // The summary of the archive knows the last epoch up to its own end, so only later segments are searched.
         let summary = Summary::load(self).filter(|summary| summary.end.index <= committed);
         let summary_end = summary.as_ref().map_or(Index::ZERO, |summary| summary.end.index);
         let spans: Vec<(Head, Head)> = {
@@ -478,6 +484,7 @@ impl Store {
                     epoch_entry =
                         Some((head.index, RawEntry { kind, term, leader, payload: frame.payload.clone() }));
                 }
+                // Keep walking until the end of this segment, or of the committed entries.
                 head.index < end.index && head.index < committed
             })?;
             if epoch_entry.is_some() {
@@ -493,8 +500,9 @@ impl Store {
         members.map(|note| (note.index, note.term, note.leader, note.payload))
     }
 
-    /// Passes every durable entry from `from` on to `each`, with the head after it, until `each` returns
-    /// false.
+    /// Calls `each` for every durable entry, starting at the index `from`.
+    ///
+    /// `each` gets the log's head after the entry, and the entry's record. It returns false to end the walk.
     pub(super) fn walk(
         &self,
         from: Index,
@@ -524,7 +532,8 @@ impl Store {
                     (reader, segment.path.clone(), segment.end.index)
                 }
             };
-            if !walk_one(reader, &path, next, end, &mut each)? {
+            let should_continue = walk_one(reader, &path, next, end, &mut each)?;
+            if !should_continue {
                 return Ok(());
             }
             next = end.next();
@@ -560,11 +569,9 @@ fn walk_one(
 }
 
 impl Wal {
-    /// Turns a log without members into that of the first member of a new cluster; any other log is not
-    /// changed.
+    /// Founds a cluster: turns a standalone log into the log of the cluster's first member.
     ///
-    /// The version is raised last: after a crash the log has no members, or the cluster is founded. The old
-    /// entries have a term with a leader, so the first election is in a later term.
+    /// It does nothing if the log already belongs to a cluster.
     pub(super) fn found(&mut self, members: Bytes) -> Result<(), OpenError> {
         let store = Arc::clone(&self.store);
         let disk = &*store.disk;
@@ -582,6 +589,7 @@ impl Wal {
             self.append(&entry).map_err(founding_error)?;
         }
 
+        // The existing entries count as written under this node's leadership, so the first election gets a later term.
         let own_vote = Vote { term, voted_for: Some(node) };
         if Vote::load(disk, dir)?.term < own_vote.term {
             self.spend_reserve(|| own_vote.save(disk, dir))?;
@@ -589,6 +597,7 @@ impl Wal {
         self.commit();
         self.spend_reserve(|| store.note_committed())?;
 
+        // The format file changes last, so that a start after a crash repeats the steps above.
         let format = Format { mode: Mode::Replicated, ..format };
         Ok(self.spend_reserve(|| {
             holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())

@@ -62,7 +62,7 @@ impl Reader {
         self.offset
     }
 
-    /// The next record. After [`Step::End`] or [`Step::Bad`] the position does not change.
+    /// Reads the next record. The reader does not advance when it returns [`Step::End`] or [`Step::Bad`].
     pub(super) fn next(&mut self) -> Result<Step, DiskError> {
         let mut wanted = frame::ALIGN;
         loop {
@@ -83,6 +83,7 @@ impl Reader {
                 Decoded::Nothing => return Ok(Step::End(self.offset)),
                 Decoded::Bad(why) => return Ok(Step::Bad(self.offset, why)),
                 Decoded::Needs(size) => {
+                    // If this many bytes were already requested, the file ends in the middle of the record.
                     if wanted >= size {
                         return Ok(Step::Bad(self.offset, "it is truncated"));
                     }

@@ -86,14 +86,15 @@ impl Store {
     }
 }
 
-/// Writes the snapshot of the event `at`, removes old ones, and archives the segments that no snapshot needs.
+/// Saves a snapshot of the state at the event `at`. Then it removes old snapshots, and archives the segments before
+/// the oldest remaining snapshot.
 fn save(store: &Store, at: EventId, write: SnapshotWriter) -> Result<(), SnapshotError> {
     let head = store.head().event;
     if at > head {
         return Err(SnapshotError::Ahead { at, head });
     }
 
-    // Store the commit index first, so that after a restart no snapshot is newer than it.
+    // Store the commit index first, so that a restart never finds a snapshot that is ahead of the commit index.
     store.note_committed().map_err(SnapshotError::Disk)?;
 
     let _one_at_a_time = store.sealing.lock().expect("no code panics while it holds this lock");

@@ -64,15 +64,17 @@ pub(super) enum TruncatedError {
     Disk(DiskError),
 }
 
-/// Copies the entries after `last` to a file before they are truncated. Nothing is copied if none of them has events.
+/// Saves a copy of the entries after `last`, which are about to be truncated. Nothing is saved if they hold no events.
 pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
     let tail = store.view().tail().index;
-    let mut before = None;
+
+    // Find the log's head at `last`, and walk on until the first later entry with events.
+    let mut head_at_last = None;
     let mut has_later_events = false;
     store
         .walk(last.max(Index::new(1)), |head, frame| {
             if head.index == last {
-                before = Some(head);
+                head_at_last = Some(head);
             }
             let kind = frame.header.kind;
             has_later_events |= head.index > last && matches!(kind, Kind::Batch | Kind::Proposal);
@@ -98,7 +100,7 @@ pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
     let first = last.next();
     let name = format!("{:020}-{:020}-{number}{SUFFIX}", first.get(), tail.get());
     let path = store.dir.join(ASIDE).join(name);
-    let before = before.unwrap_or(super::format::NOTHING);
+    let before = head_at_last.unwrap_or(super::format::NOTHING);
     write(store, &path, before)?;
     tracing::warn!(file = %path.display(), "uncommitted entries truncated; a copy is saved");
     saved_files.push(TruncatedEntries { path, first, last: tail, number });
@@ -127,30 +129,34 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
     let header = SegmentHeader { log_id: store.log_id, before };
     file.write_at(0, &header.encode()).map_err(TruncatedError::Disk)?;
 
-    let mut piece = Vec::with_capacity(PIECE);
+    // The entries are collected in a buffer, which is written out whenever it is full.
+    let mut buffer = Vec::with_capacity(PIECE);
     let mut offset = SEGMENT_HEADER as u64;
     let mut chain = before.chain;
     let mut write_error = None;
-    let mut flush = |piece: &mut Vec<u8>| {
-        let written = file.write_at(offset, piece);
-        offset += piece.len() as u64;
-        piece.clear();
+    let mut flush = |buffer: &mut Vec<u8>| {
+        let written = file.write_at(offset, buffer);
+        offset += buffer.len() as u64;
+        buffer.clear();
         written
     };
 
     let walked = store.walk(before.index.next(), |_, frame| {
         let mut header = frame.header;
-        frame::encode(&mut piece, &mut header, frame.synced, &chain, |out| {
+        frame::encode(&mut buffer, &mut header, frame.synced, &chain, |out| {
             out.extend_from_slice(&frame.payload);
         });
         chain = header.chain;
-        if piece.len() >= PIECE {
-            write_error = flush(&mut piece).err();
+        if buffer.len() >= PIECE {
+            write_error = flush(&mut buffer).err();
         }
         write_error.is_none()
     });
     walked.map_err(TruncatedError::Read)?;
 
-    let written = write_error.map_or_else(|| flush(&mut piece), Err);
+    let written = match write_error {
+        Some(error) => Err(error),
+        None => flush(&mut buffer),
+    };
     written.and_then(|()| file.sync_data()).map_err(TruncatedError::Disk)
 }

@@ -182,7 +182,7 @@ impl Writer {
     pub(super) async fn run(mut self) {
         let guard = StopOnPanic(Arc::clone(&self.shared));
         while let Some(step) = self.take().await {
-            // A simulated disk is slow for as long as it says.
+            // In simulations, the disk can ask for a delay to imitate slow writes.
             let lag = self.store.disk.lag();
             if self.shared.task.is_some() && !lag.is_zero() {
                 tokio::time::sleep(lag).await;
@@ -290,8 +290,9 @@ impl Writer {
         }
     }
 
-    /// Takes the next step from the queue, with adjacent appends combined. `None` when the log is closed and
-    /// the queue is empty.
+    /// Waits for the next job in the queue, and returns it as a step for the writer.
+    ///
+    /// Consecutive appends are combined into one step. Returns `None` when the log is closed and the queue is empty.
     #[allow(clippy::await_holding_lock, reason = "it is given to the wait, which lets go of it")]
     async fn take(&mut self) -> Option<Step> {
         let shared = Arc::clone(&self.shared);
@@ -331,6 +332,7 @@ impl Writer {
                 }
                 Some(Job::Cut { last, done }) => return Some(Step::Cut(last, done)),
                 Some(Job::Vote { vote, done }) => return Some(Step::Vote(vote, done)),
+                // A probe tests the disk by saving the current vote again.
                 Some(Job::Probe { done }) => return Some(Step::Vote(*self.promised.borrow(), done)),
                 None => unreachable!("an append is taken only together with a next one"),
             }

@@ -122,10 +122,10 @@ impl ConnectionPool {
         Self(Arc::new(Pool { name, size, used: AtomicUsize::new(0), open: Mutex::default() }))
     }
 
-    /// Takes a slot for a new connection. A full pool closes another connection for it.
+    /// Takes a slot for a new connection. If the pool is full, another connection is evicted to make room.
     ///
-    /// Returns `None` if the new connection would itself be the next to close. It may still replace a connection that
-    /// has sent nothing, if `may_replace_silent` allows that.
+    /// Returns `None` if the new connection is refused, because its client would then be the heaviest user of the pool.
+    /// Such a connection may still evict one that has sent nothing yet, if `may_replace_silent` returns true.
     pub fn admit(
         &self,
         address: ClientAddress,
@@ -137,8 +137,9 @@ impl ConnectionPool {
             let victim = open.next_to_close(self.0.size)?;
             open.log(&self.0, victim.holders);
 
-            let own_weight = open.ranking.weight_of((address, env));
-            let would_close_first = own_weight.is_some_and(|weight| weight + 1 >= victim.weight);
+            // The new connection would add 1 to the weight of its client's connections.
+            let weight_after = open.ranking.weight_of((address, env)).map(|weight| weight + 1);
+            let would_close_first = weight_after.is_some_and(|weight| weight >= victim.weight);
             if would_close_first {
                 let replaces_silent = victim.stage == Stage::Silent && may_replace_silent();
                 if !replaces_silent {
@@ -243,7 +244,10 @@ impl Ranking {
     }
 }
 
-/// Finds the next `count` connections to close. They all belong to the address or the environment that holds the most.
+/// Chooses the next `count` connections to evict from a full pool.
+///
+/// Each connection has two holders: its client address and its environment. The connections are taken from the holder
+/// whose connections weigh the most.
 fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
     let mut candidates = Vec::new();
     let mut weight_by_holder = HashMap::<Holder, u64>::new();
@@ -264,8 +268,8 @@ fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
     let Some((&largest_holder, _)) = largest else { return Ranking::default() };
     candidates.retain(|candidate| each_holder(candidate.holders).contains(&largest_holder));
 
-    // Each candidate gets the weight of itself and of those with the same holders that close after it. The heaviest
-    // ends up last, and is closed first.
+    // Replace each candidate's weight with a running total over the candidates that have the same address and
+    // environment. Sorting by that total puts the largest group's first victim at the end, where eviction begins.
     candidates.sort_by_key(|candidate| Reverse(candidate.closing_order()));
     let mut weights = HashMap::<Holders, u64>::new();
     for candidate in &mut candidates {
@@ -276,6 +280,7 @@ fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
     candidates.sort_by_key(|candidate| candidate.weight);
     let next_to_close = candidates.split_off(candidates.len().saturating_sub(count));
 
+    // Find the address that holds more than half of the total weight, if there is one.
     let majority = weight_by_holder.iter().find_map(|(holder, weight)| match holder {
         Holder::Address(address) if 2 * *weight > total_weight => Some(*address),
         _ => None,

@@ -37,14 +37,16 @@ impl Cluster {
         }
     }
 
-    /// Asks every server for its addresses, and writes the changed ones of servers and nodes to the log.
+    /// Collects the current IP addresses of all servers and nodes, and records those that have changed in the log.
     async fn record_addresses(&self, core: &Core, rate_limit: &Announcements) {
         let mut members = self.log().status().members;
         members.insert(self.node_id(), self.settings().member());
-        let requests =
-            members.iter().map(|(id, member)| async move { (*id, self.addresses_of(*id, member).await) });
-        let mut servers: BTreeMap<NodeId, Host> =
-            futures_util::future::join_all(requests).await.into_iter().collect();
+        let requests = members.iter().map(|(id, member)| async move {
+            let host = self.addresses_of(*id, member).await;
+            (*id, host)
+        });
+        let responses = futures_util::future::join_all(requests).await;
+        let mut servers: BTreeMap<NodeId, Host> = responses.into_iter().collect();
         if let Some(database) = self.log().database() {
             servers.insert(DATABASE, Host { public: database.addresses, ..Host::default() });
         }
@@ -53,8 +55,8 @@ impl Cluster {
         let now = core.heartbeat_time();
         let mut changed =
             core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
-        // A host is skipped if it has changed too often, or if it is a node that still holds the plan of another
-        // log.
+
+        // Skip hosts whose addresses change too often, and nodes that still run a plan from another cluster's log.
         changed.retain(|(id, _)| {
             rate_limit.allows(*id, core.steady()) && core.foreign_plan_error(*id).is_none()
         });

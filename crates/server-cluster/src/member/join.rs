@@ -258,7 +258,8 @@ pub async fn join(
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let log_dir = data_dir.join("log");
 
-    // Repeating a finished join succeeds, but a member of another cluster is left as it is.
+    // The directory may have a log already. If it has joined this same cluster, the repeated join succeeds. Any other
+    // log is left untouched.
     if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log_dir)? {
         let has_joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
         let identity = Identity::load(data_dir, &cluster, node)?;
@@ -271,8 +272,10 @@ pub async fn join(
 
     let master_keys = master_key.names().await?;
     let mut settings = Settings { joined: true, ..settings };
-    // The settings are saved without the database, which is not checked yet.
-    Settings { postgres: None, ..settings.clone() }.save(data_dir)?;
+
+    // Save the settings now, but without the database, which has not been checked yet.
+    let preliminary_settings = Settings { postgres: None, ..settings.clone() };
+    preliminary_settings.save(data_dir)?;
 
     let (request, nonce) = request_id_and_nonce(data_dir, &settings, votes, invitation)?;
     let join = Join {
@@ -286,7 +289,7 @@ pub async fn join(
     };
     let welcome = ask(address, invitation, &join, nonce, master_keys).await?;
 
-    // A cluster with its log on PostgreSQL sends the database after the admission.
+    // If the cluster keeps its log on PostgreSQL, the database's settings follow the encoded admission.
     let (admission, rest): (Admission, _) =
         postcard::take_from_bytes(&welcome.admission).map_err(unreadable)?;
     let Admission { cluster, node, .. } = &admission;
@@ -296,6 +299,7 @@ pub async fn join(
     }
     settings.postgres = database(settings.postgres.take(), shared_database, cluster).await?;
 
+    // Store the keys, options and certificates that the cluster has sent.
     if let (Some(keys), Source::File(path)) = (&welcome.master_keys, &master_key) {
         holdfast_rt::replace_file(&RealDisk, path, keys)?;
     }
@@ -374,8 +378,9 @@ async fn database(
     Ok(Some(target))
 }
 
-/// Returns the id and the nonce of the join request. They are stored, so that a repeated run with the same settings
-/// and secret sends the same ones.
+/// Returns the id and the nonce for a join request.
+///
+/// Both are stored in `data_dir`, so that a retry with the same settings and invitation reuses them.
 fn request_id_and_nonce(
     data_dir: &Path,
     settings: &Settings,
@@ -394,7 +399,7 @@ fn request_id_and_nonce(
     let stored_id: Option<RequestId> = parse_quoted(lines.next(), "request = \"");
     let stored_nonce: Option<u128> = parse_quoted(lines.next(), "nonce = \"");
 
-    // An id that was created with a wrong clock would always be refused.
+    // The cluster refuses an id whose timestamp is too old or in the future, so such an id is not reused.
     let now = SystemClock.now();
     let accepted_times = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
     if is_same_request
@@ -438,7 +443,9 @@ impl Cluster {
         answer
     }
 
-    /// Admits a new server to the log, and returns its certificates, keys and options, sealed with its public key.
+    /// Handles the encoded request `join` of a new server, and adds that server to the cluster's members.
+    ///
+    /// Returns the server's certificates, keys and options, encrypted with the public key from its request.
     async fn answer_join(
         &self,
         core: &holdfast_server_core::Core,
@@ -448,6 +455,7 @@ impl Cluster {
             return Err(refused("protocol version mismatch with this member: use the same release"));
         }
 
+        // The request has three consecutive parts: the join, the offer of a key, and the supported event format.
         let (body, after_body): (Join, _) = postcard::take_from_bytes(join).map_err(invalid_request)?;
         let (offer, after_offer): (Offer, _) =
             postcard::take_from_bytes(after_body).map_err(invalid_request)?;
@@ -462,6 +470,7 @@ impl Cluster {
             )));
         }
 
+        // This hash identifies the request, so that a retry of the same join is recognized.
         let body_bytes = &join[..join.len() - after_body.len()];
         let request_hash =
             Sha256::new().chain_update(body_bytes).chain_update(offer.nonce.to_be_bytes()).finalize();
@@ -485,7 +494,7 @@ impl Cluster {
         sealed.ok_or_else(|| AdmissionError::Unclear("invalid public key".to_owned()))
     }
 
-    /// What an admitted member needs to start.
+    /// Returns the encoded certificates and settings that the newly admitted member `node` needs in order to start.
     fn admission(&self, core: &holdfast_server_core::Core, node: NodeId) -> Result<Vec<u8>, AdmissionError> {
         let member = core.state().members.get(&node).cloned();
         if member.as_ref().is_some_and(|member| !member.is_present()) {
@@ -494,7 +503,7 @@ impl Cluster {
         let votes = member.is_some_and(|member| member.votes);
         let settings = self.settings();
 
-        // The server is a member from here on: if something fails now, the same request can be repeated.
+        // The server is already recorded as a member. If issuing its certificate fails, it can repeat its request.
         let authority = Authority::load(self.data_dir(), self.name()).map_err(not_issued)?;
         let identity = authority.issue(node, SystemClock.now()).map_err(not_issued)?;
         let admission = Admission {
@@ -508,7 +517,8 @@ impl Cluster {
         let encoded = postcard::to_stdvec(&admission).expect("it is plain data");
 
         let Some(target) = &settings.postgres else { return Ok(encoded) };
-        // Like the key of the CA, the password gives control of the cluster.
+
+        // Only a voter gets the database's password, because the password gives full control of the cluster.
         let password = target.read_password().map_err(AdmissionError::Unclear)?;
         let password = if votes { password } else { None };
         let database = Database { url: target.url().to_owned(), password, standby: target.standby };

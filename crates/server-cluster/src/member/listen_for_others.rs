@@ -110,9 +110,10 @@ impl Cluster {
         self.identity().fingerprint().ok().map(Fingerprint)
     }
 
-    /// Makes this leader reachable for nodes and servers, and returns its peer address once the log has it.
+    /// Makes this server, which must be the leader, listen on addresses that other machines can reach.
     ///
-    /// Without `advertise`, the server keeps its address, or uses the source address of its default route.
+    /// Returns the address for other servers, once that address is recorded in the log. `advertise` is the IP address
+    /// to use. Without it, the server keeps its current address, or else uses the source address of its default route.
     ///
     /// # Errors
     /// See [`OpenToOthersError`].
@@ -122,12 +123,12 @@ impl Cluster {
         advertise: Option<IpAddr>,
     ) -> Result<String, OpenToOthersError> {
         let local = self.0.local.get().ok_or(OpenToOthersError::FixedAddresses)?;
-        let _turn = local.change.lock().await;
+        let _change_guard = local.change.lock().await;
 
         let addresses =
             Addresses { routed: holdfast_rt::own_addresses(), all: holdfast_rt::host_addresses() };
         let before = self.settings();
-        let after = Arc::new(opened(&before, local, advertise, &addresses)?);
+        let after = Arc::new(reachable_settings(&before, local, advertise, &addresses)?);
         if after.peer != before.peer && self.log().status().members.len() > 1 {
             return Err(OpenToOthersError::PeerAddressInUse { peer: before.peer.clone() });
         }
@@ -148,7 +149,7 @@ impl Cluster {
             tracing::info!(api = %after.api, peer = %after.peer, "listening for other machines");
         }
 
-        // No member may join until the log has this address: it would never learn where this server is.
+        // Wait until the log has this address. A member that joined earlier would never learn where this server is.
         let deadline = tokio::time::Instant::now() + Duration::from(RECORD_TIMEOUT);
         while !self.is_peer_address_recorded(core, &after.peer) {
             if tokio::time::Instant::now() > deadline {
@@ -239,9 +240,10 @@ async fn check_can_bind(new: Option<SocketAddr>, old: Option<SocketAddr>) -> Res
     Ok(())
 }
 
-/// Returns the settings with addresses that other machines can reach. Existing addresses stay, unless `advertise`
-/// is given.
-fn opened(
+/// Returns a copy of the settings `before`, with API and peer addresses that other machines can reach.
+///
+/// Addresses that are already set are kept, unless `advertise` gives a new IP address.
+fn reachable_settings(
     before: &Settings,
     local: &StartOptions,
     advertise: Option<IpAddr>,
@@ -264,7 +266,8 @@ fn opened(
     let local_ip = own.local_address_for(ip).ok_or(OpenToOthersError::ForeignAddress(ip))?;
 
     if advertise.is_some() || before.peer.is_empty() {
-        // The peer listener binds all addresses: if it bound one that disappears, the server would not start.
+        // By default the peer listener binds the wildcard address. With a specific address, the server could not start
+        // after that address has changed.
         let wildcard =
             if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
         let peer_listener = before.listen.unwrap_or(SocketAddr::new(wildcard, peer_port(listen)));
@@ -279,7 +282,8 @@ fn opened(
     } else {
         check_listener("--listen", listen, ip, local_ip)?;
     }
-    if advertise.is_some() || before.api.is_empty() || is_loopback {
+    let needs_new_api_url = advertise.is_some() || before.api.is_empty() || is_loopback;
+    if needs_new_api_url {
         after.api = format!("https://{}", SocketAddr::new(ip, listen.port()));
     }
 
@@ -342,7 +346,7 @@ mod tests {
         let listen = listen.parse().expect("an address");
         let local =
             StartOptions { name, listen, options: String::new(), change: tokio::sync::Mutex::new(()) };
-        opened(before, &local, advertise.map(ip), &own).map_err(|error| error.to_string())
+        reachable_settings(before, &local, advertise.map(ip), &own).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -21,10 +21,10 @@ const TICK: Duration = Duration::from_millis(500);
 const STARTING_TICK: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Keeps the members of consensus in line with the log, until shutdown.
+    /// Keeps the Raft membership in step with the members that the log declares, until shutdown.
     ///
-    /// The leader changes the membership, and the other members announce new addresses. Each reserves the host
-    /// names of all members, and the `configured` ones.
+    /// The leader changes the membership, while the other members only announce changed addresses. Every member also
+    /// reserves the host names of all members, and the `configured` names, so that routes cannot use them.
     pub async fn keep_members(self, core: Core, configured: Vec<HostName>, shutdown: CancellationToken) {
         let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
@@ -34,18 +34,20 @@ impl Cluster {
             let mut tick = TICK;
             if core.leads() {
                 let reconcile = async {
-                    let input = self.membership_input(self.held_learners(&core).await);
+                    let held_learners = self.held_learners(&core).await;
+                    let input = self.membership_input(held_learners);
+
+                    // A learner that does not answer yet is probably starting, so it is checked again sooner.
                     if input.held.values().any(|hold| *hold == Hold::Silent) {
                         tick = STARTING_TICK;
                     }
                     reconcile_members(self.log(), &core, &input).await
                 };
-                match shutdown.run_until_cancelled(reconcile).await {
-                    Some(has_changed) => has_progressed = has_changed,
-                    None => return,
-                }
-            } else if shutdown.run_until_cancelled(announce_address(&self)).await.is_none() {
-                return;
+                let Some(has_changed) = shutdown.run_until_cancelled(reconcile).await else { return };
+                has_progressed = has_changed;
+            } else {
+                let announcement = announce_address(&self);
+                let Some(()) = shutdown.run_until_cancelled(announcement).await else { return };
             }
 
             // After a change, the next one may be possible at once.
@@ -119,26 +121,28 @@ impl Cluster {
     }
 }
 
-/// Sends this member's new address to all members until consensus has it: a leader cannot reach a member at its old
-/// address. Forwards the new addresses of others to the leader.
+/// Announces the member addresses that have changed, but are not in the Raft membership yet.
+///
+/// This member's own new address is sent to all other members, because the leader cannot reach it at the old address.
+/// The new addresses of other members are forwarded to the leader.
 async fn announce_address(cluster: &Cluster) {
-    let own = cluster.node_id();
+    let own_id = cluster.node_id();
     let timeout = Duration::from(PEER_HEALTH_REPORT_TIMEOUT);
     let status = cluster.log().status();
     let leader = cluster.leader();
 
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {
-        if node == own {
+        if node == own_id {
             let request = RpcRequest::Moved { node, member };
-            for recipient in status.members.keys().filter(|recipient| **recipient != own) {
+            for recipient in status.members.keys().filter(|recipient| **recipient != own_id) {
                 messages.push((*recipient, request.clone()));
             }
-        } else if let Some(leader) = &leader
-            && leader.node != own
-            && leader.node != node
-        {
-            messages.push((leader.node, RpcRequest::HasMoved { node, member }));
+        } else if let Some(leader) = &leader {
+            let leader_knows_address = leader.node == own_id || leader.node == node;
+            if !leader_knows_address {
+                messages.push((leader.node, RpcRequest::HasMoved { node, member }));
+            }
         }
     }
 

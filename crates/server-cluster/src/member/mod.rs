@@ -199,10 +199,10 @@ impl Cluster {
     /// Explains to an operator why there is no leader to write to.
     pub fn why_no_leader(&self) -> String {
         let status = self.0.log.status();
-        let sequencer = self.0.log.sequencer();
+        let last_leader = self.0.log.sequencer();
 
-        // The database's error is not shown: it names hosts and roles, and `/health/ready` shows this text without
-        // a token.
+        // The database's own error is left out. It names hosts and roles, and `/health/ready` shows this text to
+        // clients without a token.
         if self.database_error().is_some() {
             return "the database cannot be used; the cluster status has its error".to_owned();
         }
@@ -229,7 +229,7 @@ impl Cluster {
                 "no member leads: a majority of the voters is needed to elect one".to_owned()
             }
             (Failover::Operator, _) => {
-                let last_leader = sequencer.map_or("unknown".to_owned(), |node| node.to_string());
+                let last_leader = last_leader.map_or("unknown".to_owned(), |node| node.to_string());
                 format!(
                     "no leader responds; the last one was {last_leader}, and an operator must appoint another: holdfast cluster promote NODE --reason TEXT"
                 )

@@ -97,9 +97,9 @@ impl Cluster {
         Self::open_as(data_dir, runtime, Settings::load(data_dir)?, repairing)
     }
 
-    /// Opens the member's log with these settings, and founds a cluster if the directory has no log.
+    /// Opens the member's log in `data_dir`, and founds a new cluster if the directory has no log yet.
     ///
-    /// With `repairing`, a damaged log is first repaired from the other members.
+    /// If `repairing` is given, a damaged log is repaired from the other members, and the progress is reported there.
     pub fn open_as(
         data_dir: &Path,
         runtime: Handle,
@@ -110,25 +110,25 @@ impl Cluster {
         let dir = data_dir.join("log");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
 
+        // A server that is joining a cluster, or that uses a database, must not found a cluster of its own.
+        let is_joining = settings.as_ref().is_some_and(|settings| settings.joined);
+        let uses_database = settings.as_ref().is_some_and(|settings| settings.postgres.is_some());
         let (name, node) = match holdfast_log::wal::owner(&*disk, &dir) {
             Ok(Some(owner)) => owner,
-            Ok(None) if settings.as_ref().is_some_and(|settings| settings.joined) => {
-                return Err(OpenError::Joining);
-            }
-            Ok(None) if settings.as_ref().is_some_and(|settings| settings.postgres.is_some()) => {
-                return Err(OpenError::NoCopy);
-            }
+            Ok(None) if is_joining => return Err(OpenError::Joining),
+            Ok(None) if uses_database => return Err(OpenError::NoCopy),
             Ok(None) => create_cluster(&disk, &dir, &*clock)?,
             Err(error) => return Err(OpenClusterError::from(error).into()),
         };
 
         let settings = settings.unwrap_or_default();
-        let identity = identity(data_dir, &name, node, &settings, &*clock)?;
+        let identity = load_or_issue_identity(data_dir, &name, node, &settings, &*clock)?;
         let tls = identity.tls()?.in_mode(settings.mode());
         let transport = PeerTransport::new(tls.clone(), runtime.clone(), Arc::clone(&clock));
         let options = settings.options();
 
-        let (log, recovered) = match (open_cluster_log(&disk, &dir, &options, &transport), repairing) {
+        let first_attempt = open_cluster_log(&disk, &dir, &options, &transport);
+        let (log, recovered) = match (first_attempt, repairing) {
             (Err(damage), Some(repairing)) if damage.is_damage() => {
                 let member = DamagedMember {
                     disk: &disk,
@@ -142,7 +142,7 @@ impl Cluster {
                 };
                 match runtime.block_on(member.repair(repairing)) {
                     Ok(()) => open_cluster_log(&disk, &dir, &options, &transport)?,
-                    // No other member could help, so the damage itself is the error to report.
+                    // There is no other member to repair from, so the damage itself is reported.
                     Err(error) if is_alone(&error) => return Err(damage.into()),
                     Err(error) => return Err(error),
                 }
@@ -193,7 +193,7 @@ pub(super) fn create_cluster(
 }
 
 /// Loads the member's certificate. The founder issues its own; others got it when they joined.
-fn identity(
+fn load_or_issue_identity(
     data_dir: &Path,
     name: &str,
     node: NodeId,

@@ -14,11 +14,14 @@ use holdfast_log::{
 use holdfast_rt::{Disk, RealDisk, SystemClock};
 use std::{io, path::Path, sync::Arc};
 
-/// Makes a data directory use the database in `settings`, if they name one: as the first member of a new cluster, or
-/// as a member whose database has a new URL or password. Its server must be stopped.
+/// Configures `data_dir` to keep its log in the database that `settings` name. Does nothing if they name none.
+///
+/// This either founds a new cluster in the database, or updates the URL or password of the database that is already in
+/// use. The server must be stopped.
 ///
 /// # Errors
-/// The database cannot be used or has another log, or the directory has an embedded log. Nothing is changed then.
+/// The database cannot be used or holds another cluster's log, or the directory has an embedded log with events.
+/// Nothing is changed in these cases.
 pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), OpenError> {
     let Some(target) = &settings.postgres else { return Ok(()) };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -29,10 +32,13 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
     if let Some(stored) = Settings::load(data_dir)?.and_then(|stored| stored.postgres) {
         let cluster = cluster.ok_or(OpenError::NoCopy)?;
         // An unchanged database is not checked, so that a server can start while it is down.
-        if identity(&stored) != identity(target) {
-            postgres::check(target, Some(&cluster), false).await.map_err(CopyError::from)?;
+        if url_and_password(&stored) != url_and_password(target) {
+            let check_write_access = false;
+            postgres::check(target, Some(&cluster), check_write_access).await.map_err(CopyError::from)?;
         }
-        let _no_server_runs = wal::lock(&*disk, &dir).map_err(CopyError::from)?;
+
+        // Locking the log fails if a server is running.
+        let _lock = wal::lock(&*disk, &dir).map_err(CopyError::from)?;
         return Ok(settings.save(data_dir)?);
     }
 
@@ -47,7 +53,11 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
         }
     }
 
-    let stored_log = postgres::check(target, None, true).await.map_err(CopyError::from)?;
+    // The database must not hold the log of another cluster.
+    let expected_cluster = None;
+    let check_write_access = true;
+    let stored_log =
+        postgres::check(target, expected_cluster, check_write_access).await.map_err(CopyError::from)?;
     if let Some(other) = stored_log
         && Some(&other.cluster) != cluster.as_ref()
     {
@@ -63,11 +73,12 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
         create_cluster(&disk, &dir, &SystemClock)?;
     }
     let save_settings = || settings.save(data_dir).map_err(io::Error::other);
-    postgres::copy_to(&dir, settings.member(), None, target, save_settings).await?;
+    let previous_database = None;
+    postgres::copy_to(&dir, settings.member(), previous_database, target, save_settings).await?;
     Ok(())
 }
 
-fn identity(target: &Target) -> (&str, Option<String>) {
+fn url_and_password(target: &Target) -> (&str, Option<String>) {
     (target.url(), target.read_password().ok().flatten())
 }
 

@@ -66,12 +66,14 @@ pub(super) struct DamagedMember<'a> {
 }
 
 impl DamagedMember<'_> {
-    /// Repairs the log. Other members get nothing but progress reports meanwhile.
+    /// Repairs this member's damaged log with entries from the other members, and reports progress to `repairing`.
     pub async fn repair(&self, repairing: &RepairProgress) -> Result<(), OpenError> {
         repairing.set(Some("a record of the log is damaged"));
 
+        // During the repair, a minimal peer server answers the other members with the progress. The repair also works
+        // without that server, so a failure to bind is ignored.
         let stop = CancellationToken::new();
-        let _stops = stop.clone().drop_guard();
+        let _stop_on_drop = stop.clone().drop_guard();
         let listener = match self.settings.listen {
             Some(address) => TcpListener::bind(address).await.ok(),
             None => None,

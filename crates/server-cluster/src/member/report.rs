@@ -59,12 +59,13 @@ impl Cluster {
         let mut applied = EventId::ZERO;
         let mut installation = None;
         if let Some(core) = core {
+            // An event counts as applied once both the state and the views include it.
             applied = core.state().head.min(*core.viewed().borrow());
             installation = self.versions().installer.installation.borrow().clone();
         }
 
-        // A standby is a learner that gets no vote. On PostgreSQL there is none, since a second voter costs
-        // nothing there.
+        // A standby is a learner that is meant to stay without a vote. A cluster on PostgreSQL has no standbys,
+        // because more voters do not reduce its availability.
         let is_standby = status.state == MemberRole::Learner
             && self.settings().standby
             && self.settings().postgres.is_none();
@@ -84,7 +85,7 @@ impl Cluster {
             short_of_space: log.is_short_of_space(),
             snapshot: newest_snapshot(&dir.join("snapshots")),
             fenced: status.fenced.is_some(),
-            aside: status.aside.iter().map(|aside| aside.path.display().to_string()).collect(),
+            aside: status.aside.iter().map(|truncated| truncated.path.display().to_string()).collect(),
             trouble: self
                 .disk_warning()
                 .or_else(|| self.database_error())

@@ -58,6 +58,7 @@ impl RequestHandler for Cluster {
 }
 
 impl Cluster {
+    /// Dispatches a request from another member to its handler.
     async fn answer(&self, rpc: RpcRequest) -> Result<RpcResponse, String> {
         match rpc {
             RpcRequest::Http(rpc) => self.answer_http(rpc).await,
@@ -114,9 +115,10 @@ impl Cluster {
         futures_util::future::join_all(requests).await
     }
 
-    /// Admits a member if this one leads, and asks the leader otherwise.
+    /// Handles a new server's join request if this member is the leader, and forwards it to the leader otherwise.
     async fn forward_join(&self, join: Bytes) -> Result<Bytes, AdmissionError> {
-        if holdfast_log::Log::authority(self.log()).borrow().is_some() {
+        let is_leader = holdfast_log::Log::authority(self.log()).borrow().is_some();
+        if is_leader {
             return self.admit(&join).await.map(Bytes::from);
         }
 
@@ -139,6 +141,7 @@ impl Cluster {
                 let detail = format!("the leader, {}, {error}", leader.node);
                 Err(AdmissionError::Refused(JoinRefusal::Unavailable { detail }))
             }
+            // The request was sent, so the leader may have admitted the server.
             Err(error @ TransportError::Lost(_)) => {
                 Err(AdmissionError::Unclear(format!("the leader, {}, {error}", leader.node)))
             }

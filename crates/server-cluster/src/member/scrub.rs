@@ -24,7 +24,7 @@ impl Cluster {
         shutdown.run_until_cancelled(passes).await;
     }
 
-    /// Reads every archived segment of the log, and records damage for the status of this member.
+    /// Verifies every archived segment of the log, one at a time. Any damage becomes a warning in this member's status.
     async fn scrub_once(&self) {
         let mut after = Index::ZERO;
         let mut is_intact = true;

@@ -119,9 +119,11 @@ impl Cluster {
         &self.0.versions
     }
 
-    /// Asks the other servers for their versions, and adds those of the nodes. Only the leader hears from nodes.
+    /// Collects the installed versions of all servers and nodes.
+    ///
+    /// It must run on the leader, because the nodes report their versions only there.
     pub async fn survey(&self, state: &State) -> Survey {
-        let members = self.reports().await;
+        let member_reports = self.reports().await;
 
         let mut reports = BTreeMap::new();
         for (process, (_, report)) in self.versions().nodes.lock().iter() {
@@ -129,9 +131,9 @@ impl Cluster {
                 reports.insert(*process, report.clone());
             }
         }
-        for (id, member) in members {
-            if let Ok(member) = member
-                && let Some(installation) = member.installation
+        for (id, result) in member_reports {
+            if let Ok(report) = result
+                && let Some(installation) = report.installation
             {
                 reports.insert(Process::Server(id), installation);
             }

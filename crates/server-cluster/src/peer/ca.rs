@@ -359,7 +359,9 @@ impl Identity {
         api_config([&self.certificate, &self.authority], &self.key)
     }
 
-    /// Builds the TLS configuration and so checks that the parts match. An error names the file that is wrong.
+    /// Builds the TLS configurations for connections between members.
+    ///
+    /// This also checks that the CA, the certificate and the key belong together. An error names the invalid file.
     fn verify(&self) -> Result<Tls, InvalidFile> {
         let ca_certificate = member_der(&self.authority).map_err(error_in(CA))?;
         let own_certificate = member_der(&self.certificate).map_err(error_in(MEMBER))?;
@@ -377,11 +379,19 @@ impl Identity {
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
                 .map_err(error_in(CA))?;
+        let intermediates = &[];
+        let ocsp_response = &[];
         server_verifier
-            .verify_server_cert(&own_certificate, &[], &server_name(self.node), &[], VERIFICATION_TIME)
+            .verify_server_cert(
+                &own_certificate,
+                intermediates,
+                &server_name(self.node),
+                ocsp_response,
+                VERIFICATION_TIME,
+            )
             .map_err(|error| InvalidFile { name: MEMBER, why: self.explain(&error) })?;
 
-        // A peer without a certificate may only send a join request: see `serve`.
+        // A new server has no certificate yet, so it may connect without one. It can then only send a join request.
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
@@ -402,7 +412,7 @@ impl Identity {
             .with_client_auth_cert(vec![own_certificate], private_key)
             .map_err(error_in(MEMBER_KEY))?;
 
-        // Every connection verifies both names again.
+        // Session resumption is disabled, so that every connection verifies both certificates again.
         client.resumption = rustls::client::Resumption::disabled();
         server.send_tls13_tickets = 0;
 

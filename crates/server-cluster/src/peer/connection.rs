@@ -85,17 +85,19 @@ enum CloseReason {
 }
 
 impl PeerConnection {
-    /// Connects whenever a request arrives, and sends requests until their queue is closed.
+    /// Sends the queued requests to the peer, connecting on demand. Returns when the queue is closed.
     ///
-    /// After a failure, requests fail at once for a growing pause.
+    /// After a connection failure there is a pause, during which requests fail immediately. The pause grows with each
+    /// consecutive failure.
     pub async fn run(mut self) {
         let mut pause = RetryPause::default();
         while let Some(request) = self.requests.recv().await {
+            // The caller has given up on this request.
             if request.response.is_closed() {
                 continue;
             }
 
-            // A peer that has just connected to this member is worth another try at once.
+            // If the peer has connected to this member in the meantime, it is up again, so the pause ends.
             if self.peer_connected.swap(false, Ordering::Relaxed) {
                 pause = RetryPause::default();
             }
@@ -144,7 +146,7 @@ impl PeerConnection {
         }
     }
 
-    /// Opens a connection to exactly this member and introduces this one.
+    /// Opens a TLS connection to the peer, verifies its identity, and performs the handshake.
     async fn connect(&self) -> Result<Stream, TransportError> {
         if self.address.is_empty() {
             return Err(TransportError::Unreachable("no known address".into()));
@@ -161,7 +163,9 @@ impl PeerConnection {
         let Tls { cluster, node, mode, .. } = self.tls.clone();
         let handshake = Handshake { cluster, node, mode };
         let written = write_one(&mut stream, &Frame::new(0, Kind::Hello, handshake.encode())).await;
-        // A peer that refuses may close the connection before it reads; its reason can still be read.
+
+        // The response is read even if the write has failed. A peer that refuses the connection may close it early,
+        // but sends its reason first.
         let received = Reader::new(PEER_HELLO_BYTES).read(&mut stream).await;
         match received {
             Ok(Frame { kind: Kind::Welcome, .. }) => {
@@ -181,7 +185,7 @@ impl PeerConnection {
         TransportError::Unreachable(format!("{}: {error}", self.address))
     }
 
-    /// Explains a TLS error.
+    /// Converts an I/O error of the connection into a `TransportError`, with a readable explanation for TLS failures.
     fn explain(&self, error: &io::Error) -> TransportError {
         use CertificateError::{NotValidForName, NotValidForNameContext};
         let Some(tls_error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {

@@ -251,50 +251,54 @@ impl Outbox {
     }
 }
 
-/// Writes the queued messages to the connection, until both queues are closed.
+/// Writes the queued messages to the connection `to`, until the queue is closed.
+///
+/// A long message is sent in chunks. Short messages are sent between those chunks, so that they are not delayed.
 pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-    let mut long: Option<Frame> = None;
+    let mut long_message: Option<Frame> = None;
     let mut scratch = Vec::with_capacity(HEADER);
     loop {
-        // The writer waits for a message only while it has no long one to continue.
-        let mut short = None;
-        if long.is_some() {
-            short = queue.short.try_recv().ok();
+        // Wait for a new message only if no long message is in progress.
+        let mut short_message = None;
+        if long_message.is_some() {
+            short_message = queue.short.try_recv().ok();
         } else {
             tokio::select! {
                 biased;
-                Some(frame) = queue.short.recv() => short = Some(frame),
-                Some(frame) = queue.long.recv() => long = begin(frame),
+                Some(frame) = queue.short.recv() => short_message = Some(frame),
+                Some(frame) = queue.long.recv() => long_message = start_unless_cancelled(frame),
                 else => return to.shutdown().await,
             }
         }
 
-        // Short messages are sent between the chunks of a long one, so that it does not delay them.
-        if let Some(frame) = short.and_then(begin) {
-            write_chunk(&mut to, &mut scratch, &frame, &frame.bytes, 0).await?;
+        if let Some(frame) = short_message.and_then(start_unless_cancelled) {
+            let no_flags = 0;
+            write_chunk(&mut to, &mut scratch, &frame, &frame.bytes, no_flags).await?;
         }
 
-        if long.is_none() {
-            long = queue.long.try_recv().ok().and_then(begin);
+        // Send one chunk of a long message.
+        if long_message.is_none() {
+            long_message = queue.long.try_recv().ok().and_then(start_unless_cancelled);
         }
-        if let Some(frame) = &mut long {
-            let part = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
-            let is_last_part = frame.bytes.is_empty();
-            let flags = if is_last_part { 0 } else { MORE };
-            write_chunk(&mut to, &mut scratch, frame, &part, flags).await?;
-            if is_last_part {
-                long = None;
+        if let Some(frame) = &mut long_message {
+            let chunk = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
+            let is_last_chunk = frame.bytes.is_empty();
+            let flags = if is_last_chunk { 0 } else { MORE };
+            write_chunk(&mut to, &mut scratch, frame, &chunk, flags).await?;
+            if is_last_chunk {
+                long_message = None;
             }
         }
 
-        if long.is_none() && queue.short.is_empty() && queue.long.is_empty() {
+        let is_idle = long_message.is_none() && queue.short.is_empty() && queue.long.is_empty();
+        if is_idle {
             with_timeout(to.flush()).await?;
         }
     }
 }
 
 /// Marks a message as sent, unless its caller is gone.
-fn begin(frame: Frame) -> Option<Frame> {
+fn start_unless_cancelled(frame: Frame) -> Option<Frame> {
     match &frame.send_state {
         Some(send_state) if !send_state.start_sending() => None,
         _ => Some(frame),

@@ -231,17 +231,17 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Answers other members until shutdown, then closes all connections.
+/// Accepts and serves connections from other members until shutdown, and then waits for those connections to close.
 pub async fn serve(
     listener: TcpListener,
     tls: Tls,
-    log: Arc<dyn RequestHandler>,
+    handler: Arc<dyn RequestHandler>,
     contacts: Contacts,
     shutdown: CancellationToken,
 ) {
     let slots = ConnectionPool::new("peer connections", PEER_CONNECTIONS);
     let connections = TaskTracker::new();
-    let server = PeerServer { tls, log, contacts };
+    let server = PeerServer { tls, log: handler, contacts };
 
     loop {
         slots.let_evicted_close().await;
@@ -258,7 +258,10 @@ pub async fn serve(
             }
         };
 
-        let Some(permit) = slots.admit(from.ip().into(), None, || true) else { continue };
+        // A full pool evicts another connection, or refuses this one. Peer connections belong to no environment.
+        let env = None;
+        let may_replace_silent = || true;
+        let Some(permit) = slots.admit(from.ip().into(), env, may_replace_silent) else { continue };
         let server = server.clone();
         let connection = async move {
             tokio::select! {
@@ -282,8 +285,9 @@ struct PeerServer {
 }
 
 impl PeerServer {
-    /// Runs the TLS and the Holdfast handshake of one connection, and then serves it as a member's or as a join
-    /// request.
+    /// Handles one incoming connection: performs the TLS handshake, reads the peer's first frame, and serves the peer.
+    ///
+    /// The first frame is either the introduction of a member, or the join request of a new server.
     async fn handle(self, stream: TcpStream, from: SocketAddr, permit: &ConnectionPermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
@@ -292,7 +296,7 @@ impl PeerServer {
         let accept = TlsAcceptor::from(Arc::clone(&self.tls.server)).accept(stream).into_fallible();
         let mut stream = match timeout(handshake_timeout, accept).await {
             Ok(Ok(stream)) => stream,
-            // TLS errors are refusals. Everything else is a peer that hung up, such as a port scan.
+            // TLS failures have the kind `InvalidData`. Any other error means that the peer hung up, as port scans do.
             Ok(Err((error, _))) if error.kind() != ErrorKind::InvalidData => {
                 return tracing::debug!(%from, %error, "a peer closed the connection during the handshake");
             }
@@ -304,20 +308,21 @@ impl PeerServer {
         };
 
         let mut reader = Reader::new(PEER_HELLO_BYTES);
-        let peer = match timeout(handshake_timeout, reader.read(&mut stream)).await {
+        let verified = match timeout(handshake_timeout, reader.read(&mut stream)).await {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
             Ok(Err(error)) => Err(error.to_string()),
             Ok(Ok(hello)) if hello.kind == Kind::Join => return self.admit(hello, from, stream).await,
             Ok(Ok(hello)) => self.verify(&hello, &stream),
         };
 
-        let reply = match &peer {
+        let reply = match &verified {
             Ok(_) => Frame::new(0, Kind::Welcome, Bytes::new()),
             Err(why) => Frame::new(0, Kind::Parting, why.clone().into_bytes()),
         };
         let written = write_one(&mut stream, &reply).await;
-        match (peer, written) {
+        match (verified, written) {
             (Ok(peer), Ok(())) => {
+                // Mark the connection as busy, so that a full pool evicts others first.
                 permit.usage().begin_request();
                 self.serve_member(peer, from, stream).await
             }
@@ -354,7 +359,7 @@ impl PeerServer {
         }
     }
 
-    /// Verifies the handshake; returns the member.
+    /// Checks that the handshake `hello` comes from a compatible member of this cluster. Returns that member's id.
     fn verify(&self, hello: &Frame, stream: &TlsStream<TcpStream>) -> Result<NodeId, String> {
         if hello.kind != Kind::Hello {
             return Err(format!("it starts with {:?} instead of a handshake", hello.kind));
@@ -378,8 +383,11 @@ impl PeerServer {
             ));
         }
 
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        if !certificate.is_some_and(|certificate| names(certificate, node)) {
+        // The member must be the one that its certificate names.
+        let (_, tls_session) = stream.get_ref();
+        let certificate = tls_session.peer_certificates().and_then(|chain| chain.first());
+        let is_authentic = certificate.is_some_and(|certificate| names(certificate, node));
+        if !is_authentic {
             return Err(format!("it claims to be member {node}: its certificate names another"));
         }
         self.check_membership(node)
@@ -393,13 +401,12 @@ impl PeerServer {
 
     /// Answers the requests of a member until the connection ends or the member is removed.
     async fn serve_member(self, peer: NodeId, from: SocketAddr, stream: TlsStream<TcpStream>) {
-        let _present = self.contacts.open_connection(peer);
+        let _connection_guard = self.contacts.open_connection(peer);
         self.log.on_connect(peer);
         let (mut reading, mut writing) = tokio::io::split(stream);
         let (outbox, queue) = outbox();
 
-        // Frames are read in a future of their own and passed through a channel, because a cancelled read loses
-        // data.
+        // Reading a frame is not cancel-safe, so the frames are read by a separate future and passed through a channel.
         let (sender, received) = mpsc::channel(1);
         let ended = tokio::select! {
             error = receive_requests(&mut reading, sender) => error,
@@ -408,8 +415,8 @@ impl PeerServer {
             }
             why = self.answer(peer, received, &outbox) => Err(why),
         };
-        // The peer is told why the connection ends, and may reconnect at once. A timeout does not count as a
-        // refusal.
+
+        // `Ok` holds the error that has ended the reading, and `Err` the reason why this member refuses the peer.
         let has_timed_out = matches!(ended, Ok(FrameError::Timeout));
         let why = match ended {
             Ok(FrameError::Broken(error)) => {
@@ -422,6 +429,8 @@ impl PeerServer {
         if !has_timed_out {
             self.contacts.record_refusal(from, &why);
         }
+
+        // Tell the peer why the connection is closed.
         let close_frame = Frame::new(0, Kind::Parting, why.into_bytes());
         if write_one(&mut writing, &close_frame).await.is_ok() {
             close(reading.unsplit(writing)).await;

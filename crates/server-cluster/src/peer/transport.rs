@@ -90,7 +90,9 @@ impl PeerTransport {
 }
 
 impl TransportState {
-    /// Queues a request to a member. A new address gets a new connection; the old one finishes its requests.
+    /// Queues `request` for the member `to`, and starts a connection task for that member if there is none.
+    ///
+    /// If the member's address has changed, a new task is started. The old task finishes the requests that it has.
     fn enqueue(&self, to: NodeId, member: &Member, request: PeerRequest) -> Result<(), TransportError> {
         let address = self.addresses.lock().get(&to).cloned().unwrap_or_else(|| member.peer.clone());
         let mut queues = self.queues.lock();
@@ -124,6 +126,7 @@ impl TransportState {
 }
 
 impl Transport for PeerTransport {
+    /// Sends `message` to the member `to`, and waits up to `time_limit` for its response.
     fn call(
         &self,
         to: NodeId,
@@ -145,6 +148,7 @@ impl Transport for PeerTransport {
             let send_state = Arc::new(SendState::default());
             let guard = CancelOnDrop(Arc::clone(&send_state));
             inner.enqueue(to, &member, PeerRequest { message, send_state, response: response_sender })?;
+            // A pending call must not keep the transport alive.
             drop(inner);
 
             let why = match timeout(time_limit, response).await {
@@ -152,6 +156,8 @@ impl Transport for PeerTransport {
                 Ok(Err(_)) => "this member has closed the connection".to_owned(),
                 Err(_) => format!("no answer within {} ms", time_limit.as_millis()),
             };
+
+            // If any part of the request was sent, the member may have acted on it.
             if guard.0.is_sent() {
                 Err(TransportError::Lost(why))
             } else {

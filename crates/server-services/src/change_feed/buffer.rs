@@ -128,25 +128,29 @@ impl Topic {
         }
     }
 
-    /// Adds changes and notifies the watches. Changes that exceed one message are not buffered: each watch reads them
-    /// from the log.
-    pub(crate) fn add(&self, news: Vec<(ConfigNews, Position)>) {
-        if news.is_empty() {
+    /// Adds `changes` to the topic's buffer, and wakes its watches.
+    ///
+    /// A change that needs several messages is not buffered. Each watch reads such a change from the log instead.
+    pub(crate) fn add(&self, changes: Vec<(ConfigNews, Position)>) {
+        if changes.is_empty() {
             return;
         }
 
+        // The cached snapshot of all values is outdated now.
         let mut buffer = self.buffer.lock();
-        let whole = buffer.whole.take();
-        self.free(whole);
+        let snapshot = buffer.whole.take();
+        self.free(snapshot);
 
-        for (news, position) in news {
-            // This is a further part of a change that was too large to be buffered.
+        for (news, position) in changes {
+            // Skip the later messages of a change that was not buffered.
             if news.event <= buffer.floor {
                 continue;
             }
 
+            // The buffer must have no gaps. If this change cannot be buffered, the buffer restarts after it.
             let message = Message::new(&news, position);
-            if news.more || !self.memory.reserve(message.bytes.len()) {
+            let has_more_messages = news.more;
+            if has_more_messages || !self.memory.reserve(message.bytes.len()) {
                 buffer.floor = news.event;
                 let dropped = buffer.recent.drain(..);
                 self.free(dropped);

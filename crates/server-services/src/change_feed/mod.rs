@@ -99,9 +99,10 @@ impl ChangeFeed {
         }))
     }
 
-    /// Starts a watch of a namespace at `position`. A named `client` gets the staged releases that include it.
+    /// Starts watching the keys with `prefix` in `namespace`, from `position` on.
     ///
-    /// The caller makes sure that the state and the view have the namespace and the start event.
+    /// If `client` is named, the watch also sees the staged releases that target this client. The caller must ensure
+    /// that this server has already applied the namespace's creation and the event at `position`.
     pub fn watch(
         &self,
         caller: Actor,
@@ -116,10 +117,13 @@ impl ChangeFeed {
             None => ClientStages::default(),
         };
         let topic = self.subscribe(&TopicKey { namespace, prefix: prefix.into(), stages });
+
+        // The topic's cached snapshot stays valid up to the last event, unless the namespace has changed since.
         let last_event = history.last_event();
         topic.extend_whole(last_event, |event| reader::has_changed(&history, namespace, event));
 
-        // Thousands of watches that reconnect at once need not read the log to learn that nothing changed.
+        // If nothing has changed since `position`, skip ahead to the last event. This saves reading the log when
+        // thousands of watches reconnect at once.
         let position = match position {
             Position::After(event)
                 if event < last_event && !reader::has_changed(&history, namespace, event) =>
@@ -152,7 +156,7 @@ impl ChangeFeed {
         own
     }
 
-    /// Adds a watch to a topic, and creates the topic if it has none yet.
+    /// Counts a new subscriber of the topic `topic_key`, and returns that topic. The topic is created if necessary.
     fn subscribe(&self, topic_key: &TopicKey) -> Arc<Topic> {
         let mut topics = self.0.topics.lock();
 
@@ -166,7 +170,7 @@ impl ChangeFeed {
 
         let cursor = topics.at;
         match topics.subscribers.get_mut(topic_key) {
-            // A topic that has ended is replaced, since it may work again. Its old watches end and reconnect.
+            // A topic that has ended is replaced with a new one. Its old watches end too, and their clients reconnect.
             Some(subscribers) if subscribers.topic.is_over() => {
                 subscribers.topic = self.new_topic(topic_key, cursor);
                 subscribers.count = 0;
@@ -238,9 +242,10 @@ impl FeedState {
             self.permissions_version.fetch_max(state.head.get(), Ordering::Release);
         }
 
-        let after = topics.at;
-        topics.at = history.last_event().max(after);
-        let changed_namespaces: BTreeSet<NamespaceId> = history.changed_after(after).collect();
+        // Advance the feed's cursor, and find the topics that depend on a namespace which has changed since.
+        let previous_cursor = topics.at;
+        topics.at = history.last_event().max(previous_cursor);
+        let changed_namespaces: BTreeSet<NamespaceId> = history.changed_after(previous_cursor).collect();
         let mut affected_keys = BTreeSet::new();
         for namespace in changed_namespaces {
             affected_keys.extend(topics.keys_with_layer(namespace));
@@ -249,7 +254,8 @@ impl FeedState {
         let mut changed_topics = Vec::new();
         for topic_key in affected_keys {
             if let Some(subscribers) = topics.subscribers.get(topic_key) {
-                changed_topics.push(ChangedTopic { topic: subscribers.topic.clone(), after });
+                changed_topics
+                    .push(ChangedTopic { topic: subscribers.topic.clone(), after: previous_cursor });
             }
         }
         Some((history, changed_topics))
@@ -329,8 +335,9 @@ impl Topics {
     }
 }
 
-/// Updates the topics whenever the state or the views change, as long as anything is watched. It holds no strong
-/// reference to the feed while it waits.
+/// Updates the topics whenever the state or the views change. Returns when the last watch has ended.
+///
+/// The task holds only a weak reference while it waits, so that it does not keep the feed alive.
 async fn follow(feed: Weak<FeedState>) {
     let Some(shared) = feed.upgrade() else { return };
     let mut applied = shared.core.applied();
@@ -341,7 +348,7 @@ async fn follow(feed: Weak<FeedState>) {
     let mut sweep_ticks = tokio::time::interval(limits::STREAM_PING.into());
     sweep_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        // Marked as seen before the topics are read, so that a later change ends the wait below.
+        // Mark both channels as seen before updating, so that a change during the update ends the wait below.
         applied.borrow_and_update();
         viewed.borrow_and_update();
         let Some(shared) = feed.upgrade() else { return };
@@ -353,6 +360,7 @@ async fn follow(feed: Weak<FeedState>) {
             changed = applied.changed() => if changed.is_err() { return },
             changed = viewed.changed() => if changed.is_err() { return },
             () = unsubscribed.notified() => {}
+            // Periodically drop old changes from the buffers.
             _ = sweep_ticks.tick() => {
                 let Some(shared) = feed.upgrade() else { return };
                 let expired_before = Instant::now() - Duration::from(limits::STREAM_PING);
@@ -466,13 +474,17 @@ impl Watch {
         &self.position
     }
 
-    /// Reads changes from the log, in pages and with limited concurrency.
+    /// Reads the next batch of changes from the log, for a watch that is behind its topic's buffer.
+    ///
+    /// The number of concurrent reads is limited, both for each caller and for the whole feed.
     async fn catch_up(&mut self) -> Result<(), FeedEnded> {
         let caller_permit = Arc::clone(&self.turns).acquire_owned().await.expect("it is never closed");
         let feed_permit =
             Arc::clone(&self.feed.0.catching_up).acquire_owned().await.expect("it is never closed");
-        // Another watch may have buffered the changes while this one waited.
-        if !matches!(self.topic.next(&self.position, self.started_at), Next::Behind) {
+
+        // Another watch may have buffered the changes while this one waited for the permits.
+        let is_still_behind = matches!(self.topic.next(&self.position, self.started_at), Next::Behind);
+        if !is_still_behind {
             return Ok(());
         }
 
@@ -483,13 +495,14 @@ impl Watch {
             feed.0.log_reads.fetch_add(1, Ordering::Relaxed);
         }
         let reading = tokio::task::spawn_blocking(move || {
-            // The read goes on if the client leaves, so it keeps the permits.
-            let _until_done = (caller_permit, feed_permit);
+            // The permits move into the task, because the read continues even if the client disconnects.
+            let _permits = (caller_permit, feed_permit);
             read(&feed.0.core, &topic, position)
         });
 
         match reading.await {
             Ok(Ok((ready, position))) => {
+                // Each message carries its own position. Without messages, the position is advanced here.
                 if ready.is_empty() {
                     self.position = position;
                 }

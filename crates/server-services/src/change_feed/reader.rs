@@ -104,7 +104,7 @@ struct Draft {
     cost: u64,
 }
 
-/// Reads the next changes of a topic after the position `from`, up to the size of a batch. Blocks.
+/// Reads one batch of the changes to `topic` after the position `from`. This may block to read the log.
 ///
 /// # Errors
 /// A value cannot be read.
@@ -114,8 +114,8 @@ pub(crate) fn changes_after(
     from: Position,
 ) -> Result<Changes, HistoryError> {
     let mut position = from;
-    let mut more = true;
-    let mut cost = 0;
+    let mut has_more = true;
+    let mut batch_bytes = 0;
     let mut drafts: Vec<(Draft, Position)> = Vec::new();
 
     for _ in 0..EVENTS_PER_CALL_MAX {
@@ -124,16 +124,16 @@ pub(crate) fn changes_after(
             if let Position::After(event) = &mut position {
                 *event = history.last_event().max(*event);
             }
-            more = false;
+            has_more = false;
             break;
         };
 
-        // The first change is always taken, however large it is.
-        let draft = draft(history, topic, part);
-        if !drafts.is_empty() && cost + draft.cost > CONFIG_UPDATE_BATCH_BYTES {
+        // Stop when the batch is full. The first change is always included, however large it is.
+        let draft = draft_message(history, topic, part);
+        if !drafts.is_empty() && batch_bytes + draft.cost > CONFIG_UPDATE_BATCH_BYTES {
             break;
         }
-        cost += draft.cost;
+        batch_bytes += draft.cost;
         position = draft.end();
         if draft.has_content() {
             drafts.push((draft, position.clone()));
@@ -141,7 +141,7 @@ pub(crate) fn changes_after(
     }
 
     let news = write(history, topic, drafts)?;
-    Ok(Changes { news, position, more })
+    Ok(Changes { news, position, more: has_more })
 }
 
 /// What a reader at this position gets next; none if it is up to date.
@@ -201,8 +201,10 @@ impl Earliest {
     }
 }
 
-/// Chooses the versions that one message sends, without reading their values.
-fn draft(history: &History, topic: &TopicKey, part: Part) -> Draft {
+/// Plans the message for one part of a change: selects the keys and versions to send, without reading their values.
+///
+/// If they do not all fit into one message, the draft's `cut` is the last key that the message covers.
+fn draft_message(history: &History, topic: &TopicKey, part: Part) -> Draft {
     let event = part.event;
     let view_after = history.for_client(topic.namespace, event, &topic.stages);
     let mut draft = Draft { part, values: Vec::new(), deleted: Vec::new(), cut: None, cost: 0 };
@@ -220,8 +222,8 @@ fn draft(history: &History, topic: &TopicKey, part: Part) -> Draft {
             }
         }
         ChangeKind::Values => {
-            let view_before =
-                history.for_client(topic.namespace, EventId::new(event.get() - 1), &topic.stages);
+            let previous_event = EventId::new(event.get() - 1);
+            let view_before = history.for_client(topic.namespace, previous_event, &topic.stages);
             let mut last_key = None;
             for key in changed_keys(history, topic, &draft.part) {
                 match (view_before.version(&key), view_after.version(&key)) {
@@ -231,7 +233,7 @@ fn draft(history: &History, topic: &TopicKey, part: Part) -> Draft {
                         break;
                     }
                     (old, Some(new)) if old.as_ref() != Some(&new) => draft.add(new),
-                    // The effective value is unchanged: a nearer namespace hides the new one.
+                    // The client sees no change, for example because its own namespace overrides the changed value.
                     _ => {}
                 }
                 last_key = Some(key);

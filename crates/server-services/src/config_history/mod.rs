@@ -196,10 +196,10 @@ impl History {
         )
     }
 
-    /// Reads the values of versions, in the same order. Blocks.
+    /// Reads the value of each version in `wanted`, and returns them in the same order. This may block to read the log.
     ///
     /// # Errors
-    /// One of them cannot be read.
+    /// A value cannot be read from the log.
     pub fn read(&self, wanted: Vec<Version>) -> Result<Vec<VersionedValue>, HistoryError> {
         // The state has only current values. The others are read from the log, all at once.
         let mut in_log = Vec::new();
@@ -213,7 +213,7 @@ impl History {
 
         let mut values = Vec::with_capacity(wanted.len());
         for version in wanted {
-            let held = match version.row.became {
+            let content = match version.row.became {
                 VersionEffect::Inherited => EntryContent::Inherited,
                 VersionEffect::Deleted => EntryContent::Deleted,
                 VersionEffect::Set { .. } => EntryContent::Value(match self.current_value(&version) {
@@ -222,8 +222,12 @@ impl History {
                 }),
             };
             let Version { key, from, row } = version;
-            let entry =
-                Entry { version: row.version, release: row.release, event: row.published.event, held };
+            let entry = Entry {
+                version: row.version,
+                release: row.release,
+                event: row.published.event,
+                held: content,
+            };
             values.push(VersionedValue { key, from, entry });
         }
         Ok(values)

@@ -164,6 +164,7 @@ struct Alert {
     text: String,
 }
 
+/// Returns the name and the text of the alert that a webhook sends for `event`.
 fn alert_for(core: &Core, event: &Event) -> Alert {
     let state = core.state();
     let cluster = &state.cluster;
@@ -212,6 +213,7 @@ fn alert_for(core: &Core, event: &Event) -> Alert {
             let text = format!("The certificate of {host} {verb} at {not_after}; see holdfast certs");
             Alert { name: "certificate.expiring", text }
         }
+        // The only other event that is sent to webhooks is a request for a test notification.
         _ => Alert { name: "test", text: format!("Test notification from Holdfast, cluster {cluster}") },
     }
 }

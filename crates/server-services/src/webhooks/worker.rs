@@ -112,7 +112,7 @@ impl Worker {
         self.webhooks.0.recent.lock().retain(|id, _| state.webhooks.all.contains_key(id));
     }
 
-    /// Sends the waiting events of a webhook, oldest first.
+    /// Delivers the pending events of the webhook `id`, oldest first. Returns when none is left.
     async fn serve(&self, id: WebhookId) {
         let mut deliveries = Deliveries::default();
         loop {
@@ -120,6 +120,7 @@ impl Worker {
                 self.probe_suspended(id, &mut deliveries).await;
             }
 
+            // An event stays in the state until its delivery is recorded, so skip those that were already handled.
             let state = self.core.state();
             let next_event = match state.webhooks.all.get(&id) {
                 Some(webhook) if has_waiting(webhook) => {
@@ -135,6 +136,7 @@ impl Worker {
                 DeliveryResult::Unwanted => {}
             }
 
+            // The results are recorded in the log in batches.
             deliveries.since.get_or_insert_with(Instant::now);
             if deliveries.is_due() {
                 self.record(id, &mut deliveries).await;

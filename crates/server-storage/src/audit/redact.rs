@@ -27,15 +27,13 @@ const SECRET_KEY_PARTS: [&str; 9] = [
 /// Texts that start like this are secrets in every field.
 const SECRET_PREFIXES: [&str; 4] = ["hf_", "act_", "off_", "rec_"];
 
-/// Builds the audit record of a request without its secrets. Returns the record, and the texts that were removed.
-///
-/// `whole` says whether the complete body was read.
+/// Builds the audit record of a request, with all secrets removed. Returns the record and the removed secrets.
 pub fn request(
     id: Option<RequestId>,
     method: &str,
     path: &str,
     body: &[u8],
-    whole: bool,
+    is_body_complete: bool,
 ) -> (AuditRequest, Vec<String>) {
     let mut secrets = Vec::new();
     let path = query(path, &mut secrets);
@@ -43,7 +41,7 @@ pub fn request(
 
     let is_blank = body.iter().all(u8::is_ascii_whitespace);
     if is_blank {
-        if !whole {
+        if !is_body_complete {
             request.cut = Some("the body was not read".to_owned());
         }
         return (request, secrets);
@@ -51,11 +49,13 @@ pub fn request(
 
     match serde_json::from_slice::<Value>(body) {
         Ok(mut value) => {
-            redact(&mut value, false, &mut secrets);
+            let is_within_secret = false;
+            redact(&mut value, is_within_secret, &mut secrets);
             let text = value.to_string();
             if text.len() <= JOURNAL_BODY {
                 request.body = Some(value);
             } else {
+                // The body is too long, so it is stored as text that is cut at a character boundary.
                 let kept_bytes =
                     (0..=JOURNAL_BODY).rev().find(|offset| text.is_char_boundary(*offset)).unwrap_or(0);
                 request.cut = Some(format!("the first {kept_bytes} of {} bytes are kept", text.len()));
@@ -63,7 +63,7 @@ pub fn request(
             }
         }
         Err(_) => {
-            let qualifier = if whole { "" } else { " so far" };
+            let qualifier = if is_body_complete { "" } else { " so far" };
             request.cut = Some(format!("non-JSON body not recorded ({} bytes{qualifier})", body.len()));
         }
     }

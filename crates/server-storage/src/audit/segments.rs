@@ -114,7 +114,7 @@ pub(super) fn in_use(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, JournalErr
     }
 }
 
-/// Reads the whole journal, also while another process writes it.
+/// Reads and verifies the whole journal, and calls `each` for every entry. Another process may be writing meanwhile.
 pub(super) fn read(
     disk: &dyn Disk,
     dir: &Path,
@@ -123,24 +123,28 @@ pub(super) fn read(
     let current = dir.join(NAME);
     let mut segments = sealed(disk, dir)?;
     let mut reader = ChainReader::default();
-    let mut newest = None;
+    // The number of the first line of the newest sealed segment that has been read.
+    let mut newest_read = None;
 
-    // Each round reads the segments that were sealed during the previous one.
     loop {
-        let newest_read = newest;
+        let read_before = newest_read;
         for (position, segment) in segments.iter().enumerate() {
-            if Some(segment.start.first) <= newest_read {
+            if read_before.is_some_and(|first| segment.start.first <= first) {
                 continue;
             }
-            reader.sealed(disk, segment, segments.get(position + 1), &mut each)?;
-            newest = Some(segment.start.first);
+            let next_segment = segments.get(position + 1);
+            reader.sealed(disk, segment, next_segment, &mut each)?;
+            newest_read = Some(segment.start.first);
         }
 
-        // Read before the segment, which must contain at least as much.
+        // Read the head file before the current segment, so that the head cannot be ahead of the segment.
         let head = Head::read(disk, dir);
         let content = in_use(disk, &current)?;
+
+        // If the writer has sealed another segment meanwhile, go round again to read that segment first.
         segments = sealed(disk, dir)?;
-        if segments.last().map(|segment| segment.start.first) <= newest {
+        let newest_sealed = segments.last().map(|segment| segment.start.first);
+        if newest_sealed <= newest_read {
             reader.in_use(&current, &content, head.as_ref(), each)?;
             reader.finish(head.as_ref());
             return Ok(reader.verified);
@@ -247,9 +251,10 @@ impl ChainReader {
         self.verified.chain = head.chain;
     }
 
-    /// Verifies the lines of one segment before the number `until`, and passes them to `each`.
+    /// Verifies the lines in `content`, which is one segment of the journal, and calls `each` for every entry.
     ///
-    /// `until` is `None` for the last segment, which is the only one that may have a torn end.
+    /// For a sealed segment, `until` is the line number at which to stop, or `u64::MAX` to read all of it. For the
+    /// current segment it is `None`, and only that segment may end with an incomplete write.
     pub(super) fn lines(
         &mut self,
         path: &Path,
@@ -259,7 +264,7 @@ impl ChainReader {
     ) -> Result<(), JournalError> {
         self.verified.length = 0;
         let mut rest = content;
-        let is_last = until.is_none();
+        let is_current_segment = until.is_none();
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let (line, after) = rest.split_at(end + 1);
             let seq = self.verified.entries + 1;
@@ -268,8 +273,8 @@ impl ChainReader {
                 return Ok(());
             }
 
-            // Zeroes in the last group of lines are a torn write, and not damage.
-            if is_last && line.contains(&0) && !has_later_group(after, seq) {
+            // Zero bytes in the lines that were written last come from an interrupted write, and are not damage.
+            if is_current_segment && line.contains(&0) && !has_later_group(after, seq) {
                 break;
             }
 
@@ -278,7 +283,8 @@ impl ChainReader {
             if entry.seq != seq {
                 return Err(damaged(path, seq, format!("unexpected sequence number {}", entry.seq)));
             }
-            // The first line after an unknown chain cannot be verified.
+
+            // Note the first verified line. A line can be verified only if the hash of the line before it is known.
             if self.verified.first == 0 && self.before.is_some() {
                 self.verified.first = seq;
             }
@@ -292,9 +298,10 @@ impl ChainReader {
         }
 
         self.verified.torn = rest.len() as u64;
-        // A sealed segment must end with a whole line. A restored copy has a bound below `u64::MAX`, and may end
-        // anywhere.
-        if until == Some(u64::MAX) && !rest.is_empty() {
+
+        // A sealed segment that is read in full must end with a complete line.
+        let is_read_in_full = until == Some(u64::MAX);
+        if is_read_in_full && !rest.is_empty() {
             let seq = self.verified.entries + 1;
             let why = "the last line of this sealed segment is incomplete".to_owned();
             return Err(damaged(path, seq, why));

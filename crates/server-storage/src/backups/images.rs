@@ -75,18 +75,22 @@ impl Worker {
         }
     }
 
+    /// Uploads the pushed images to the backup store.
+    ///
+    /// If every image was saved, it returns the store's files and the names of those that the images need. It returns
+    /// `None` if an image had to be skipped.
     async fn try_save_images(&self) -> Result<Option<(Files, BTreeSet<String>)>, StepError> {
         let mut files = Files::open(self.store()?, self.key.clone()).await?;
         let images = all(&self.core.state());
-        let mut needed = BTreeSet::new();
+        let image_count = images.len();
+        let mut needed_files = BTreeSet::new();
         let mut saved = BTreeSet::new();
-        let count = images.len();
         let mut failure = None;
 
         for (repository, digest) in images {
-            // An image is skipped if this server has not copied it from another one yet, or has lost it.
+            // Skip an image that this server does not have, either not yet or no longer.
             let Ok(blobs) = blobs_of(&self.images, &repository, &digest).await else { continue };
-            needed.extend(blobs.iter().map(|(blob, _)| file_of(&repository, blob)));
+            needed_files.extend(blobs.iter().map(|(blob, _)| file_of(&repository, blob)));
             match upload(&mut files, &self.images, &repository, &blobs).await {
                 Ok(()) => {
                     saved.insert((repository, digest));
@@ -95,11 +99,11 @@ impl Worker {
             }
         }
 
-        let is_complete = saved.len() == count;
+        let is_complete = saved.len() == image_count;
         self.backups.0.now.lock().saved_images = saved;
         match failure {
             Some(error) => Err(error),
-            None if is_complete => Ok(Some((files, needed))),
+            None if is_complete => Ok(Some((files, needed_files))),
             None => Ok(None),
         }
     }
@@ -189,7 +193,9 @@ pub async fn restore(
     Ok(lost)
 }
 
-/// Returns whether the blob is on this server now.
+/// Restores the blob `digest` from the backup store to this server, unless the server has it already.
+///
+/// Returns false if the backup of the blob is missing or damaged.
 async fn download(
     files: &Files,
     images: &PushedImages,
@@ -200,6 +206,7 @@ async fn download(
         return Ok(true);
     }
 
+    // The blob is added to the local registry chunk by chunk, like an upload from a client.
     let file = file_of(repository, digest);
     let lock = images.store.lock(repository, digest.hex()).await;
     let mut upload = blocking(move || lock.start(None, 0)).await.map_err(RestoreError::Save)?;

@@ -232,14 +232,17 @@ impl Backups {
         }
     }
 
-    /// Runs one worker until this is dropped. Returns a while after it has failed.
+    /// Starts a backup worker, and runs it until this future is dropped.
+    ///
+    /// If the worker fails, the failure is recorded, and the function returns after a pause so that it can be retried.
     async fn work(&self, core: &Core, log: &Arc<dyn Log>, dir: &Path, images: &ImageStore) {
         let worker = match Worker::new(self.clone(), core.clone(), log.clone(), dir, images.clone()).await {
             Ok(Some(worker)) => worker,
+            // Backups are turned off.
             Ok(None) => return std::future::pending().await,
             Err(why) => {
-                self.0.now.lock().place =
-                    core.state().volumes.cluster_store.as_ref().map(|store| store.url.clone());
+                let store_url = core.state().volumes.cluster_store.as_ref().map(|store| store.url.clone());
+                self.0.now.lock().place = store_url;
                 self.failed(BackupStep::Backup, &why, core.now());
                 tokio::time::sleep(DECRYPT_RETRY.into()).await;
                 return;

@@ -53,7 +53,7 @@ fn due(
 }
 
 impl Worker {
-    /// Makes backups and drills when they are due.
+    /// Runs backups and restore drills whenever they are due or requested. Never returns.
     pub(super) async fn schedule(&self) {
         let mut backup_retry = Retry::default();
         let mut drill_retry = Retry::default();
@@ -64,13 +64,14 @@ impl Worker {
             let settings = self.settings();
             let (backup_due, drill_due) =
                 due(&self.core.state().backups, &self.place, settings.every, settings.drill);
-            // A requested backup that failed stays due.
+
+            // A requested backup is due at once, and stays due until it succeeds. Failed steps wait for their retry.
             let backup_at =
                 if is_requested { backup_retry.until } else { backup_due.max(backup_retry.until) };
             let drill_at = drill_due.map(|due| due.max(drill_retry.until));
             let earlier_drill_at = drill_at.filter(|drill_at| *drill_at < backup_at);
 
-            // A time that was recorded while the log's clock was ahead must not delay the next backup for long.
+            // The wait is capped, because a due time can be far in the future if the clock was once set ahead.
             let max_wait = settings.every.max(BACKUP_BACKOFF_MAX);
             let next_step_at = earlier_drill_at.unwrap_or(backup_at);
             let wait = next_step_at.since(self.core.now()).min(max_wait);
@@ -88,7 +89,7 @@ impl Worker {
                 continue;
             }
 
-            // After a damaged backup, the next one trusts none of the objects in the store.
+            // If a backup fails verification, the next one uploads everything again instead of reusing objects.
             let backup = self.run_step(BackupStep::Backup, self.make(reuse)).await;
             reuse = match &backup {
                 Err(error) if error.damaged => Reuse::Nothing,
@@ -140,19 +141,22 @@ impl Worker {
         let store = self.store()?;
         let newest = holdfast_backup::newest(&store, &self.key, &self.cluster()?).await?;
         let state = self.core.state();
-        let before = state.backups.made.as_ref().filter(|made| made.place == self.place);
-        // A store that has become empty is probably a disk that is not mounted.
+
+        // If an earlier backup went to this store and the store is empty now, its disk is probably not mounted.
+        let previous_backup = state.backups.made.as_ref().filter(|made| made.place == self.place);
         if newest.is_none()
-            && let Some(before) = before
+            && let Some(previous_backup) = previous_backup
         {
             let place = &self.place;
-            let id = &before.id;
+            let id = &previous_backup.id;
             return Err(StepError::new(&format!(
                 "{place} had the backup {id} and is empty now: is it mounted? To start over, make the first backup by hand: holdfast cluster backup --to {place}"
             )));
         }
 
-        self.save_master_keys(&mut String::new()).await?;
+        // No keys count as saved yet, so they are always written.
+        let mut saved_keys = String::new();
+        self.save_master_keys(&mut saved_keys).await?;
         let source = Arc::clone(&self.source);
         let backup = match holdfast_backup::backup(&store, &self.key, source, &SystemClock, reuse).await {
             Ok(backup) => backup,
@@ -164,8 +168,8 @@ impl Worker {
         tracing::info!(id = %backup.id, event = %backup.head.event, sent = backup.sent.bytes, took = %backup.took, "backed up");
 
         // The images are saved before the backup is recorded, so that a user who waits for the backup gets them too.
-        // Their failures are reported as a separate step.
-        let _turn = self.image_turn.lock().await;
+        // A failure to save them is reported separately, and does not fail this backup.
+        let _image_lock = self.image_turn.lock().await;
         self.save_images().await;
         Ok(Some(BackupNote::Made {
             id: backup.id.to_string(),

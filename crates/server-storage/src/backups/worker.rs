@@ -76,7 +76,9 @@ pub(super) fn backoff(tries: u32, max: DurationMs) -> DurationMs {
 }
 
 impl Worker {
-    /// Makes the worker, unless backups are off. Fails if the cluster's store cannot be decrypted.
+    /// Creates the backup worker, or returns `None` if backups are off.
+    ///
+    /// Fails if the settings of the cluster's backup store cannot be decrypted.
     pub(super) async fn new(
         backups: Backups,
         core: Core,
@@ -85,6 +87,7 @@ impl Worker {
         images: ImageStore,
     ) -> Result<Option<Self>, String> {
         let state = core.state();
+        // A cluster that was restored only as a rehearsal makes no backups.
         if state.volumes.is_rehearsal {
             return Ok(None);
         }
@@ -183,9 +186,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Archives the log continuously.
+    /// Copies new log entries to the backup store at the configured interval, if there is one. Never returns.
     async fn archiving(&self) {
-        let Some(every) = self.settings().archive else { return std::future::pending().await };
+        let Some(interval) = self.settings().archive else { return std::future::pending().await };
         let mut archiver = None;
         let mut saved_keys = String::new();
         let mut failures = 0;
@@ -197,16 +200,16 @@ impl Worker {
                     self.backups.0.now.lock().archived = Some((event, started_at));
                     self.record_success(BackupStep::Archive).await;
                     failures = 0;
-                    every
+                    interval
                 }
-                // There is no first backup yet; its errors are reported by that step.
-                Ok(None) => every,
+                // Nothing can be archived before the first backup exists.
+                Ok(None) => interval,
                 Err(error) => {
-                    // Starts again from what the store has.
+                    // Drop the archiver, so that the next attempt reads its position from the store again.
                     archiver = None;
                     failures += 1;
                     self.record_failure(BackupStep::Archive, &error.why).await;
-                    backoff(failures, ARCHIVE_BACKOFF_MAX.max(every))
+                    backoff(failures, ARCHIVE_BACKOFF_MAX.max(interval))
                 }
             };
             tokio::time::sleep(wait.into()).await;

@@ -270,10 +270,9 @@ impl Store {
         Ok((index, others))
     }
 
-    /// Merges the frames of the tier `fine` into one frame of the tier `coarse` for each of its steps that has
-    /// ended.
+    /// Builds the frames of the tier `coarse` by merging the frames of the tier `fine`.
     ///
-    /// A coarse frame is written again if more of its fine frames have arrived since.
+    /// One coarse frame is written for each interval that has ended. It is rewritten if more fine frames arrive later.
     fn downsample(
         &self,
         index: &mut Index,
@@ -281,22 +280,26 @@ impl Store {
         coarse: GraphRange,
         now: Timestamp,
     ) -> io::Result<()> {
-        let step = coarse.step_ms();
-        let mut steps = BTreeMap::<u64, Vec<FrameId>>::new();
-        // Expired frames from before the oldest coarse one are skipped: their coarse frame was deleted to make
-        // room.
-        let oldest_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
+        let interval_ms = coarse.step_ms();
+        let oldest_coarse_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
+
+        // Group the fine frames by the start of their coarse interval.
+        let mut frames_by_start = BTreeMap::<u64, Vec<FrameId>>::new();
         for id in index.values().filter(|id| id.tier == fine) {
-            let step_number = id.start_ms / step;
-            let has_ended = step_number < now.as_ms() / step;
-            if has_ended && (id.is_kept(now) || id.start_ms >= oldest_ms) {
-                steps.entry(step_number * step).or_default().push(*id);
+            let interval_number = id.start_ms / interval_ms;
+            let has_ended = interval_number < now.as_ms() / interval_ms;
+            // The coarse frame of such an old frame was deleted to free space, and must not be created again.
+            let is_obsolete = !id.is_kept(now) && id.start_ms < oldest_coarse_ms;
+            if has_ended && !is_obsolete {
+                frames_by_start.entry(interval_number * interval_ms).or_default().push(*id);
             }
         }
 
-        for (start_ms, parts) in steps {
+        for (start_ms, parts) in frames_by_start {
             let samples = parts.iter().fold(0_u32, |sum, id| sum.saturating_add(id.samples));
-            if index.get(&(coarse, start_ms)).is_some_and(|existing| existing.samples >= samples) {
+            let is_up_to_date =
+                index.get(&(coarse, start_ms)).is_some_and(|existing| existing.samples >= samples);
+            if is_up_to_date {
                 continue;
             }
 

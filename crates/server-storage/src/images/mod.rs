@@ -348,6 +348,8 @@ impl PushedImages {
         shutdown.run_until_cancelled(self.copy_and_sweep_forever(&core)).await;
     }
 
+    /// Keeps this server's image store in step with the log: copies missing images from other servers, and sweeps away
+    /// unused data. Never returns.
     async fn copy_and_sweep_forever(&self, core: &Core) {
         let mut last_images = None;
         let mut last_count = 0;
@@ -358,16 +360,19 @@ impl PushedImages {
         loop {
             tokio::time::sleep(COPY_INTERVAL).await;
 
+            // Sweep periodically, and as soon as an image has been removed.
             let count: usize = core.state().images.values().map(|pushed| pushed.images.len()).sum();
             let has_shrunk = count < last_count;
             last_count = count;
-            if (has_shrunk || Instant::now() >= sweep_at) && self.is_current(core) {
+            let is_sweep_due = has_shrunk || Instant::now() >= sweep_at;
+            if is_sweep_due && self.is_current(core) {
                 self.sweep(core).await;
                 complete_images.clear();
                 copy_at = Instant::now();
                 sweep_at = Instant::now() + SWEEP_INTERVAL;
             }
 
+            // Look for missing images if the set of images has changed, or if another check is due.
             let images = core.state().images.clone();
             let previous_images = last_images.replace(images.clone());
             let is_unchanged = previous_images.is_some_and(|previous| previous.ptr_eq(&images));

@@ -56,39 +56,42 @@ pub struct Stored {
     pub end: Head,
 }
 
-/// Adds proven entries to a member's log, and calls `done` on the writer's thread when they are readable.
+/// Appends and commits `entries`, which the database has stored safely, to the member's local copy of the log.
+///
+/// `done` is called on the writer's thread when the entries are readable.
 pub(super) fn keep_then(
     log: &Arc<MemberLog>,
     entries: &[ExportedEntry],
     done: impl FnOnce(Result<(), LogStopped>) + Send + 'static,
 ) {
     let Some(last) = entries.last().map(|last| last.header) else { return done(Ok(())) };
-    // So Raft can continue from the copy at any time.
+
+    // Record a vote for the leader of the last entry, so that Raft can take over from this copy at any time.
     let vote = Vote { term: last.term, voted_for: Some(last.leader) };
     if vote.term >= log.vote().term && vote != log.vote() {
         log.save_vote(vote, Box::new(|_| {}));
     }
 
-    let raw = entries.iter().map(|ExportedEntry { header, payload }| RawEntry {
+    let raw_entries = entries.iter().map(|ExportedEntry { header, payload }| RawEntry {
         kind: header.kind,
         term: header.term,
         leader: header.leader,
         payload: payload.clone(),
     });
 
-    let member = Arc::clone(log);
+    let member_log = Arc::clone(log);
     let commit = move |durable: Result<(), LogStopped>| {
         if durable.is_ok() {
-            let head = member.commit(last.index).expect("it is durable").head;
+            let head = member_log.commit(last.index).expect("it is durable").head;
             assert!(
                 head.index > last.index || head.chain == last.chain,
                 "the copy has the database's hash chain"
             );
-            member.announce();
+            member_log.announce();
         }
         done(durable);
     };
-    log.append(raw.collect(), Box::new(commit)).expect("they follow the hash chain");
+    log.append(raw_entries.collect(), Box::new(commit)).expect("they follow the hash chain");
 }
 
 pub(super) async fn keep(log: &Arc<MemberLog>, entries: &[ExportedEntry]) -> io::Result<()> {
@@ -210,12 +213,12 @@ pub(super) async fn restore_tail(
     Ok(own)
 }
 
-/// Copies the log in `dir`, whose member is stopped, to the database `target`.
+/// Copies the log in `dir` to the database `target`. The member that owns the log must be stopped.
 ///
-/// `own` has the member's addresses, which a log without members needs. `from` is the database that the member has used
-/// so far, if any. `switch` must make the member use `target` from its next start.
+/// `own` holds the member's addresses, which are needed if the log has no members yet. `from` is the database that the
+/// member has used so far, if any. `switch` must configure the member to use `target` from its next start.
 ///
-/// Returns the end of the copied entries, and the names of the voters that have not moved yet.
+/// Returns the head of the copied log, and the names of the voters that have not moved to `target` yet.
 ///
 /// # Errors
 /// See [`CopyError`].
@@ -227,7 +230,8 @@ pub async fn copy_to(
     switch: impl FnOnce() -> io::Result<()>,
 ) -> Result<(Head, Vec<String>), CopyError> {
     let Offline { log, cluster } = &Offline::open(dir, own)?;
-    // All entries are committed in the copy of a database, and in the log of a single voter.
+
+    // If the log mirrors a database, or this member is the only voter, every entry is known to be committed.
     if from.is_some() || members_of(log).voter_ids().eq([log.node()]) {
         log.commit(log.tail().index);
     }
@@ -245,8 +249,10 @@ pub async fn copy_to(
             .collect()
     };
 
-    // A learner copies nothing. It only switches, once the voters have copied what it has.
-    let (session, contents) = open(target, head, !is_learner(log)).await?;
+    let will_write = !is_learner(log);
+    let (session, contents) = open(target, head, will_write).await?;
+
+    // A learner copies nothing. It only switches to the database, which must already contain the learner's log.
     if is_learner(log) {
         if contents.cluster != *cluster || !contents.has_own {
             return Err(CopyError::Refused(
@@ -262,9 +268,11 @@ pub async fn copy_to(
 
     let uncopied_voters =
         member_names(&|id| voters.contains(id) && *id != node && !contents.copied.contains(id));
-    // This server has events that it does not know to be committed. If they are, another voter has them too, and that
-    // voter must be copied first.
-    if tail.event > head.event.max(contents.end().event) && !uncopied_voters.is_empty() && !contents.is_open {
+
+    // This server may have events that it does not know to be committed, and that the database lacks. If they are
+    // committed, another voter has them too, so the other voters must be copied first.
+    let has_uncertain_events = tail.event > head.event.max(contents.end().event);
+    if has_uncertain_events && !uncopied_voters.is_empty() && !contents.is_open {
         return Err(CopyError::Refused(format!(
             "this server does not know whether events after {} are committed; copy the logs of {} first. If none \
              of them works, undo the move with --to embedded, start all servers and stop them again",
@@ -273,8 +281,9 @@ pub async fn copy_to(
         )));
     }
 
+    // The database may belong to another cluster id, as it does after a recovery. It can be taken over only if its log
+    // is closed, and the local log continues it.
     if contents.cluster != *cluster {
-        // A recovered cluster continues the closed log under its new id.
         let continues_stored_log = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
         if contents.is_open || !continues_stored_log {
             contents.check_cluster(cluster)?;
@@ -282,6 +291,7 @@ pub async fn copy_to(
         session.close(Guard { cluster: &contents.cluster, is_open: false }, cluster).await?;
     }
 
+    // Copy the committed entries, unless the database already contains this member's head.
     if !contents.has_own {
         if from.is_some() && contents.is_open {
             contents.check_history(head)?;
@@ -295,8 +305,8 @@ pub async fn copy_to(
     }
     cut_uncommitted(log).await?;
 
-    // The member leaves its former database, so that two open logs do not remain. Errors are ignored: that database may
-    // be gone, or be this one under another URL.
+    // Leave the former database, so that its log does not stay open as well. Errors are ignored, because the former
+    // database may be gone, or may be the same as `target` under another URL.
     if let Some(from) = from.filter(|from| from.url() != target.url())
         && let Ok(old) = Session::open(from, 0, TIMEOUT, future::ok).await
     {

@@ -440,8 +440,8 @@ impl Sequencer<'_> {
         self.progress_at = Some(self.quiet_since);
     }
 
-    /// Copies what the leader writes, and takes over when this member may. Returns when the connection must be
-    /// replaced.
+    /// Runs this member as a follower: copies the leader's entries from the database, and takes over as the leader
+    /// when that is due. Returns only with an error, after which the caller must reconnect.
     async fn follow(&mut self, session: &Session) -> Result<Infallible, DatabaseError> {
         let mut check_at = Instant::now();
         loop {
@@ -449,14 +449,16 @@ impl Sequencer<'_> {
                 let mut inbox = lock(&self.postgres.0.inbox);
                 (inbox.announced.take(), std::mem::take(&mut inbox.wants_lead))
             };
+
+            // Copy the new entries that the leader has announced.
             if let Some((mark, sender)) = announced.filter(|(mark, _)| mark.index > self.tail.index) {
                 self.reported = self.reported.max(Some((mark.index, sender)));
                 self.note_progress();
                 self.copy(session, mark).await?;
             }
 
-            // A request to lead counts only while its reason is valid. After that, the operator was told that it
-            // has failed.
+            // An operator's request to lead expires together with its reason. By then the operator has been told that
+            // the request failed.
             let is_requested =
                 wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
             if is_requested || check_at <= Instant::now() {
@@ -473,9 +475,9 @@ impl Sequencer<'_> {
             }
 
             // The member that opened the last epoch counts as the leader only while it is seen to write.
-            let has_recent_writes = self
-                .progress_at
-                .is_some_and(|progress_at| progress_at.elapsed() < self.start.options.election.1 * 2);
+            let (_, election_timeout_max) = self.start.options.election;
+            let has_recent_writes =
+                self.progress_at.is_some_and(|progress_at| progress_at.elapsed() < election_timeout_max * 2);
             let leader = self.start.epochs.borrow().map(|epoch| epoch.node);
             self.set_role(
                 ServerState::Follower,
@@ -488,13 +490,16 @@ impl Sequencer<'_> {
         }
     }
 
-    /// Reads the heartbeat, and copies the entries that it proves. Returns what the database has if this member should
-    /// take over now.
+    /// Catches up with the database, and decides whether this member should take over as the leader.
+    ///
+    /// Returns the state of the database if the member should take over now. `is_requested` is true if the member was
+    /// asked to lead.
     async fn check(
         &mut self,
         session: &Session,
         is_requested: bool,
     ) -> Result<Option<Contents>, DatabaseError> {
+        // A new heartbeat or a new entry in the database shows that a leader is alive.
         let contents = self.postgres.inspect(session, self.tail).await?;
         let progress = (contents.beats, contents.end().index);
         if self.progress.replace(progress).is_some_and(|before| before != progress) {
@@ -504,20 +509,26 @@ impl Sequencer<'_> {
             self.copy(session, proven).await?;
         }
 
-        let opened = *self.start.epochs.borrow();
-        if self.start.is_fenced(opened).await || !self.is_voter() {
+        let last_epoch = *self.start.epochs.borrow();
+        if self.start.is_fenced(last_epoch).await || !self.is_voter() {
             return Ok(None);
         }
 
         let member = member(self.start).await;
         let options = &self.start.options;
         let was_last_leader = self.led_last(&contents);
-        // Each member waits for a different time, and an unfit one waits longer, so that the others come first.
-        let pause = self.start.pause() - options.election.1 + options.election.0;
-        let pause = if member.unfit().is_none() { pause } else { pause * 4 };
-        let is_due = self.quiet_since.elapsed() >= pause || (was_last_leader && self.progress_at.is_none());
+
+        // Each member waits for a different time, so that members do not collide. An unfit member waits longer.
+        let (election_timeout_min, election_timeout_max) = options.election;
+        let base_pause = self.start.pause() - election_timeout_max + election_timeout_min;
+        let pause = if member.unfit().is_none() { base_pause } else { base_pause * 4 };
+
+        // The last leader need not wait, unless another process has written since.
+        let may_resume = was_last_leader && self.progress_at.is_none();
+        let is_due = self.quiet_since.elapsed() >= pause || may_resume;
         let may_stand = options.failover == Failover::Automatic || was_last_leader;
-        if !(is_requested || is_due && may_stand) || member.may_sequence().is_err() {
+        let wants_lead = is_requested || (is_due && may_stand);
+        if !wants_lead || member.may_sequence().is_err() {
             return Ok(None);
         }
 
@@ -536,10 +547,11 @@ impl Sequencer<'_> {
         self.reported =
             self.reported.max(positions.iter().map(|(id, position)| (position.committed, *id)).max());
 
-        // The database is read after the answers, so it must have every entry that they report.
+        // Read the database again. It must now contain every entry that the other members have reported.
         let contents = self.postgres.inspect(session, self.tail).await?;
         let has_moved = progress != (contents.beats, contents.end().index);
-        if !is_requested && (has_moved || positions.iter().any(|(_, position)| position.leads)) {
+        let is_leader_alive = has_moved || positions.iter().any(|(_, position)| position.leads);
+        if is_leader_alive && !is_requested {
             self.quiet_since = Instant::now();
             return Ok(None);
         }
@@ -547,8 +559,8 @@ impl Sequencer<'_> {
         // If a member has entries that the database lacks, the database has lost writes, and no member may
         // lead.
         let member_ahead = self.reported.filter(|(index, _)| *index > contents.end().index).map(|(_, id)| id);
-        match member_ahead.or_else(|| self.witness(member)) {
-            Some(id) => Err(self.stopped_by(id)),
+        match member_ahead.or_else(|| self.member_reporting_lost_entries(member)) {
+            Some(id) => Err(self.lost_entries_error(id)),
             None => Ok(Some(contents)),
         }
     }
@@ -558,12 +570,12 @@ impl Sequencer<'_> {
     }
 
     /// Another member that reports entries which the database lacks.
-    fn witness(&self, member: &ClusterLog) -> Option<NodeId> {
+    fn member_reporting_lost_entries(&self, member: &ClusterLog) -> Option<NodeId> {
         let lacks = |id: &NodeId| member.unfit_of(*id).is_some_and(|unfit| unfit.has(Unfit::HISTORY));
         self.members.nodes().map(|(id, _)| *id).find(lacks)
     }
 
-    fn stopped_by(&self, id: NodeId) -> DatabaseError {
+    fn lost_entries_error(&self, id: NodeId) -> DatabaseError {
         let name = self.members.get_node(&id).map_or(id.to_string(), |other| other.name.clone());
         let error = DatabaseError::Refused(format!(
             "it went back, and lacks entries that member {name} has; see `holdfast cluster restore-tail --help`"
@@ -597,7 +609,9 @@ impl Sequencer<'_> {
         Ok(())
     }
 
-    /// Opens an epoch after the last row, and leads. Returns without an error if this member may not lead any more.
+    /// Becomes the leader by writing an epoch entry after the database's last entry, and then leads.
+    ///
+    /// Returns `Ok` when this member is no longer allowed to lead.
     async fn take_over(
         &mut self,
         session: &Session,
@@ -608,13 +622,16 @@ impl Sequencer<'_> {
         let last = Mark::from(contents.end());
         self.set_role(ServerState::Candidate, None);
 
-        // A heartbeat is written first. While the standby is away it fails, so that no epoch rows pile up.
-        self.progress = Some((session.beat(self.postgres.guard(), last, self.tail.index).await?, last.index));
+        // Write a heartbeat first. It fails while the database's standby is unreachable, which keeps repeated attempts
+        // from piling up epoch entries.
+        let beats = session.beat(self.postgres.guard(), last, self.tail.index).await?;
+        self.progress = Some((beats, last.index));
         self.copy(session, last).await?;
 
         Failpoint::EpochOpening.reached();
         let reason = lock(&self.start.reason).take().filter(EpochReason::holds);
-        if !self.is_voter() || (is_requested && reason.is_none()) {
+        let has_request_expired = is_requested && reason.is_none();
+        if !self.is_voter() || has_request_expired {
             return Ok(());
         }
 
@@ -625,15 +642,16 @@ impl Sequencer<'_> {
         let term = self.tail.term.max(self.start.log.vote().term).next();
         let epoch = [RawEntry { kind: Kind::Epoch, term, leader: node, payload }.after(&self.tail)];
 
-        // If the entry was certainly not written, the next attempt may use the reason.
         let sent_at = Instant::now();
         if let Err(error) = session.append(self.postgres.guard(), last, &epoch).await {
+            // If the entry was certainly not written, put the reason back for the next attempt.
             if let DatabaseError::NotWritten(_) = error {
                 *lock(&self.start.reason) = reason;
             }
             return Err(error);
         }
 
+        // The epoch is open. Publish that this member leads.
         Failpoint::EpochCommitted.reached();
         self.apply(&epoch).await?;
         self.progress_at = None;
@@ -666,18 +684,21 @@ impl Sequencer<'_> {
         });
     }
 
-    /// Writes appends, changes of the members and heartbeats, one at a time, until one fails or this member is fenced.
+    /// Runs this member as the leader: writes appends, membership changes and heartbeats, one at a time.
+    ///
+    /// Returns when a write fails, or when this member is fenced or is no longer a voter.
     async fn lead(&mut self, session: &Session) -> Result<(), DatabaseError> {
         let postgres = self.postgres;
         let gate = &self.start.gate;
         let mut next_beat_at = Instant::now();
         let mut next_inspection_at = Instant::now() + INSPECT_INTERVAL;
         while self.start.log.fenced().is_none() && self.is_voter() {
+            // Check periodically that the database has not lost entries which another member has.
             if next_inspection_at <= Instant::now() {
                 next_inspection_at = Instant::now() + INSPECT_INTERVAL;
                 postgres.inspect(session, self.tail).await?;
-                if let Some(id) = self.witness(&member(self.start).await) {
-                    return Err(self.stopped_by(id));
+                if let Some(id) = self.member_reporting_lost_entries(&member(self.start).await) {
+                    return Err(self.lost_entries_error(id));
                 }
             }
 
@@ -688,14 +709,13 @@ impl Sequencer<'_> {
 
             let sent_at = Instant::now();
 
-            // A change of the members and a heartbeat that is due both come before appends.
-            let next = if next_beat_at > sent_at && change.is_none() {
-                lock(gate).begin(gate, postgres)
-            } else {
-                None
-            };
-            if let Some((next, answers)) = next {
-                self.append(session, next.payload, answers).await?;
+            // Appends wait while a membership change is pending or a heartbeat is due.
+            let is_beat_due = next_beat_at <= sent_at;
+            let next_proposal =
+                if !is_beat_due && change.is_none() { lock(gate).begin(gate, postgres) } else { None };
+
+            if let Some((proposal, answers)) = next_proposal {
+                self.append(session, proposal.payload, answers).await?;
             } else if let Some((change, reply)) = change {
                 let members = changed(&self.members, change).map(|members| encode_members(&members));
                 let entry = members.map(|members| [self.entry(Kind::Membership, members)]);
@@ -704,10 +724,11 @@ impl Sequencer<'_> {
                     self.apply(entry).await?;
                 }
                 let _gone = reply.send(entry.as_ref().map(|_| self.tail.index).map_err(String::clone));
+                // An invalid change has written nothing, so it does not confirm the leadership.
                 if entry.is_err() {
                     continue;
                 }
-            } else if wants_heartbeat || next_beat_at <= sent_at {
+            } else if wants_heartbeat || is_beat_due {
                 let beats = session.beat(postgres.guard(), self.tail.into(), self.tail.index).await?;
                 // The interval counts from the end of the heartbeat, so that appends get their turn when commits
                 // are slow.
@@ -720,6 +741,8 @@ impl Sequencer<'_> {
                 }
                 continue;
             }
+
+            // The successful write proves that this member was still the leader at `sent_at`.
             self.confirm(sent_at);
         }
         Ok(())
@@ -729,7 +752,9 @@ impl Sequencer<'_> {
         RawEntry { kind, term: self.tail.term, leader: self.node(), payload }.after(&self.tail)
     }
 
-    /// Writes a proposal. Its answers follow when the copy has it, while the next one is written.
+    /// Writes a proposal to the database, and then to the local copy of the log.
+    ///
+    /// It does not wait for the local write. `answers` are sent when that write is done.
     async fn append(
         &mut self,
         session: &Session,
@@ -741,6 +766,8 @@ impl Sequencer<'_> {
         let head = entry[0].header.head();
         assert!(head.event > before.event, "the queue proposes on the last entry");
         let mut written = session.append(self.postgres.guard(), before.into(), &entry).await;
+
+        // A `Mistake` is a deliberate bug, which only tests turn on. This one trusts a row found after a failure.
         if written.is_err() && self.start.options.wal.mistake == Some(Mistake::RowLookedFor) {
             self.tail = head;
             written =
@@ -788,22 +815,27 @@ fn changed(
     Membership::new(vec![voters], nodes).map_err(|error| error.to_string())
 }
 
-/// Tells the other members which entries are proven, so that they need not wait for a heartbeat. Records how far each
-/// has copied.
+/// Tells the other members about each entry that the database has safely stored, so that they can copy it without
+/// waiting for a heartbeat. Never returns.
 async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
     let announce_to = async |(id, other): (&NodeId, &Member)| {
         let mut confirmed = postgres.0.confirmed.subscribe();
         let mut matched = Index::ZERO;
         loop {
+            // Wait for a confirmed entry that this member has not copied yet.
             let newer = confirmed.wait_for(|last| last.is_some_and(|(_, mark)| mark.index > matched)).await;
             let Some((_, mark)) = newer.ok().and_then(|last| *last) else { return };
+
+            // The member replies with the index up to which it has copied.
+            let (retry_delay, _) = start.options.election;
             let log = member(start).await;
             let timeout = postgres.0.timeout * 2;
             match log.call_within(timeout, *id, other, Message::Proven, &mark).await {
                 Ok(index) => matched = index,
-                Err(_) => sleep(start.options.election.0).await,
+                Err(_) => sleep(retry_delay).await,
             }
-            // The closure returns false so that no watcher is woken.
+
+            // Record the member's progress in the metrics. Returning false avoids waking their watchers.
             postgres.0.metrics.send_if_modified(|metrics| {
                 metrics.replication.get_or_insert_default().insert(*id, log_id(matched, Term::ZERO, *id));
                 false

@@ -239,8 +239,9 @@ impl Session {
         Err(decisive.unwrap_or_else(|| DatabaseError::Unavailable(unavailable.join("; "))))
     }
 
-    /// Connects to one host, and checks that it is a primary that syncs its commits and has a schema that is
-    /// known here.
+    /// Connects to one database host, and checks that it can hold the log.
+    ///
+    /// The host must be writable and have `fsync` on, and its schema must not be newer than this server supports.
     async fn connect(target: &Target, endpoint: &Endpoint, timeout: Duration) -> Result<Self, DatabaseError> {
         let (config, tls) = endpoint.load(target).map_err(DatabaseError::Refused)?;
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));
@@ -261,24 +262,28 @@ impl Session {
         });
         let mut session = Self { client, tls, timeout, warning, connection, version: 0 };
 
-        // The settings are queried, and not read from the greeting: a pooler repeats the greeting that it saw first.
+        // The settings are queried, because a connection pooler may report stale values in the startup handshake.
         let sql = "SELECT current_setting('transaction_read_only') = 'on', current_setting('fsync') = 'off', \
             to_regclass('holdfast_cluster') IS NOT NULL";
         let row = session.one(sql, &[]).await?;
-        if column(&row, 0)? {
+        let is_read_only: bool = column(&row, 0)?;
+        if is_read_only {
             return Err(DatabaseError::Unavailable("it is read-only".into()));
         }
-        if column(&row, 1)? {
+        let is_fsync_off: bool = column(&row, 1)?;
+        if is_fsync_off {
             return Err(DatabaseError::Refused(
                 "a power cut can lose commits with fsync = off; turn it on".into(),
             ));
         }
 
-        if column(&row, 2)? {
+        let has_schema: bool = column(&row, 2)?;
+        if has_schema {
             // Earlier, unreleased builds also wrote version 1. Their table lacks the column `created`.
             let sql = "SELECT version, (to_jsonb(c) -> 'created') IS NULL FROM holdfast_cluster c";
             let cluster = session.one(sql, &[]).await?;
-            if column(&cluster, 1)? {
+            let is_prerelease: bool = column(&cluster, 1)?;
+            if is_prerelease {
                 let why = "it holds a log from an earlier, unreleased build of Holdfast, which this version cannot read; \
                            nothing was changed. Use an empty database";
                 return Err(DatabaseError::Refused(why.into()));
@@ -381,7 +386,7 @@ impl Session {
         }
     }
 
-    /// Reads the state of the log in the database, and whether it contains the entry `own`.
+    /// Reads the state of the log in the database, and checks whether that log contains the entry `own`.
     pub async fn inspect(&self, own: Mark) -> Result<Contents, DatabaseError> {
         match self.version {
             0 => return Err(no_log()),
@@ -393,6 +398,9 @@ impl Session {
             }
         }
 
+        // The columns are, from 0: the cluster id, whether the log is open, the members that were copied, the heartbeat
+        // count, the index and the hash of the last proven entry, the header of the last entry, whether `own` is in
+        // the log, the synchronous standbys, and the server's address.
         let sql = "SELECT id, is_open, copied, beats, proven, (SELECT chain FROM holdfast_log WHERE index = proven), \
             (SELECT substring(entry FOR $4) FROM holdfast_log ORDER BY index DESC LIMIT 1), \
             $1 = 0 OR EXISTS (SELECT FROM holdfast_log WHERE index = $1 AND chain = $2), \

@@ -199,24 +199,29 @@ impl Target {
     pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
         let mut parts = Parts::of(&self.url)?;
         parts.parameters.retain(|key, _| !IGNORED.contains(key));
-        // The TLS parameters are handled here, and are not passed to the PostgreSQL client.
-        let mut own: BTreeMap<_, _> =
+
+        // The TLS parameters are taken out of the URL, because they are handled here and not by the PostgreSQL client.
+        let mut tls_parameters: BTreeMap<_, _> =
             FILES.into_iter().filter_map(|key| Some((key, decode(&parts.parameters.remove(key)?)))).collect();
 
-        let uses_system_roots = own.get("sslrootcert").is_some_and(|root| root == "system");
+        let has_root_certificate = tls_parameters.contains_key("sslrootcert");
+        let uses_system_roots = tls_parameters.get("sslrootcert").is_some_and(|root| root == "system");
         let requested_mode = parts.parameters.remove("sslmode").unwrap_or_else(|| "prefer".into());
-        // As in libpq, a root certificate that is given is always checked. With the system's authorities the host
-        // name is checked too, since they issue certificates to everyone.
+
+        // As in libpq, giving a root certificate turns on verification. With the system's root certificates the host
+        // name is verified too, because public authorities issue certificates to everyone.
         let mode = match &*requested_mode {
             "disable" => "disable",
             "allow" | "prefer" | "require" | "verify-ca" if uses_system_roots => "verify-full",
-            "allow" | "prefer" | "require" if own.contains_key("sslrootcert") => "verify-ca",
+            "allow" | "prefer" | "require" if has_root_certificate => "verify-ca",
             "allow" | "prefer" => "prefer",
-            "verify-ca" if !own.contains_key("sslrootcert") => "verify-full",
+            "verify-ca" if !has_root_certificate => "verify-full",
             mode @ ("require" | "verify-ca" | "verify-full") => mode,
             _ => return Err("sslmode must be disable, prefer, require, verify-ca or verify-full".into()),
         };
-        own.insert("sslmode", mode.to_owned());
+        tls_parameters.insert("sslmode", mode.to_owned());
+
+        // The client does not know the verify modes. It only requires TLS, and our own verifier does the rest.
         parts.parameters.insert("sslmode", if mode.starts_with("verify") { "require" } else { mode }.into());
         parts.parameters.entry("application_name").or_insert_with(|| "holdfast".into());
 
@@ -224,7 +229,7 @@ impl Target {
             let config: Config = parts.url(host).parse().map_err(|error| super::session::describe(&error))?;
             let address = match config.get_hosts() {
                 [Host::Tcp(name)] if !name.is_empty() => {
-                    // With `hostaddr`, the name is only for the certificate.
+                    // If `hostaddr` is given, it is the address to connect to, and the name only serves for TLS.
                     let name =
                         config.get_hostaddrs().first().map_or_else(|| name.clone(), ToString::to_string);
                     Some((name, config.get_ports().last().copied().unwrap_or(5432)))
@@ -232,7 +237,7 @@ impl Target {
                 [Host::Unix(_)] => None,
                 _ => return Err(HOSTS_HINT.to_owned()),
             };
-            Ok(Endpoint { config, address, own: own.clone() })
+            Ok(Endpoint { config, address, own: tls_parameters.clone() })
         };
         parts.hosts.split(',').map(endpoint).collect()
     }
@@ -249,12 +254,13 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    /// Reads the password and the certificates.
+    /// Reads the password and the certificates from their files, and returns the client's settings and TLS connector.
     pub(super) fn load(&self, target: &Target) -> Result<(Config, MakeRustlsConnect), String> {
         let mut config = self.config.clone();
-        if let Some(password) =
-            target.read_password()?.map_or_else(|| self.passfile(), |password| Ok(Some(password)))?
-        {
+        // The target's own password takes precedence over the `passfile` parameter.
+        let password =
+            target.read_password()?.map_or_else(|| self.passfile(), |password| Ok(Some(password)))?;
+        if let Some(password) = password {
             config.password(password);
         }
 
@@ -274,7 +280,7 @@ impl Endpoint {
             _ => return Err("give both sslcert and sslkey".into()),
         };
 
-        // Required with `sslnegotiation=direct`.
+        // PostgreSQL requires this protocol name when `sslnegotiation=direct` is used.
         tls.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok((config, MakeRustlsConnect::new(tls)))
     }

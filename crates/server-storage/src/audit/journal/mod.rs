@@ -310,8 +310,9 @@ impl Journal {
         Err(JournalError::Broken { path: self.dir.join(NAME), why })
     }
 
-    /// Appends the notes as lines, and syncs them. Returns false if the file was moved away meanwhile: then none of
-    /// them counts as written.
+    /// Appends one line for each note to the journal, whose current end is `end`, and syncs the file.
+    ///
+    /// Returns false if the file has been moved or replaced. In that case no note counts as written.
     fn write(
         &self,
         end: &mut Tail,
@@ -321,7 +322,10 @@ impl Journal {
         let mut chain = end.chain;
         let mut text = String::new();
         let mut entries = Vec::with_capacity(notes.len());
-        let group = (notes.len() > 1).then_some(seq + 1);
+
+        // Lines that are written together are marked with the number of the first of them.
+        let first_seq = seq + 1;
+        let group = if notes.len() > 1 { Some(first_seq) } else { None };
         for (at, position, note) in notes {
             seq += 1;
             let unchained = Entry { group, ..Entry::new(seq, at, position, note) };
@@ -333,7 +337,7 @@ impl Journal {
         }
 
         if let Err(error) = end.file.write_at(end.length, text.as_bytes()) {
-            // A full disk may have taken a part of the text, which is cut off again.
+            // A full disk may have accepted part of the text. If that cannot be cut off, the journal is broken.
             end.is_broken = end.file.set_len(end.length).is_err();
             return Err(error.into());
         }
@@ -342,7 +346,10 @@ impl Journal {
         end.is_broken = true;
         end.file.sync_data()?;
         let length = end.length + text.len() as u64;
-        if !self.has_line_ends(&self.dir.join(NAME), &[(end.length, end.chain), (length, chain)])? {
+
+        // Check that the file under the journal's name has both the previous last line and the new one.
+        let expected_ends = [(end.length, end.chain), (length, chain)];
+        if !self.has_line_ends(&self.dir.join(NAME), &expected_ends)? {
             return Ok(false);
         }
 
@@ -356,7 +363,7 @@ impl Journal {
             end.recent.pop_front();
         }
 
-        // The head file only helps the next start, so a failure to write it does not fail the lines.
+        // The lines are durable even without the head file, so a failure to update that file is only logged.
         if let Err(error) = end.head().note(self.disk.as_ref(), &self.dir) {
             tracing::debug!(%error, "the head file of the journal was not written");
         }

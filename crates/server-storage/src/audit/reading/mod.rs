@@ -115,8 +115,9 @@ impl Audit {
     }
 }
 
-/// Reads one page of the journal lines after `seq` that match the filter. The number of scanned lines is limited
-/// too.
+/// Returns up to `limit` journal lines after the line number `seq` that match `filter`.
+///
+/// The page also ends when too many lines have been scanned, so it may be short although more lines follow.
 fn after(
     journal: &Arc<Journal>,
     mut seq: u64,
@@ -212,22 +213,22 @@ pub fn last_of_log(
 /// Estimated events per action.
 const EVENTS_PER_ACTION: u64 = 16;
 
-/// Reads one page of the actions in the log after the event `after` and up to `head`. Blocks.
+/// Returns up to `limit` audit rows for the events in the log after `after` and up to `head`. This call blocks.
 ///
-/// Each request gives one row, and so does each event that a user caused without a request. Events of the platform
-/// itself are skipped.
+/// Each request becomes one row, and so does each event that a user caused without a request. Events that the platform
+/// caused are skipped, and so are the rows that `matches_filter` rejects.
 pub fn of_log(
     core: &Core,
     head: EventId,
     after: EventId,
     limit: usize,
-    fits: impl Fn(&Envelope, &AuditRow) -> bool,
+    matches_filter: impl Fn(&Envelope, &AuditRow) -> bool,
 ) -> Result<JournalPage, StartError> {
     let mut page =
         JournalPage { reached: after.get(), reached_event: after, end: head.get(), ..JournalPage::default() };
     let mut scanned = 0;
 
-    // The events of a request are adjacent and end with its result.
+    // The events of a request are consecutive. They are collected until the event with the request's result.
     let mut request_events: Vec<Envelope> = Vec::new();
     let mut cursor = after;
     while cursor < head && page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
@@ -250,7 +251,7 @@ pub fn of_log(
                 (None, _) => event_without_request(&envelope),
             };
             if let Some((envelope, row)) = row
-                && fits(&envelope, &row)
+                && matches_filter(&envelope, &row)
             {
                 page.rows.push(row);
             }

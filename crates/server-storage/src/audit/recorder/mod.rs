@@ -317,7 +317,7 @@ fn merge(one: AuditMore, other: AuditMore) -> AuditMore {
 }
 
 impl Recorder {
-    /// Writes attempts and checks the journal's files until shutdown; then writes everything that is left.
+    /// Writes the queued attempts to the audit journal until shutdown, and checks the journal's files periodically.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut ticks = tokio::time::interval(AUDIT_TICK.into());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -327,7 +327,8 @@ impl Recorder {
                 biased;
                 () = shutdown.cancelled() => break,
                 count = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
-                    if count == 0 {
+                    let is_queue_closed = count == 0;
+                    if is_queue_closed {
                         break;
                     }
                 }
@@ -336,6 +337,7 @@ impl Recorder {
             self.process(queued, Some(self.core.now())).await;
         }
 
+        // At shutdown, drain the queue.
         self.queue.close();
         loop {
             let mut queued = Vec::new();
@@ -344,7 +346,9 @@ impl Recorder {
             }
             self.process(queued, Some(self.core.now())).await;
         }
-        self.process(Vec::new(), None).await;
+        // Without a current time, all pending notes are written, whether or not they are due.
+        let now = None;
+        self.process(Vec::new(), now).await;
 
         if let Some(AuditMore { count, from, until }) = self.audit.0.state.lock().lost {
             let why = self.audit.error().unwrap_or_default();
@@ -365,18 +369,20 @@ impl Recorder {
         }
     }
 
-    /// Writes the queued attempts, and the notes about floods and abandoned confirmations that are due at `now`.
+    /// Writes the `queued` attempts to the journal, together with the notes that are due at `now`.
     ///
-    /// At shutdown `now` is `None`, and all pending notes are written.
+    /// Notes summarize floods of similar attempts, and report confirmations that were never completed. At shutdown
+    /// `now` is `None`, and all pending notes are written.
     async fn process(&mut self, queued: Vec<Queued>, now: Option<Timestamp>) {
         let Ok(journal) = self.audit.journal().cloned() else { return };
-        let at = self.core.now();
-        let position = self.audit.log_position(&self.core);
+        let note_time = self.core.now();
+        let note_position = self.audit.log_position(&self.core);
 
         let mut lines = Vec::new();
-        let mut waiting = Vec::new();
+        let mut done_senders = Vec::new();
         for Queued { attempted, position, done } in queued {
             let AuditedAttempt { at, note, flood } = attempted;
+            // During a flood, further attempts from the same source are only counted.
             let action = match flood {
                 Some(source) => self.floods.count(&source, at),
                 None => FloodAction::Written,
@@ -385,29 +391,30 @@ impl Recorder {
                 FloodAction::Written => lines.push((at, position, note)),
                 FloodAction::Counted => self.audit.0.state.lock().counted += 1,
             }
-            waiting.push(done);
+            done_senders.push(done);
         }
 
         for (source, more) in self.floods.close(now) {
-            lines.push((at, position, flood_note(source, more)));
+            lines.push((note_time, note_position, flood_note(source, more)));
         }
         for note in self.abandoned(now) {
-            lines.push((at, position, note));
+            lines.push((note_time, note_position, note));
         }
 
+        // If earlier attempts could not be written, a note about that gap comes first.
         let lost = self.audit.0.state.lock().lost.take();
         if let Some(lost) = lost {
             let why = self.audit.error().unwrap_or_default();
-            lines.insert(0, (at, position, lost_note(lost, &why)));
+            lines.insert(0, (note_time, note_position, lost_note(lost, &why)));
         }
 
         if lines.is_empty() {
-            self.check_files(journal, at, position).await
+            self.check_files(journal, note_time, note_position).await
         } else {
             self.write(journal, lines, lost).await
         }
         // Dropping the senders tells the callers that their attempts are processed.
-        drop(waiting);
+        drop(done_senders);
     }
 
     async fn write(

@@ -48,8 +48,9 @@ impl Journal {
         Ok(true)
     }
 
-    /// Writes the current segment again after its file was moved, deleted or truncated. The lines come from the
-    /// open file and from memory.
+    /// Recreates the journal's current segment after its file was moved, deleted or truncated, and updates `end`.
+    ///
+    /// The lines are recovered from the file handle that is still open, and from the cache in memory.
     pub(super) fn restore(&self, end: &mut Tail) -> Result<(), JournalError> {
         let path = self.dir.join(NAME);
         if !self.disk.exists(&self.dir)? {
@@ -61,8 +62,9 @@ impl Journal {
 
         let next_start = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
         let sealed_path = self.dir.join(end.start.name());
-        // If the lines are under the name of a sealed segment, only the sealing has failed half way, and nothing
-        // is lost.
+
+        // The file may have been renamed by an interrupted attempt to seal it. Then nothing is lost, and the new
+        // segment starts empty.
         let is_sealed = end.length > 0 && self.has_line_ends(&sealed_path, &[(end.length, end.chain)])?;
         let rescued = if is_sealed {
             Rescued { sealed: None, start: next_start, content: Vec::new() }
@@ -70,15 +72,18 @@ impl Journal {
             self.rescue(end)
         };
 
+        // Move any other file with the segment's name out of the way. Each new file is written as `NEXT` and renamed.
         let set_aside = self.set_aside(&path, &rescued.content, end.entries)?;
         if let Some((start, content)) = &rescued.sealed {
             self.prepare(content)?;
             self.disk.rename(&self.dir.join(NEXT), &self.dir.join(start.name()))?;
         }
         self.prepare(&rescued.content)?;
-        // The head file is written before the rename: without it, a start cannot tell where a segment after lost
-        // lines begins.
-        Head { start: rescued.start, ..end.head() }.keep(self.disk.as_ref(), &self.dir)?;
+
+        // Write the head file before the rename. If lines were lost, only the head file tells the next process at
+        // which line number the new segment begins.
+        let head = Head { start: rescued.start, ..end.head() };
+        head.keep(self.disk.as_ref(), &self.dir)?;
         self.disk.rename(&self.dir.join(NEXT), &path)?;
         self.disk.sync_dir(&self.dir)?;
 
@@ -111,29 +116,34 @@ impl Journal {
         end.files.taken += 1;
     }
 
-    /// Collects the lines of the current segment from its open file and from memory.
+    /// Recovers as many lines of the current segment as possible, from its open file and from the cache in memory.
     fn rescue(&self, end: &Tail) -> Rescued {
-        // What a refused write has left after the last line is cut off.
+        // Cut off any bytes that a failed write has left after the last line.
         if end.file.size().is_ok_and(|size| size > end.length) {
             let _best_effort = end.file.set_len(end.length);
         }
+
+        // Keep the file's content up to its first damaged line.
         let mut content = self.in_use(end).unwrap_or_default();
         let mut reader = ChainReader::default();
         reader.enter(&end.start);
-        // The content is kept up to its first damaged line.
-        let _damaged = reader.lines(end.file.path(), &content, None, |_| {});
-        content
-            .truncate(usize::try_from(reader.verified.length).expect("it is no longer than what was read"));
+        let until = None;
+        let _damaged = reader.lines(end.file.path(), &content, until, |_| {});
+        let intact_length =
+            usize::try_from(reader.verified.length).expect("it is no longer than what was read");
+        content.truncate(intact_length);
 
-        let intact_until = reader.verified.entries;
-        let (first, before, lines) = end.cached_lines(intact_until);
-        if first == intact_until + 1 {
+        // If the cache continues where the intact lines end, nothing is lost.
+        let last_intact = reader.verified.entries;
+        let (first_cached, chain_before, lines) = end.cached_lines(last_intact);
+        if first_cached == last_intact + 1 {
             content.extend(lines);
             return Rescued { sealed: None, start: end.start, content };
         }
 
+        // Otherwise there is a gap. The intact lines become a sealed segment, and the cached lines begin a new segment.
         let mut sealed = None;
-        let mut first_lost = intact_until + 1;
+        let mut first_lost = last_intact + 1;
         if !content.is_empty() {
             sealed = Some((end.start, content));
         } else if let Some(earlier_loss) = end.start.lost {
@@ -141,7 +151,7 @@ impl Journal {
         }
         Rescued {
             sealed,
-            start: Start { first, before: Some(before), lost: Some(first_lost) },
+            start: Start { first: first_cached, before: Some(chain_before), lost: Some(first_lost) },
             content: lines,
         }
     }
@@ -214,12 +224,12 @@ impl Tail {
     }
 }
 
-/// Opens the journal: reads its last two segments, creates the current one if necessary, and cuts off a torn end.
+/// Opens the audit journal in `dir` for appending, and repairs it after a crash or a loss of lines.
 ///
-/// If lines are lost, a new segment starts after them. Returns the end of the journal, and what the files had
-/// before that.
+/// Only the last two segments are read. Returns the end of the journal, and the result of verifying those segments.
 pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), JournalError> {
     let path = dir.join(NAME);
+    // A crash may have left the current segment under its temporary name.
     if !disk.exists(&path)? {
         if disk.exists(&dir.join(NEXT))? {
             disk.rename(&dir.join(NEXT), &path)?
@@ -227,7 +237,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
             disk.create(&path)?.sync_data()?
         }
     }
-    // The directory is synced also if the file exists: its creator may have crashed before the name was durable.
+    // Sync the directory even if the file existed, because its creator may have crashed before the name was durable.
     disk.sync_dir(dir)?;
 
     let mut recent = VecDeque::new();
@@ -240,7 +250,8 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     let head = Head::read(disk, dir);
     let mut reader = ChainReader::default();
     if let Some(sealed) = segments::sealed(disk, dir)?.last() {
-        reader.sealed(disk, sealed, None, &mut cache_line)?;
+        let next_segment = None;
+        reader.sealed(disk, sealed, next_segment, &mut cache_line)?;
     }
     let start = reader.in_use(&path, &disk.read(&path)?, head.as_ref(), &mut cache_line)?;
 
@@ -270,10 +281,12 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
         end.unrecorded = Some(truncation_message(torn, last_on_disk));
     }
 
-    // The head file knows of lines that the segments no longer have.
+    // If the head file records more lines than the segments have, those lines are lost and are skipped.
     if verified.entries > last_on_disk {
         skip_lost(disk, dir, &mut end, last_on_disk)?;
     }
+
+    // An empty segment after lost lines means that the loss has not been written to the journal yet.
     if end.length == 0
         && let Some(lost) = end.start.lost
     {
@@ -283,10 +296,11 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     }
 
     end.files.missing = segments::missing(disk, dir, &end.start)?;
+
+    // After a loss the head file must be durable, because it tells where the current segment begins.
     if end.start.lost.is_some() {
         end.head().keep(disk, dir)?;
     } else {
-        // The head file is only an optimisation here.
         let _best_effort = end.head().note(disk, dir);
     }
     Ok((end, verified))
