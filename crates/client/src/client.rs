@@ -109,12 +109,14 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client, and the handle from which its values are read. The first values come from the cache on disk
-    /// or, without one, from the bootstrap file. This blocks on the disk, and asks no server.
+    /// Creates a client, and the [`Config`] handle through which the application reads its values.
+    ///
+    /// The first values come from the cache on disk. If nothing is cached, they come from the bootstrap file. This
+    /// function blocks while it reads the disk, but it does not contact a server.
     ///
     /// # Errors
-    /// There is no cached copy, and the bootstrap file is invalid. An unusable cache directory is only a warning:
-    /// values are then kept in memory.
+    /// Fails if nothing is cached and the bootstrap file is invalid. An unusable cache directory only causes a warning,
+    /// and the values are then kept in memory.
     pub fn open(
         settings: Settings,
         servers: Vec<Arc<dyn Server>>,
@@ -123,11 +125,12 @@ impl Client {
         let Platform { disk, clock, random } = platform;
         let now = clock.now();
 
-        let (cache, lookup) = cached(&settings, &disk);
-        let first = first_snapshot(lookup, &settings, &*disk, now)?;
-        let on_disk = StoredVersion::of(&first.document, first.confirmed);
+        let (cache, lookup) = open_cache(&settings, &disk);
+        let initial = first_snapshot(lookup, &settings, &*disk, now)?;
+        let on_disk = StoredVersion::of(&initial.document, initial.confirmed);
 
-        let snapshot = Arc::new(watch::Sender::new(first));
+        // The background tasks below and the `Config` handle communicate through these channels.
+        let snapshot = Arc::new(watch::Sender::new(initial));
         let feed = broadcast::Sender::new(CONFIG_READER_BACKLOG_MAX);
         let trouble = Arc::new(watch::Sender::new(None));
 
@@ -157,7 +160,7 @@ impl Client {
             namespace: settings.namespace,
             prefix: settings.prefix,
             client: settings.client,
-            publisher: Publisher { snapshot, feed, clock, on_change: None, begun: None },
+            publisher: Publisher { snapshot, feed, clock, on_change: None, partial_update: None },
             failed_attempts: 0,
         };
 
@@ -195,7 +198,7 @@ impl Client {
             () = shutdown.cancelled() => {}
             () = work => {}
         }
-        tokio::join!(cache_writer.keep(DurationMs::from_ms(0)), heartbeat.end());
+        tokio::join!(cache_writer.write_if_outdated(DurationMs::from_ms(0)), heartbeat.end());
     }
 }
 
@@ -232,8 +235,8 @@ fn first_snapshot(
     })
 }
 
-/// The copy on disk, if there can be one.
-fn cached(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>>>, CacheLookup) {
+/// Opens the cache on disk and loads the values in it. Returns no cache if none is configured or it is unusable.
+fn open_cache(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>>>, CacheLookup) {
     let Some(dir) = &settings.cache else { return (None, CacheLookup::Nothing) };
     let key = CacheKey {
         org: settings.org.clone(),
@@ -284,21 +287,26 @@ impl CacheWriter {
             if matches!(changed, Ok(Err(_))) || self.cache.is_none() {
                 return std::future::pending().await;
             }
-            self.keep(CONFIG_CACHE_TOUCH_INTERVAL).await;
+            self.write_if_outdated(CONFIG_CACHE_TOUCH_INTERVAL).await;
         }
     }
 
-    /// Writes the values if they differ from those on disk, or if they were confirmed at least `touch_after` later.
-    async fn keep(&mut self, touch_after: DurationMs) {
+    /// Writes the current values to the cache on disk if they have changed.
+    ///
+    /// The cache also records when a server last confirmed the values. To keep that time recent, unchanged values are
+    /// written again once it has advanced by `touch_after`.
+    async fn write_if_outdated(&mut self, touch_after: DurationMs) {
         let snapshot = self.snapshot.borrow_and_update().clone();
         let Some(cache) = self.cache.clone() else { return };
+
+        // Only values that came from a server are cached.
         if matches!(snapshot.source, Source::Bootstrap | Source::Nothing) {
             return;
         }
 
         let confirmed_at = confirmed(&snapshot, self.clock.now());
-        let needs_touch = confirmed_at > self.on_disk.confirmed
-            && confirmed_at.since(self.on_disk.confirmed) >= touch_after;
+        let has_newer_confirmation = confirmed_at > self.on_disk.confirmed;
+        let needs_touch = has_newer_confirmation && confirmed_at.since(self.on_disk.confirmed) >= touch_after;
         if self.on_disk.has_values_of(&snapshot.document) && !needs_touch {
             return;
         }
@@ -313,8 +321,10 @@ impl CacheWriter {
             Err(gone) => tracing::warn!(%gone, "cannot update the configuration cache"),
         }
 
-        // Changes within this pause are written together. The last write, at shutdown, passes zero and does not pause.
-        if touch_after > DurationMs::from_ms(0) {
+        // Pause, so that a burst of changes causes only one more write. The final write at shutdown must not pause,
+        // and is the only one with a `touch_after` of zero.
+        let is_final_write = touch_after == DurationMs::from_ms(0);
+        if !is_final_write {
             sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
         }
     }
@@ -329,33 +339,39 @@ struct StalenessMonitor {
 }
 
 impl StalenessMonitor {
+    /// Reports each time that the values become stale, or fresh again. Values are stale when the client is disconnected
+    /// and no server has confirmed them for `self.bound`.
     async fn run(&mut self) {
         let mut snapshots = self.snapshot.subscribe();
         let mut reported = Freshness::Fresh;
 
-        // A cached copy may be old at startup: report that only if no server responds soon.
-        let live = snapshots.wait_for(|snapshot| snapshot.source == Source::Live);
-        let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), live).await.is_err();
+        // The cached values may already be stale at startup. Give a server time to respond before reporting that.
+        let first_connection = snapshots.wait_for(|snapshot| snapshot.source == Source::Live);
+        let _has_timed_out = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), first_connection).await.is_err();
 
         loop {
-            let (is_live, since) = {
+            let (is_live, confirmed_at) = {
                 let snapshot = snapshots.borrow_and_update();
                 (snapshot.source == Source::Live, snapshot.confirmed)
             };
-            let age = self.clock.now().since(since);
+            let age = self.clock.now().since(confirmed_at);
             let is_stale = !is_live && age >= self.bound;
 
-            let freshness = if is_stale { Freshness::Stale { since } } else { Freshness::Fresh };
+            let freshness =
+                if is_stale { Freshness::Stale { since: confirmed_at } } else { Freshness::Fresh };
             if freshness != reported {
                 reported = freshness;
                 self.report(freshness);
             }
 
-            let until_stale = Duration::from_millis(self.bound.as_ms().saturating_sub(age.as_ms()).max(1));
+            // Wait for the next snapshot, or until the values of a disconnected client become stale.
+            let can_become_stale = !is_live && !is_stale;
+            let remaining_ms = self.bound.as_ms().saturating_sub(age.as_ms());
+            let until_stale = Duration::from_millis(remaining_ms.max(1));
             tokio::select! {
                 // This cannot fail, because `self` holds the sender.
                 _ = snapshots.changed() => {}
-                () = sleep(until_stale), if !is_live && !is_stale => {}
+                () = sleep(until_stale), if can_become_stale => {}
             }
         }
     }

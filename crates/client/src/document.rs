@@ -46,12 +46,16 @@ pub struct KeyChange {
 pub(crate) struct OutOfDate;
 
 impl Document {
-    /// Applies an update from a server, and returns what it has changed. A `whole` update replaces all values; a server
-    /// sends one if it has another log than this document, or if its log has lost events.
+    /// Applies an update from a server, and returns the keys that have changed.
+    ///
+    /// An update is either partial or `whole`. A whole update replaces all values. A server sends one if this document
+    /// came from a different event log, or if the server's log has lost events.
     ///
     /// # Errors
-    /// The update is older than the document, or continues from an unknown state; nothing was applied.
+    /// Fails if a whole update is older than the document, or if a partial update belongs to a different log. The
+    /// document is then unchanged.
     pub(crate) fn take(&mut self, news: ConfigNews) -> Result<Change, OutOfDate> {
+        // Positions can be compared only within one log.
         let is_other_log = !news.log.is_empty() && *news.log != *self.log;
         let is_older = !is_other_log && (news.epoch, news.event) < (self.epoch, self.event);
         if is_older {
@@ -61,8 +65,11 @@ impl Document {
             // This partial update was applied already, when another server sent it.
             return Ok(self.change(Vec::new()));
         }
-        // A partial update from another log cannot continue the values of this one.
-        if is_other_log && !news.whole && self.event > EventId::ZERO {
+
+        // A partial update from another log cannot be applied on top of the values from this log.
+        let has_applied_events = self.event > EventId::ZERO;
+        let is_partial = !news.whole;
+        if is_other_log && is_partial && has_applied_events {
             return Err(OutOfDate);
         }
 
@@ -75,27 +82,29 @@ impl Document {
 
         let received: BTreeMap<ConfigKey, Arc<ValueRow>> =
             news.values.into_iter().map(|row| (row.key.clone(), Arc::new(row))).collect();
-        let mut gone = news.gone;
+
+        // A whole update also deletes every key that it does not mention.
+        let mut deleted_keys = news.gone;
         if news.whole {
-            gone.extend(self.values.keys().filter(|key| !received.contains_key(*key)).cloned());
+            deleted_keys.extend(self.values.keys().filter(|key| !received.contains_key(*key)).cloned());
         }
 
-        let mut keys = Vec::new();
-        for key in gone {
+        let mut changes = Vec::new();
+        for key in deleted_keys {
             if let Some(before) = self.values.remove(&key) {
-                keys.push(KeyChange { key, before: Some(before), after: None });
+                changes.push(KeyChange { key, before: Some(before), after: None });
             }
         }
         for (key, row) in received {
             let before = self.values.get(&key).cloned();
             if before.as_ref() != Some(&row) {
                 self.values.insert(key.clone(), row.clone());
-                keys.push(KeyChange { key, before, after: Some(row) });
+                changes.push(KeyChange { key, before, after: Some(row) });
             }
         }
 
-        keys.sort_by(|left, right| left.key.cmp(&right.key));
-        Ok(self.change(keys))
+        changes.sort_by(|left, right| left.key.cmp(&right.key));
+        Ok(self.change(changes))
     }
 
     fn change(&self, keys: Vec<KeyChange>) -> Change {

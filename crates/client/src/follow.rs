@@ -32,7 +32,7 @@ pub(crate) struct Publisher {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) on_change: Option<OnChange>,
     /// An update whose last part has not arrived yet.
-    pub(crate) begun: Option<ConfigNews>,
+    pub(crate) partial_update: Option<ConfigNews>,
 }
 
 /// See the top of this file.
@@ -119,35 +119,40 @@ impl Publisher {
         }
     }
 
-    /// Applies a change once its last part has arrived.
+    /// Handles one message from a server. A large update is split over several messages, which are collected and then
+    /// applied together.
     fn take(&mut self, news: ConfigNews) -> Result<(), FollowError> {
         if news.deleted {
             return Err(FollowError::Deleted);
         }
 
-        let news = match self.begun.take() {
+        let update = match self.partial_update.take() {
             None => news,
-            Some(mut begun) => {
-                begun.values.extend(news.values);
-                begun.gone.extend(news.gone);
+            Some(mut earlier) => {
+                earlier.values.extend(news.values);
+                earlier.gone.extend(news.gone);
                 ConfigNews {
-                    whole: begun.whole || news.whole,
-                    values: begun.values,
-                    gone: begun.gone,
+                    whole: earlier.whole || news.whole,
+                    values: earlier.values,
+                    gone: earlier.gone,
                     ..news
                 }
             }
         };
-        if news.values.len() > limits::CONFIG_LIFETIME_KEYS_MAX * limits::CONFIG_INHERITANCE_DEPTH_MAX {
+
+        // A namespace has its own keys, and those of each namespace that it inherits from.
+        let values_max = limits::CONFIG_LIFETIME_KEYS_MAX * limits::CONFIG_INHERITANCE_DEPTH_MAX;
+        if update.values.len() > values_max {
             return Err(FollowError::TooMany);
         }
 
-        if news.more {
-            self.begun = Some(news);
+        if update.more {
+            self.partial_update = Some(update);
             return Ok(());
         }
+
         let mut document = (*self.document()).clone();
-        let change = document.take(news)?;
+        let change = document.take(update)?;
         self.step(document, change);
         Ok(())
     }
@@ -265,7 +270,7 @@ impl Follower {
 
     async fn follow_server(&mut self, index: usize) -> Result<Infallible, FollowError> {
         let server = self.servers[index].clone();
-        self.publisher.begun = None;
+        self.publisher.partial_update = None;
         self.page(&*server, Wait::No).await?;
         self.selector.succeeded(index);
         let had_warned = self.failed_attempts > self.servers.len();

@@ -15,42 +15,45 @@ use std::collections::BTreeMap;
 /// Lines of a Procfile that are read; more than a valid manifest has.
 const PROCESSES_MAX: usize = 256;
 
-/// Translates the `Dockerfile` and the `Procfile` of the folder. The process `web` gets a route.
+/// Translates a project without Compose files into a manifest, using its `Dockerfile` and `Procfile`. If the project
+/// has no Dockerfile, one is generated. The process named `web` gets a public route.
 pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     let mut translator = Translator::new(input);
     // There are no Compose files, so this only reads `.env`.
     translator.load();
-    let app = translator.app(None);
+    let compose_root = None;
+    let app = translator.app(compose_root);
 
-    // Messages point to the first of these files that exists.
-    let names = ["Dockerfile", "Containerfile"].iter().chain(PROJECT_FILES).chain(&["Procfile"]);
-    let main_file = names.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
+    // Every note and error needs a position. They all point to the first of these files that exists.
+    let candidates = ["Dockerfile", "Containerfile"].iter().chain(PROJECT_FILES).chain(&["Procfile"]);
+    let main_file = candidates.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
     let at = At::new(main_file, "");
 
     let dockerfile_name = if main_file == "Containerfile" { main_file } else { "Dockerfile" };
     let dockerfile = translator.read_if_exists(dockerfile_name);
     let procfile = translator.read_if_exists("Procfile");
-    let generated =
-        if dockerfile.is_none() && translator.errors.is_empty() { translator.generate(&at) } else { None };
+    let should_generate = dockerfile.is_none() && translator.errors.is_empty();
+    let generated = if should_generate { translator.generate(&at) } else { None };
 
     let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
     let port = exposed.unwrap_or(PORT);
 
-    // In a generated image, each command replaces its shell, so that signals reach the app.
+    // In a generated image, the commands are run with `exec`, so that signals reach the app and not its shell.
     let to_script = if generated.is_some() { with_exec } else { str::to_owned };
     let mut services = match &procfile {
         Some(text) => translator.procfile(text, to_script),
         None => Vec::new(),
     };
 
-    // The image's own command runs as `web`, unless the Procfile says what runs.
+    // Add a `web` process that runs the image's default command, unless the Procfile defines the processes.
     let has_only_tasks = services.iter().all(|service| service.is_task);
-    if procfile.is_none() || (generated.is_some() && has_only_tasks) {
+    let needs_default_process = procfile.is_none() || (generated.is_some() && has_only_tasks);
+    if needs_default_process {
         services.insert(0, Service::new(name_of("web"), &at));
     }
 
-    // Only a user's own Dockerfile that exposes a port, and runs its own command, does not need to be told the port.
-    let knows_its_port = exposed.is_some() && procfile.is_none() && generated.is_none();
+    // The app is told its port in `PORT`, unless the user's own Dockerfile has both the port and the command.
+    let needs_port_variable = exposed.is_none() || procfile.is_some() || generated.is_some();
 
     let mut tables = Vec::new();
     for service in &mut services {
@@ -67,7 +70,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
 
         if is_web {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
-            if !knows_its_port {
+            if needs_port_variable {
                 service.env.push(Key::new("PORT", Toml::text(port), &at));
             }
             if exposed.is_none() {
@@ -151,15 +154,17 @@ impl Translator<'_> {
     }
 }
 
-/// Finds the first TCP port that the last stage of a Dockerfile exposes. A stage without `EXPOSE` inherits the port of
-/// the stage that it is based on, or port 80 from a well-known web server.
+/// Returns the first TCP port that the last stage of the Dockerfile in `text` exposes.
+///
+/// A stage without `EXPOSE` inherits the port of the stage that it is based on. If it is based on the image of a
+/// well-known web server, it inherits port 80.
 fn exposed_port(text: &str) -> Option<u16> {
     let instructions = read_dockerfile(text);
-    let mut ports_of_stages = BTreeMap::new();
+    let mut port_by_stage = BTreeMap::new();
     let mut variables = BTreeMap::new();
 
-    // These describe the stage that is being read.
-    let mut stage = "";
+    // The next three variables describe the stage that is being read.
+    let mut stage_name = "";
     let mut inherited_port = None;
     let mut own_port = None;
 
@@ -167,18 +172,19 @@ fn exposed_port(text: &str) -> Option<u16> {
         let words: Vec<&str> = instruction.arguments.iter().map(String::as_str).collect();
         match (instruction.keyword.as_str(), words.as_slice()) {
             ("FROM", [image] | [image, _, _]) => {
-                let finished_port = own_port.or(inherited_port);
-                ports_of_stages.insert(stage, finished_port);
+                // A new stage begins. Save the port of the previous stage, which a later stage may inherit.
+                port_by_stage.insert(stage_name, own_port.or(inherited_port));
 
                 // The third word is the name in `FROM image AS name`.
-                stage = words.get(2).unwrap_or(&"");
+                stage_name = words.get(2).unwrap_or(&"");
                 own_port = None;
-                inherited_port = match ports_of_stages.get(image) {
+                inherited_port = match port_by_stage.get(image) {
                     Some(port) => *port,
                     None if is_web_server(image) => Some(80),
                     None => None,
                 };
             }
+            // This is the old form, `ENV name value`.
             ("ENV", [name, value]) if !name.contains('=') => {
                 variables.insert(*name, resolve(value, &variables));
             }

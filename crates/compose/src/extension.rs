@@ -163,16 +163,17 @@ impl Translator<'_> {
         keys
     }
 
-    /// Merges the top-level `x-holdfast` of a project into the `tables` of its manifest.
+    /// Merges the top-level `x-holdfast` section of a Compose project into the `tables` of the manifest.
     pub(crate) fn extend_project(
         &mut self,
         project: &Project,
         services: &[Service],
         tables: &mut Vec<Table>,
     ) {
-        // Routes to a service were added with that service, so only the others are left.
+        // A route that leads to a service was added when that service was translated. Add the remaining routes.
         for route in top_routes(project) {
-            if !services.iter().any(|service| leads_to(route, &service.name)) {
+            let leads_to_service = services.iter().any(|service| leads_to(route, &service.name));
+            if !leads_to_service {
                 tables.push(self.manifest_route(route));
             }
         }
@@ -189,10 +190,13 @@ impl Translator<'_> {
 
         for (name, node) in extension.entries() {
             match name.as_str() {
+                // These keys were merged when the routes and the volumes were translated.
                 "routes" | "volumes" => {}
+                // This key is a plain value, so it goes at the top of the manifest and not into a table of its own.
                 "sleep_after" => {
                     let mut table = Table::new(TOP, Vec::new(), &node.at);
-                    if let Some(value) = self.manifest_value(node, &[]) {
+                    let top_level_path = [];
+                    if let Some(value) = self.manifest_value(node, &top_level_path) {
                         table.keys.push(Key::new(name, value, &node.at));
                     }
                     tables.push(table);
@@ -248,12 +252,16 @@ impl Translator<'_> {
         keys
     }
 
-    /// The value at `path` of the manifest; none if it is empty or refused.
+    /// Converts a YAML `node` into the TOML value for the manifest key at `path`. In `path`, a `*` stands for any
+    /// element of a list. Returns `None` if the node is null, or if it is invalid and an error has been recorded.
     fn manifest_value(&mut self, node: &Node, path: &[&str]) -> Option<Toml> {
         match &node.value {
             Value::Null => None,
+            // For an invalid value, `plain_text` records the errors and returns `None`.
             Value::Invalid(_) => self.plain_text(node).map(Toml::Text),
+            // `MARK` shows that the text contains a reference, such as one to a secret.
             Value::Text(text) if text.contains(MARK) => {
+                // The password of a route is written as the name of a secret, and not as a reference.
                 if path.ends_with(&["basic_auth", "secret"])
                     && let Some(secret) = sole_secret(text)
                 {
@@ -261,18 +269,20 @@ impl Translator<'_> {
                 }
                 Some(Toml::Template(text.clone()))
             }
+            // Numbers and booleans are written without quotes, unless this key expects a string.
             Value::Text(text) if is_literal(text) && !takes_text(path) => Some(Toml::raw(text)),
             Value::Text(text) => Some(Toml::text(text)),
             Value::List(items) => {
-                let path = [path, &["*"]].concat();
-                Some(Toml::List(items.iter().filter_map(|item| self.manifest_value(item, &path)).collect()))
+                let item_path = [path, &["*"]].concat();
+                let values = items.iter().filter_map(|item| self.manifest_value(item, &item_path));
+                Some(Toml::List(values.collect()))
             }
             Value::Map(entries) => {
                 let mut table = Vec::new();
                 for (name, value) in entries {
                     let inner_path = [path, &[name.as_str()]].concat();
-                    if let Some(passed) = self.manifest_value(value, &inner_path) {
-                        table.push((name.clone(), passed));
+                    if let Some(converted) = self.manifest_value(value, &inner_path) {
+                        table.push((name.clone(), converted));
                     }
                 }
                 Some(Toml::Table(table))

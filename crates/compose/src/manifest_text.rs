@@ -85,25 +85,29 @@ impl Workload<'_> {
         }
     }
 
-    fn write(&self, like: Option<&Self>, out: &mut Vec<(String, At)>) {
+    /// Appends the TOML lines of this process or task to `out`, each with its position in the Compose file.
+    ///
+    /// If `base` is given, the workload is written with `like = "base"`, and omits everything that it inherits.
+    fn write(&self, base: Option<&Self>, out: &mut Vec<(String, At)>) {
         let Service { name, at, is_task, .. } = self.service;
         let heading = format!("{}.{name}", if *is_task { "tasks" } else { "processes" });
         out.push((format!("\n[{heading}]"), at.clone()));
-        if let Some(other) = like {
-            out.push((format!("like = \"{}\"", other.service.name), at.clone()));
+        if let Some(base) = base {
+            out.push((format!("like = \"{}\"", base.service.name), at.clone()));
         }
 
         for key in &self.keys {
-            let is_inherited =
-                !has_word(NOT_INHERITED, &key.name) && like.is_some_and(|other| other.keys.contains(key));
+            let is_inheritable = !has_word(NOT_INHERITED, &key.name);
+            let is_inherited = is_inheritable && base.is_some_and(|base| base.keys.contains(key));
             if !is_inherited {
                 out.extend(key.pieces.iter().cloned());
             }
         }
 
-        // Many variables get a table of their own, and a few get dotted keys.
-        let own_env: Vec<_> =
-            self.env.iter().filter(|key| like.is_none_or(|other| !other.env.contains(key))).collect();
+        let inherited_env = base.map(|base| base.env.as_slice()).unwrap_or_default();
+        let own_env: Vec<_> = self.env.iter().filter(|key| !inherited_env.contains(key)).collect();
+
+        // Many variables get an `env` table of their own. A few are written as dotted keys, as in `env.NAME`.
         let has_env_table = own_env.len() > SHARED_VARIABLES_MIN;
         if has_env_table {
             out.push((format!("\n[{heading}.env]"), at.clone()));
@@ -120,8 +124,10 @@ fn has_key(keys: &[KeyText], name: &str) -> bool {
 }
 
 impl Translator<'_> {
-    /// Writes the text of the manifest, or returns the errors that were collected so far. `tables` are all tables other
-    /// than those of processes and tasks, and `at` is the position for messages about the whole project.
+    /// Renders the manifest as TOML. If the translation has recorded errors, returns those instead.
+    ///
+    /// `services` become the processes and tasks, and `tables` are the remaining tables of the manifest. `at` is the
+    /// position for messages about the whole project.
     pub(crate) fn write(
         mut self,
         app: &Name,
@@ -136,13 +142,14 @@ impl Translator<'_> {
 
         // Each piece of the text is kept with the position in the Compose file that it comes from.
         let mut out = vec![(format!("app = \"{app}\""), at.clone())];
-        for key in tables.iter().filter(|table| table.heading == TOP).flat_map(|table| &table.keys) {
+        let top_level_tables = tables.iter().filter(|table| table.heading == TOP);
+        for key in top_level_tables.flat_map(|table| &table.keys) {
             out.extend(self.render_key("", &key.name, key).pieces);
         }
         self.write_workloads(services, &mut out);
 
-        // The other tables are rendered before `[secrets]`, although they follow it in the text. A route's password may
-        // name a secret, and `[secrets]` lists only the secrets that are used.
+        // `[secrets]` comes next in the text, but it lists only the secrets that are used. The tables after it may use
+        // secrets too, so render those tables first and hold them back.
         let mut later_tables = Vec::new();
         for table in tables {
             if table.heading != SECRETS && table.heading != TOP {
@@ -153,6 +160,7 @@ impl Translator<'_> {
             out.iter().chain(&later_tables).flat_map(|(text, _)| secret_reference::names(text)).collect();
         self.secrets.keep_only(&referenced);
 
+        // `[secrets]` combines the generated secrets with the keys that the user has declared in `x-holdfast`.
         let declared = tables.iter().find(|table| table.heading == SECRETS);
         if let Some(generated) = self.secrets_table(at) {
             self.render_table(&with_declared_keys(generated, declared), &mut out);
@@ -173,11 +181,13 @@ impl Translator<'_> {
             return Err(vec![at.message(&format!("{problem}; put large files into the image"))]);
         }
 
+        // Record the origin of each line, so that an error in the manifest can point to the Compose file.
         let mut origins = Vec::new();
         for (piece, origin) in &out {
             let line_count = piece.split('\n').count();
             origins.extend(std::iter::repeat_n(origin.clone(), line_count));
         }
+
         self.notes.sort_by(|left, right| (&left.file, &left.lines).cmp(&(&right.file, &right.lines)));
         Ok(Translation {
             text,

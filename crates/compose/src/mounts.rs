@@ -113,8 +113,9 @@ fn is_executable(node: &Node) -> bool {
 }
 
 impl Translator<'_> {
-    /// Translates `volumes`, `volumes_from`, `tmpfs`, `configs` and `secrets` of a service. `context` is the directory
-    /// that its image is built from, if it is built.
+    /// Translates the keys `volumes`, `volumes_from`, `tmpfs`, `configs` and `secrets` of a service.
+    ///
+    /// `context` is the service's build context, or `None` if its image is not built from the project.
     pub(crate) fn translate_mounts(
         &mut self,
         project: &Project,
@@ -123,14 +124,17 @@ impl Translator<'_> {
         service: &mut Service,
     ) {
         let mut items = self.volume_items(project, node, &service.name);
+
+        // `extras` collects the mounts that are not volumes: files, folders and tmpfs directories.
         let mut extras = Extras::default();
         for item in &items {
-            if !item.is_read_only && item.node.text_of("type") != Some("tmpfs") {
+            let is_tmpfs = item.node.text_of("type") == Some("tmpfs");
+            if !item.is_read_only && !is_tmpfs {
                 extras.writable.push(item.target.clone());
             }
         }
 
-        // Outer targets come first, so that a mount inside a folder replaces what the folder has there, as in Compose.
+        // Handle shallow targets first. As in Compose, a deeper mount then replaces that part of the outer mount.
         items.sort_by_key(|item| item.target.matches('/').count());
         for item in items {
             if !item.is_read_only {
@@ -141,6 +145,7 @@ impl Translator<'_> {
             }
         }
 
+        // An entry of `tmpfs` looks like `/path` or `/path:size=64m,mode=1777`.
         for item in node.items_of("tmpfs") {
             let text = self.plain_text(item).unwrap_or_default();
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
@@ -235,7 +240,7 @@ impl Translator<'_> {
         Some(Mount { at: item.node.at, source, subdir, target: item.target, is_read_only: item.is_read_only })
     }
 
-    /// Parses an entry of `volumes`, which is a mapping with a `target` or a text such as `SOURCE:TARGET:ro`.
+    /// Parses one entry of the `volumes` list of the service `owner`. Returns `None` after recording an error.
     fn parse_item(&mut self, owner: &Name, node: &Node) -> Option<Item> {
         let keys = "type source target read_only volume tmpfs content mode is_directory isDirectory";
         self.check_keys(node, "volumes", keys);
@@ -247,6 +252,8 @@ impl Translator<'_> {
             target: String::new(),
             is_read_only: false,
         };
+
+        // The long form is a mapping with a `target`.
         if let Some(target) = node.get("target") {
             if let Some(source) = node.get("source") {
                 item.source = self.plain_text(source)?;
@@ -256,6 +263,7 @@ impl Translator<'_> {
             return Some(item);
         }
 
+        // The short form is a text such as `SOURCE:TARGET:ro`.
         let text = self.plain_text(node)?;
         let parts: Vec<&str> = text.split(':').collect();
         let (source, target, options) = match parts[..] {
@@ -287,8 +295,10 @@ impl Translator<'_> {
         extras.tmpfs.push((path.to_owned(), Toml::text(size.as_deref().unwrap_or("256Mi"))));
     }
 
-    /// Decides what an item mounts, and returns the source if that is a volume. Files and folders are added to
-    /// `extras`, and for anything else the user gets a note or an error.
+    /// Returns the source of the volume that `item` mounts, or `None` if the item does not become a volume.
+    ///
+    /// A file or folder of the project is added to `extras`. For any other mount, the user gets a note or an error.
+    /// `context` is the service's build context, if it has one.
     fn volume_source(
         &mut self,
         project: &Project,
@@ -300,7 +310,7 @@ impl Translator<'_> {
         let at = &node.at;
         let mount_type = node.text_of("type");
 
-        // In Coolify, a mount may bring the content of its file.
+        // Coolify extends Compose with a `content` key, which gives the text of the mounted file inline.
         if let Some(content) = node.entry("content")
             && !is_directory(node)
         {
@@ -309,11 +319,13 @@ impl Translator<'_> {
             extras.file(at, target, ("content", Toml::Content(text.to_owned())), can_run);
             return None;
         }
-        if mount_type.is_some_and(|kind| !has_word("bind volume", kind)) {
+
+        if mount_type.is_some_and(|kind| !matches!(kind, "bind" | "volume")) {
             self.refuse(at, "expected the type volume, bind or tmpfs");
             return None;
         }
 
+        // A mount without a source is an anonymous volume.
         if source.is_empty() {
             if context.is_some() && target.ends_with("/node_modules") {
                 self.note(at, format!("{target} is not mounted: the image has it"));
@@ -331,7 +343,7 @@ impl Translator<'_> {
             return self.mount_path(project, item, path, context, extras);
         }
 
-        // What is left is a path outside the project's folder.
+        // The source is a path outside the project's folder. Most such paths cannot be mounted.
         if has_word("/etc/localtime /etc/timezone", source) {
             self.note(at, "the host's time zone is not mounted; set the variable TZ");
         } else if has_word("/dev/urandom /dev/random /dev/shm", source) {
@@ -343,6 +355,7 @@ impl Translator<'_> {
         } else if self.is_pasted {
             self.refuse(at, pasted::no_mount(source));
         } else if !source.starts_with(['/', '~']) {
+            // A relative path such as `../shared` is read like a path of the project.
             return self.mount_path(project, item, resolve(&at.directory, source), context, extras);
         } else {
             let advice = "use a named volume for data, or copy files into the project's folder";
@@ -354,8 +367,10 @@ impl Translator<'_> {
         None
     }
 
-    /// Translates a mount of `path` in the project's folder. A file is added to `extras`. The source of a volume is
-    /// returned if the path is a directory that becomes one.
+    /// Translates a bind mount of `path`, which is a file or directory of the project.
+    ///
+    /// Returns the source of a volume if the path is a directory that becomes a volume. Otherwise returns `None`, and
+    /// the files are added to `extras` or an error is recorded.
     fn mount_path(
         &mut self,
         project: &Project,
@@ -367,19 +382,22 @@ impl Translator<'_> {
         let at = &item.node.at;
         let target = &item.target;
 
-        // In a template of Coolify, a mount of another service may give this path its content.
+        // In a Coolify template, another mount of the same path may give the file's text inline.
         if let Some(text) = inline_content(project, &item.source) {
             self.charge_or_refuse(at, text.len())?;
-            extras.file(at, target, ("content", Toml::Content(text.to_owned())), text.starts_with("#!"));
+            let is_script = text.starts_with("#!");
+            extras.file(at, target, ("content", Toml::Content(text.to_owned())), is_script);
             return None;
         }
+
+        // A pasted Compose file comes without a folder, so there is nothing to read.
         if self.is_pasted {
             return self.mount_pasted_directory(project, item, path, extras);
         }
 
         let entry = self.read(&path);
         match self.ok_or_refuse(at, entry)? {
-            // A missing path counts as an empty directory, unless its name looks like that of a file.
+            // A missing path is an error if its name looks like a file name. Otherwise it counts as an empty directory.
             Entry::Missing if !is_directory(&item.node) && has_ending(FILE_ENDINGS, &path) => {
                 self.refuse(at, format!("there is no file {path}; create it, or remove this line"));
                 None
@@ -437,8 +455,8 @@ impl Translator<'_> {
         Some((name, declared))
     }
 
-    /// Mounts one entry of a service's `configs` or `secrets` as a file. `kind` is the name of that key. Returns `None`
-    /// after an error, which has been recorded.
+    /// Adds a file to `extras` for one entry of a service's `configs` or `secrets` list. `kind` is either `"configs"`
+    /// or `"secrets"`. Returns `None` after recording an error.
     fn mount_config(
         &mut self,
         project: &Project,
@@ -462,9 +480,11 @@ impl Translator<'_> {
             self.note(&item.at, "`uid` and `gid` are needless: the instance's user can read its files");
         }
 
+        // The top-level declaration says where the content comes from.
         let text = if let Some(file) = declared.get("file") {
             let path = self.path(file)?;
             let text = self.read_text(&file.at, &path)?;
+            // A config that comes from a file is treated like a bind mount of that file.
             if !is_secret {
                 let can_run = is_executable(item) || text.starts_with("#!");
                 self.add_project_file(
@@ -490,7 +510,8 @@ impl Translator<'_> {
         };
         self.charge_or_refuse(&item.at, text.len())?;
 
-        // A secret's text must not appear in the manifest. A text with a mark is a reference to a secret already.
+        // A secret's value must not appear in the manifest, so replace it with a reference. A text that contains `MARK`
+        // has such a reference already.
         let needs_hiding = is_secret && !text.contains(MARK);
         let content = if needs_hiding { self.secrets.hide(&name, text) } else { text };
         extras.file(&item.at, &target, ("content", Toml::Content(content)), is_executable(item));

@@ -54,8 +54,17 @@ pub(crate) struct Usage<'a> {
 struct Candidates {
     /// Those that its variables refer to in the deployed manifest.
     deployed: BTreeSet<SecretKey>,
-    /// Those made of a service and a variable, with a rank: the lowest is preferred.
-    qualified: BTreeSet<(u8, SecretKey)>,
+    /// The names that are made of a service and a variable, with the preferred ones first.
+    qualified: BTreeSet<(Preference, SecretKey)>,
+}
+
+/// How a service uses a secret. The earlier variants give the secret a better name.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Preference {
+    /// The secret is in a variable with the name that the secret was found under.
+    OriginalVariable,
+    OtherVariable,
+    FileOrCommand,
 }
 
 impl Candidates {
@@ -184,23 +193,28 @@ impl Secrets {
         }
     }
 
-    /// Chooses the name that each secret gets in the manifest, so that reordering the Compose file renames none.
+    /// Chooses the name that each secret gets in the manifest. The names do not depend on the order of the Compose
+    /// file.
     ///
-    /// A secret keeps the name that its variable refers to in `deployed`. Otherwise it gets the name that it was found
-    /// under. If several values were found under one name, each is named after its service and its variable.
+    /// A secret keeps the name that it has in the `deployed` manifest. A new secret is named after the variable in
+    /// which it was found. If different secrets were found under the same name, the name of the service is added to
+    /// each.
     pub fn settle_names(
         &mut self,
         usages: &[Usage<'_>],
         deployed: &BTreeMap<(Name, String), BTreeSet<SecretKey>>,
     ) {
-        let used = self.candidates(usages, deployed);
-        let unused = self.values.keys().filter(|key| !used.contains_key(*key));
+        let candidates_by_secret = self.candidates(usages, deployed);
+
+        // Generated and unused secrets are not renamed, so their names are taken from the start.
+        let unused = self.values.keys().filter(|key| !candidates_by_secret.contains_key(*key));
         let mut taken: BTreeSet<SecretKey> = unused.chain(self.generated.keys()).cloned().collect();
 
-        let mut ordered: Vec<(&SecretKey, &Candidates)> = used.iter().collect();
+        // The keys are numbered in the order of the Compose file, so sort by the candidate names instead.
+        let mut ordered: Vec<(&SecretKey, &Candidates)> = candidates_by_secret.iter().collect();
         ordered.sort_by(|(_, left), (_, right)| left.qualified.cmp(&right.qualified));
 
-        // The deployed names are given out first, so that no other secret takes one of them.
+        // Assign the deployed names first, so that no new secret takes one of them.
         for &(key, candidates) in &ordered {
             if let Some(name) = candidates.deployed.iter().find(|name| !taken.contains(*name)) {
                 taken.insert(name.clone());
@@ -213,19 +227,21 @@ impl Secrets {
                 continue;
             }
 
-            let base = &self.found_as[key];
-            let is_base_shared = used.keys().any(|other| other != key && self.found_as[other] == *base);
-            let name = if !is_base_shared && !taken.contains(base) {
-                base.clone()
+            let plain_name = &self.found_as[key];
+            let mut other_keys = candidates_by_secret.keys().filter(|other| *other != key);
+            let is_ambiguous = other_keys.any(|other| self.found_as[other] == *plain_name);
+            let name = if is_ambiguous || taken.contains(plain_name) {
+                candidates.free_name(plain_name, &taken).unwrap_or_else(|| key.clone())
             } else {
-                candidates.free_name(base, &taken).unwrap_or_else(|| key.clone())
+                plain_name.clone()
             };
             taken.insert(name.clone());
             self.settled.insert(key.clone(), name);
         }
     }
 
-    /// The names that each secret in `usages` may get.
+    /// Collects the possible names of each secret that `usages` refer to. `deployed` gives the secrets that each
+    /// variable of each service refers to in the deployed manifest.
     fn candidates(
         &mut self,
         usages: &[Usage<'_>],
@@ -233,6 +249,7 @@ impl Secrets {
     ) -> BTreeMap<SecretKey, Candidates> {
         let mut by_secret: BTreeMap<SecretKey, Candidates> = BTreeMap::new();
         for &Usage { service, variable, text } in usages {
+            // The value of a variable may still contain passwords. Replace them with references, which are found below.
             let text = match variable {
                 Some(_) => self.hide_within(service.as_str(), text),
                 None => text.to_owned(),
@@ -241,20 +258,22 @@ impl Secrets {
                 variable.and_then(|variable| deployed.get(&(service.clone(), variable.to_owned())));
 
             for key in references_in(&text).filter_map(referenced_secret) {
-                let Some(base) = self.found_as.get(&key) else { continue };
-                let qualified = secret_name(&format!("{service}_{}", variable.unwrap_or(base.as_str())));
-                let rank = match variable {
-                    Some(variable) if secret_name(variable) == *base => 0,
-                    Some(_) => 1,
-                    None => 2,
+                let Some(plain_name) = self.found_as.get(&key) else { continue };
+                let suffix = variable.unwrap_or(plain_name.as_str());
+                let qualified_name = secret_name(&format!("{service}_{suffix}"));
+                let preference = match variable {
+                    Some(variable) if secret_name(variable) == *plain_name => Preference::OriginalVariable,
+                    Some(_) => Preference::OtherVariable,
+                    None => Preference::FileOrCommand,
                 };
 
                 let candidates = by_secret.entry(key).or_default();
                 if let Some(names) = deployed_names {
-                    let matching = names.iter().filter(|name| *name == base || **name == qualified);
+                    let matching =
+                        names.iter().filter(|name| *name == plain_name || **name == qualified_name);
                     candidates.deployed.extend(matching.cloned());
                 }
-                candidates.qualified.insert((rank, qualified));
+                candidates.qualified.insert((preference, qualified_name));
             }
         }
         by_secret

@@ -18,6 +18,8 @@ const NOT_HTTP: [u16; 40] = [
 ];
 /// The longest range of ports that is translated, and the ports of a process.
 const PORTS_MAX: usize = 16;
+/// The ports on which a service almost certainly speaks HTTP.
+const USUAL_HTTP_PORTS: [u16; 4] = [80, 3000, 8000, 8080];
 /// The weight of each port of a range, which may become a route.
 const PORT_BYTES: usize = 256;
 
@@ -145,7 +147,8 @@ impl Translator<'_> {
         }
     }
 
-    /// Adds the ports in one entry of `ports` to the service. Returns `None` after an error, which has been recorded.
+    /// Parses one entry of a Compose `ports` list, and adds its port or range of ports to `service`. Returns `None`
+    /// after recording an error.
     fn add_port(&mut self, item: &Node, service: &mut Service) -> Option<()> {
         self.check_keys(item, "ports", "target published host_ip protocol app_protocol");
 
@@ -164,6 +167,7 @@ impl Translator<'_> {
         let (mapping, protocol) = short_form.split_once('/').unwrap_or((&short_form, ""));
         let mut parts = mapping.rsplitn(3, ':');
         let target = parts.next().unwrap_or_default();
+        // If the entry names no public port, the target port is published under its own number.
         let public = match parts.next() {
             None | Some("" | "0") => target,
             Some(public) => public,
@@ -172,6 +176,8 @@ impl Translator<'_> {
 
         let targets = self.ok_or_refuse(&item.at, range(target))?;
         let publics = self.ok_or_refuse(&item.at, range(public))?;
+
+        // A range can expand into many routes, so it counts against the size limit of the translation.
         self.charge_or_refuse(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
 
         let is_local = is_local_address(address);
@@ -302,19 +308,23 @@ impl Translator<'_> {
         routes
     }
 
-    /// Adds a route to `routes` for each published HTTP or TCP port of a service. Returns the service's ports that are
-    /// reachable through a route, including those that `x-holdfast` declares.
+    /// Adds a route to `routes` for each published HTTP or TCP port of `service`.
+    ///
+    /// Returns the service's ports that are reachable through a route. This includes the routes that the user has
+    /// declared in `x-holdfast`.
     fn add_tcp_routes(&mut self, service: &Service, routes: &mut Vec<Table>) -> Vec<u16> {
-        let declared = service.routes.iter().filter(|route| !route.is_udp);
-        let mut routed: Vec<u16> = declared.filter_map(|route| route.port).collect();
+        let declared_routes = service.routes.iter().filter(|route| !route.is_udp);
+        let mut routed_ports: Vec<u16> = declared_routes.filter_map(|route| route.port).collect();
         let mut seen_targets = BTreeSet::new();
-        let mut http_port: Option<&ServicePort> = None;
+        let mut first_http_port: Option<&ServicePort> = None;
 
         for port in &service.ports {
             if has_declared_route(service, port) {
                 self.record_address(port, &service.name, Reach::routed_if(port.is_http));
                 continue;
             }
+
+            // Tasks and unpublished ports get no route.
             let public = match port.public {
                 Some(public) if !service.is_task => public,
                 _ => {
@@ -323,18 +333,25 @@ impl Translator<'_> {
                 }
             };
 
-            // A process has one generated host name, so only its first HTTP port gets an HTTP route, whether or not the
-            // user agrees to that route. Other ports get TCP routes.
-            let is_http = port.is_http && http_port.is_none_or(|first| first.target == port.target);
-            let listen = if is_http { None } else { Some(public) };
-            let is_agreed =
-                self.input.publish.contains(&public) || self.is_deployed(&service.name, port, listen);
-            self.record_address(port, &service.name, Reach::routed_if(is_agreed && is_http));
+            // A process has only one generated host name, so only its first HTTP port gets an HTTP route. Every other
+            // port gets a TCP route, which listens on the published port number.
+            let gets_http_route =
+                port.is_http && first_http_port.is_none_or(|first| first.target == port.target);
+            let listen = if gets_http_route { None } else { Some(public) };
 
-            if !seen_targets.insert(port.target) {
+            // A port becomes public only if the user has passed `--publish`, or if its route is deployed already.
+            let is_approved =
+                self.input.publish.contains(&public) || self.is_deployed(&service.name, port, listen);
+            self.record_address(port, &service.name, Reach::routed_if(is_approved && gets_http_route));
+
+            let is_duplicate = !seen_targets.insert(port.target);
+            if is_duplicate {
                 continue;
             }
-            if !is_http && (port.coolify.is_some() || [80, 443].contains(&public)) {
+
+            // A TCP route cannot listen on 80 or 443, and cannot serve the host name that a Coolify template asks for.
+            let needs_http_route = port.coolify.is_some() || [80, 443].contains(&public);
+            if needs_http_route && !gets_http_route {
                 let why = "edges serve HTTP and HTTPS themselves, with one generated name for a process";
                 self.note(
                     &port.at,
@@ -345,15 +362,15 @@ impl Translator<'_> {
                 continue;
             }
 
-            if is_http && http_port.is_none() {
-                http_port = Some(port);
+            if gets_http_route && first_http_port.is_none() {
+                first_http_port = Some(port);
             }
-            if is_agreed && let Some(target) = port.target {
-                routed.push(target);
+            if is_approved && let Some(target) = port.target {
+                routed_ports.push(target);
             }
-            routes.push(self.route_table(&service.name, port, listen, is_agreed));
+            routes.push(self.route_table(&service.name, port, listen, is_approved));
         }
-        routed
+        routed_ports
     }
 
     fn udp_routes(&mut self, service: &Service) -> Vec<Table> {
@@ -374,9 +391,9 @@ impl Translator<'_> {
                 continue;
             }
 
-            let is_agreed =
+            let is_approved =
                 self.input.publish.contains(&public) || self.is_deployed(&service.name, port, port.public);
-            routes.push(self.route_table(&service.name, port, port.public, is_agreed));
+            routes.push(self.route_table(&service.name, port, port.public, is_approved));
         }
         routes
     }
@@ -401,14 +418,16 @@ impl Translator<'_> {
         }
     }
 
-    /// Makes the table of a route, and tells the user about its port. The route is for HTTP or, with `listen`, for TCP
-    /// or UDP. If the user has not agreed to it, the table is only a comment.
+    /// Builds the `[[routes]]` table for a port of `process`, and adds a note that says whether the port is public.
+    ///
+    /// `listen` is the public port of a TCP or UDP route, and `None` for an HTTP route. If the user has not approved
+    /// the route, its table is commented out in the manifest.
     fn route_table(
         &mut self,
         process: &Name,
         port: &ServicePort,
         listen: Option<u16>,
-        is_agreed: bool,
+        is_approved: bool,
     ) -> Table {
         let mut keys = vec![("process", Toml::text(process))];
         if let Some(target) = port.target {
@@ -420,7 +439,7 @@ impl Translator<'_> {
         if port.is_udp {
             keys.push(("mode", Toml::text("udp")));
         }
-        if let Some((_, path)) = &port.coolify
+        if let Some((_route_name, path)) = &port.coolify
             && !path.is_empty()
         {
             keys.push(("path", Toml::text(path)));
@@ -439,23 +458,25 @@ impl Translator<'_> {
         };
 
         // On an unusual port, it is only a guess that the service speaks HTTP.
-        let is_guess =
-            listen.is_none() && port.target.is_some_and(|target| ![80, 3000, 8000, 8080].contains(&target));
+        let is_unusual_port = port.target.is_some_and(|target| !USUAL_HTTP_PORTS.contains(&target));
+        let is_http_guessed = listen.is_none() && is_unusual_port;
+
         let is_deployed = self.is_deployed(process, port, listen);
-        let topic = if is_deployed || is_agreed { Topic::Other } else { Topic::PrivatePort };
-        let state = if is_deployed {
+        let topic = if is_deployed || is_approved { Topic::Other } else { Topic::PrivatePort };
+        let outcome = if is_deployed {
             "stays public. To make it private, write `127.0.0.1:` before its number, or remove it".to_owned()
-        } else if is_agreed && is_guess {
+        } else if is_approved && is_http_guessed {
             "gets a host name, and its number stays closed. If it is not a website, declare a route with `mode: tcp`".to_owned()
-        } else if is_agreed {
+        } else if is_approved {
             "becomes public".to_owned()
         } else {
             format!("stays private; to make it public: --publish {number}")
         };
-        add_message(&mut self.notes, Message { topic, ..port.at.message(&format!("{description} {state}")) });
+        let message = port.at.message(&format!("{description} {outcome}"));
+        add_message(&mut self.notes, Message { topic, ..message });
 
-        self.ports.push(Port { number, description, is_public: is_agreed });
-        Table { is_comment: !is_agreed, ..Table::new("[[routes]]", keys, &port.at) }
+        self.ports.push(Port { number, description, is_public: is_approved });
+        Table { is_comment: !is_approved, ..Table::new("[[routes]]", keys, &port.at) }
     }
 
     /// What stands in the manifest for one of Coolify's `URL.NAME` and `FQDN.NAME`.

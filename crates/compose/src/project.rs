@@ -193,31 +193,43 @@ impl Translator<'_> {
         Some((text, At::new(&path, directory)))
     }
 
-    fn load_file(&mut self, text: &str, at: &At, room: &mut usize) -> Option<Node> {
+    /// Parses the Compose file in `text`, and resolves its `extends` and `include` keys. Returns `None` after recording
+    /// an error.
+    ///
+    /// `files_left` is the number of further files that may be opened. It stops cycles of includes.
+    fn load_file(&mut self, text: &str, at: &At, files_left: &mut usize) -> Option<Node> {
         let mut root = self.parse(text, at)?;
-        let unextended = root.clone();
+
+        // The services are changed in place, so `extends` looks up its base service in a copy of the file.
+        let original_root = root.clone();
         for service in services_mut(&mut root) {
-            self.extend(service, &unextended, room)?;
+            self.extend(service, &original_root, files_left)?;
         }
 
         let mut merged = Node::default();
         for include in root.take("include").unwrap_or_default().items() {
             self.check_keys(include, "include", "path");
-            for path in include.get("path").unwrap_or(include).items() {
-                let (text, at) = self.open(path, room)?;
 
-                // The file's own `.env` has defaults for this file only.
+            // An entry is either a path, or a mapping with one or more paths under `path`.
+            let paths = include.get("path").unwrap_or(include);
+            for path in paths.items() {
+                let (included_text, included_at) = self.open(path, files_left)?;
+
+                // The `.env` beside the included file supplies defaults for that file only. The outer variables
+                // override those defaults, and are restored afterwards.
                 let outer_variables = self.variables.from_files.clone();
-                self.read_dot_env(&at.directory);
+                self.read_dot_env(&included_at.directory);
                 self.variables.from_files.extend(outer_variables.clone());
-                let mut included = self.load_file(&text, &at, room)?;
+                let mut included = self.load_file(&included_text, &included_at, files_left)?;
                 self.variables.from_files = outer_variables;
 
+                // An included file must not rename the project.
                 included.take("name");
                 merge(&mut merged, included, "");
             }
         }
 
+        // The file itself is merged last, so that it overrides the files that it includes.
         merge(&mut merged, root, "");
         Some(Node { at: at.clone(), ..merged })
     }
@@ -255,13 +267,15 @@ impl Translator<'_> {
         self.input.app.clone().unwrap_or_else(|| name_of(named.unwrap_or(&self.input.directory_name)))
     }
 
-    /// Makes the project from the merged files. Services whose profile is not active, or that have no replicas, are
-    /// left out. Missing variables are reported only for the services that remain.
+    /// Builds the [`Project`] from `root`, which is the result of merging all Compose files.
+    ///
+    /// A service is left out if none of its profiles is active, or if it has no replicas. Invalid values, such as
+    /// unset variables, are reported only for the remaining services.
     pub(crate) fn select(&mut self, mut root: Node) -> Project {
-        let mut profiles = self.input.profiles.clone();
-        if profiles.is_empty() {
+        let mut active_profiles = self.input.profiles.clone();
+        if active_profiles.is_empty() {
             let listed = self.variable("COMPOSE_PROFILES").ok().flatten().unwrap_or_default();
-            profiles.extend(listed.split(',').map(|name| name.trim().to_owned()));
+            active_profiles.extend(listed.split(',').map(|name| name.trim().to_owned()));
         }
 
         let mut services = Vec::new();
@@ -269,7 +283,7 @@ impl Translator<'_> {
             let own_profiles: Vec<String> =
                 service.items_of("profiles").iter().filter_map(|profile| self.plain_text(profile)).collect();
             let is_active = own_profiles.is_empty()
-                || profiles.iter().any(|profile| profile == "*" || own_profiles.contains(profile));
+                || active_profiles.iter().any(|profile| profile == "*" || own_profiles.contains(profile));
             let replicas = service
                 .get("deploy")
                 .and_then(|deploy| deploy.text_of("replicas"))
@@ -285,7 +299,8 @@ impl Translator<'_> {
                 services.push((name.clone(), service.clone()));
             }
         }
-        if !(1..=SERVICES_MAX).contains(&services.len()) {
+
+        if services.is_empty() || services.len() > SERVICES_MAX {
             let problem = format!(
                 "expected 1 to {SERVICES_MAX} active services under `services`; is a --profile missing?"
             );

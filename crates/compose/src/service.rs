@@ -70,23 +70,27 @@ struct KnownImage {
 }
 
 impl Translator<'_> {
+    /// Translates each service of a Compose project into a process or a task.
     pub(crate) fn services(&mut self, project: &Project) -> Vec<Service> {
-        let mut names = BTreeSet::new();
+        // Collect the host names that are in use, so that no alias can take one of them. `name_of` normalizes a name,
+        // so two services can end up with the same one.
+        let mut taken_names = BTreeSet::new();
         for (name, node) in &project.services {
-            if !names.insert(name_of(name).to_string()) {
+            if !taken_names.insert(name_of(name).to_string()) {
                 self.refuse(&node.at, format!("another service becomes {} too; rename one", name_of(name)));
             }
         }
         let hostnames = project.services.iter().filter_map(|(_, node)| node.text_of("hostname"));
-        names.extend(hostnames.map(str::to_lowercase));
+        taken_names.extend(hostnames.map(str::to_lowercase));
 
         for (_, network) in project.root.entries_of("networks") {
             self.note(&network.at, "networks are left out: all processes of an environment reach each other and the internet, and no other app");
         }
 
-        // All passwords of variables are known before a file is searched for them.
+        // Read the variables of all services first, and register the passwords in them as secrets. The next step can
+        // then recognize those passwords in the mounted files of any service.
         let services: Vec<Service> =
-            project.services.iter().map(|(name, node)| self.with_variables(name, node)).collect();
+            project.services.iter().map(|(name, node)| self.service_with_variables(name, node)).collect();
         for service in &services {
             for text in service.env.iter().flat_map(|key| key.value.templates()) {
                 self.secrets.hide_within(service.name.as_str(), text);
@@ -95,31 +99,34 @@ impl Translator<'_> {
 
         let mut translated = Vec::new();
         for ((name, node), service) in project.services.iter().zip(services) {
-            translated.push(self.translate_service(project, name, node, service, &mut names));
+            translated.push(self.translate_service(project, name, node, service, &mut taken_names));
         }
         translated
     }
 
-    /// Translates the service `name` from its `node`. `service` has only its variables so far. `names` has the host
-    /// names that are taken in the project, and gets the aliases of this service.
+    /// Translates the Compose service `name`, which `node` defines, and returns the completed `service`.
+    ///
+    /// On entry, `service` has only its environment variables. `taken_names` has the host names that are in use in the
+    /// project, and the aliases of this service are added to it.
     fn translate_service(
         &mut self,
         project: &Project,
         name: &str,
         node: &Node,
         mut service: Service,
-        names: &mut BTreeSet<String>,
+        taken_names: &mut BTreeSet<String>,
     ) -> Service {
         self.check_keys(node, "", KEYS);
         self.check_sandbox(node);
 
-        let context = self.translate_image(project, node, &mut service);
+        let build_context = self.translate_image(project, node, &mut service);
         self.translate_command(node, &mut service);
         self.translate_ports(node, &mut service);
 
-        let is_awaited = is_awaited(project, name, COMPLETED);
-        service.is_task = is_awaited || declares_task(node);
-        if is_awaited {
+        // If another service waits for this one to complete, this one becomes a task that runs in each deploy.
+        let is_completion_awaited = is_awaited(project, name, COMPLETED);
+        service.is_task = is_completion_awaited || declares_task(node);
+        if is_completion_awaited {
             self.note(
                 &node.at,
                 format!("{name} runs once in each deploy, as a task, because a service waits for its end"),
@@ -134,7 +141,7 @@ impl Translator<'_> {
             }
             service.ports.clear();
         } else {
-            self.translate_aliases(project, name, node, &mut service, names);
+            self.translate_aliases(project, name, node, &mut service, taken_names);
             self.translate_health(node, &mut service);
         }
 
@@ -143,16 +150,18 @@ impl Translator<'_> {
         self.add_declared_routes(project, node, &mut service);
         self.translate_restart(node, &mut service);
         self.translate_runtime_options(node, &mut service);
-        self.translate_mounts(project, node, context.as_deref(), &mut service);
+        self.translate_mounts(project, node, build_context.as_deref(), &mut service);
 
-        // The keys of `x-holdfast` come last, because they replace the others.
+        // Apply the service's `x-holdfast` section last, because its keys override the translated ones.
         self.extend_service(node, &mut service);
         service
     }
 
-    /// Translates `image` or `build`. Returns the directory that the image is built from, if it is built.
+    /// Translates the `image` or `build` key of a service. Returns the path of the build context, or `None` if the
+    /// image is not built or an error has been recorded.
     fn translate_image(&mut self, project: &Project, node: &Node, service: &mut Service) -> Option<String> {
-        let Some(builder) = builder_of(project, node) else {
+        // The image may be built by this service, or by another service that names the same image.
+        let Some(building_service) = builder_of(project, node) else {
             let Some(image) = node.get("image") else {
                 self.refuse(&node.at, "expected `image` or `build`");
                 return None;
@@ -163,7 +172,7 @@ impl Translator<'_> {
         };
 
         let build = self.checked_mapping(
-            builder,
+            building_service,
             "build",
             "context dockerfile dockerfile_inline target args secrets",
         );
@@ -177,20 +186,22 @@ impl Translator<'_> {
         }
         let context = self.build_path(context_node)?;
 
-        // The Dockerfile is looked up only so that the user is asked for consent. Its path is relative to the context.
+        // Look up the Dockerfile, whose path is relative to the context. The result is not needed, but the lookup makes
+        // the caller ask for the user's consent if the file is outside the project.
         if let Some(file) = build.get("dockerfile") {
             let at = At { directory: context.as_str().into(), ..file.at.clone() };
             self.build_path(&Node { at, ..file.clone() });
         }
 
-        // A build that has only a context is written as that path.
+        // A build that has only a context is written in the short form, which is just that path.
         let table = self.build_table(project, &build, &context);
-        let value = if table.len() == 1 { Toml::text(&context) } else { Toml::Table(table) };
+        let has_only_context = table.len() == 1;
+        let value = if has_only_context { Toml::text(&context) } else { Toml::Table(table) };
         service.set("image.build", value, &build.at);
         Some(context)
     }
 
-    /// The entries of `image.build`, of which `context` is always the first.
+    /// Converts a Compose `build` section into the entries of the manifest's `image.build` table.
     fn build_table(&mut self, project: &Project, build: &Node, context: &str) -> Vec<(String, Toml)> {
         let mut table = vec![("context".to_owned(), Toml::text(context))];
         for key in ["dockerfile", "dockerfile_inline", "target"] {
@@ -202,9 +213,11 @@ impl Translator<'_> {
         let mut args = Vec::new();
         for (name, declared) in self.mapping(build, "build.args").entries() {
             let Some(value) = self.value_or_variable(name, declared) else { continue };
-            // A password in the value becomes a reference, which `plain_text` refuses.
-            let hidden = self.secrets.hide_within(name, value.text().unwrap_or_default());
-            if let Some(text) = self.plain_text(&Node::new(&value.at, Value::Text(hidden))) {
+
+            // Build arguments must not contain passwords. `hide_within` replaces a password with a reference to a
+            // secret, and `plain_text` then records an error for that reference.
+            let without_passwords = self.secrets.hide_within(name, value.text().unwrap_or_default());
+            if let Some(text) = self.plain_text(&Node::new(&value.at, Value::Text(without_passwords))) {
                 args.push((name.clone(), Toml::Text(text)));
             }
         }
@@ -294,8 +307,8 @@ impl Translator<'_> {
         Some(Node::new(&node.at, Value::Text(self.secrets.hide_variable(name, value))))
     }
 
-    /// A new service with its variables.
-    fn with_variables(&mut self, name: &str, node: &Node) -> Service {
+    /// Creates a service that has only its environment variables.
+    fn service_with_variables(&mut self, name: &str, node: &Node) -> Service {
         let mut variables = self.env_file_variables(name, node);
         for (name, value) in self.mapping(node, "environment").entries() {
             yaml::set(&mut variables, name.clone(), value.clone());
@@ -314,7 +327,8 @@ impl Translator<'_> {
         service
     }
 
-    /// Reads the variables in the `env_file`s of the service `name`. Later files override earlier ones.
+    /// Reads the variables from each file in the `env_file` list of the service `name`. Later files override earlier
+    /// ones.
     fn env_file_variables(&mut self, name: &str, node: &Node) -> Vec<(String, Node)> {
         // Reading a file adds its variables to those of the project. Other services must not see them, so the project's
         // variables are restored at the end.
@@ -329,6 +343,8 @@ impl Translator<'_> {
             if is_optional && matches!(self.read(&path), Ok(Entry::Missing)) {
                 continue;
             }
+
+            // An env file is usually not committed. When a Git commit is deployed, a missing file is only a note.
             if self.input.folder.is_commit() && matches!(self.read(&path), Ok(Entry::Missing)) {
                 let text = format!(
                     "{path} is not in the repository, so {name} gets the values that you have set for it with \
@@ -343,8 +359,9 @@ impl Translator<'_> {
 
             let quoting = if item.text_of("format") == Some("raw") { Quoting::Raw } else { Quoting::Shell };
             let text = self.read_text(&item.at, &path).unwrap_or_default();
-            for (name, value) in self.read_variables(&text, &At::new(&path, ""), quoting) {
-                yaml::set(&mut variables, name, value);
+            let file_start = At::new(&path, "");
+            for (variable, value) in self.read_variables(&text, &file_start, quoting) {
+                yaml::set(&mut variables, variable, value);
             }
         }
 
@@ -352,6 +369,10 @@ impl Translator<'_> {
         variables
     }
 
+    /// Sets the `aliases` of a service, which are the other host names by which services can reach it. They come from
+    /// its Compose name, its `container_name`, its network aliases and the `links` of other services.
+    ///
+    /// `taken` has the host names that are in use in the project, and the new aliases are added to it.
     fn translate_aliases(
         &mut self,
         project: &Project,
@@ -366,6 +387,8 @@ impl Translator<'_> {
             self.check_keys(network, "networks", "aliases");
             names.extend(network.items_of("aliases").iter().filter_map(|alias| self.plain_text(alias)));
         }
+
+        // A link of the form `SERVICE:ALIAS` gives an alias to the service that it points to.
         for link in project.services.iter().flat_map(|(_, other)| other.items_of("links")) {
             if let Some(text) = link.text()
                 && let Some((target, alias)) = text.split_once(':')
@@ -377,11 +400,17 @@ impl Translator<'_> {
 
         let mut aliases = Vec::new();
         for alias in names.iter().map(|alias| alias.to_lowercase()).filter(|alias| !alias.is_empty()) {
-            let is_own = alias == service.name.as_str()
-                || node.text_of("hostname").is_some_and(|hostname| hostname.eq_ignore_ascii_case(&alias));
-            if taken.insert(alias.clone()) {
+            let is_free = taken.insert(alias.clone());
+            if is_free {
                 aliases.push(alias);
-            } else if !is_own && !aliases.contains(&alias) {
+                continue;
+            }
+
+            // The name is taken. That is worth a note only if it belongs to another service.
+            let is_own_hostname =
+                node.text_of("hostname").is_some_and(|hostname| hostname.eq_ignore_ascii_case(&alias));
+            let is_own = alias == service.name.as_str() || is_own_hostname || aliases.contains(&alias);
+            if !is_own {
                 self.note(&node.at, format!("the name {alias} is left out: another service has it"));
             }
         }
@@ -391,10 +420,7 @@ impl Translator<'_> {
         }
     }
 
-    /// Translates `depends_on` and `links`.
-    ///
-    /// A dependency with a health check is also listed in `needs_only_started`, unless its `condition` asks for health
-    /// or completion. That dependency may need this service before it can become healthy.
+    /// Translates the `depends_on` and `links` of a service into `depends_on` and `needs_only_started`.
     fn translate_dependencies(&mut self, project: &Project, node: &Node, service: &mut Service) {
         let declared = self.mapping(node, "depends_on");
         let mut dependencies: Vec<(&str, &Node)> =
@@ -417,14 +443,20 @@ impl Translator<'_> {
                 );
             }
 
-            if let Some((_, other)) = project.services.iter().find(|(other, _)| other == name) {
-                let is_new = names.insert(name_of(name).to_string());
-                let has_check = other.get("healthcheck").is_some_and(|check| check.get("test").is_some());
-                let is_strict = matches!(options.text_of("condition"), Some(HEALTHY | COMPLETED));
-                if is_new && has_check && !is_strict {
+            let is_required = options.get("required").is_none_or(Node::is_true);
+            if let Some((_, dependency)) = project.services.iter().find(|(other_name, _)| other_name == name)
+            {
+                let is_first_mention = names.insert(name_of(name).to_string());
+
+                // Compose waits for a dependency's health check only if the `condition` asks for it. Waiting in other
+                // cases could deadlock, because the dependency may need this service to become healthy.
+                let has_health_check =
+                    dependency.get("healthcheck").is_some_and(|check| check.get("test").is_some());
+                let waits_only_for_start = !matches!(options.text_of("condition"), Some(HEALTHY | COMPLETED));
+                if is_first_mention && has_health_check && waits_only_for_start {
                     only_started.insert(name_of(name).to_string());
                 }
-            } else if options.get("required").is_none_or(Node::is_true) {
+            } else if is_required {
                 self.refuse(
                     &options.at,
                     format!("there is no active service {name}; add its --profile, or `required: false`"),
@@ -440,7 +472,8 @@ impl Translator<'_> {
         }
     }
 
-    /// Translates `restart`, or else `deploy.restart_policy`.
+    /// Translates the restart policy of a service. Compose has it in `restart` or in `deploy.restart_policy`, and
+    /// `restart` takes precedence.
     fn translate_restart(&mut self, node: &Node, service: &mut Service) {
         let deploy = node.get("deploy").cloned().unwrap_or_default();
         let policy = self.checked_mapping(&deploy, "deploy.restart_policy", "condition max_attempts");
@@ -448,30 +481,35 @@ impl Translator<'_> {
         let at = &declared.unwrap_or(node).at;
         let text = declared.and_then(|declared| self.plain_text(declared)).unwrap_or_default();
 
+        // The number of attempts is either part of the text, as in `on-failure:3`, or in `max_attempts`. Zero counts as
+        // not set.
         let (condition, count) = text.split_once(':').unwrap_or((&text, ""));
         let attempts = match count {
             "" => self.parse_or_refuse(policy.get("max_attempts"), number),
             count => self.ok_or_refuse(at, number(count)),
         };
-        let max = attempts.filter(|attempts| *attempts > 0);
+        let max_attempts = attempts.filter(|attempts| *attempts > 0);
 
         let is_worker = service.ports.is_empty() && service.udp_ports.is_empty() && service.routes.is_empty();
         match condition {
             "on-failure" if service.is_task => {
-                service.set("retries", Toml::raw(max.unwrap_or(TASK_RETRIES).min(TASK_RETRIES_MAX)), at);
+                let retries = max_attempts.unwrap_or(TASK_RETRIES).min(TASK_RETRIES_MAX);
+                service.set("retries", Toml::raw(retries), at);
             }
             // Any other valid policy means nothing for a task.
             "" | "no" | "false" | "none" | "always" | "unless-stopped" | "any" if service.is_task => {}
+            // The service has no ports and declares no policy, so it may be meant to exit when its work is done.
             "" if is_worker && policy.is_null() => {
                 let why = "a default: as in Compose, it stays down after an exit with 0";
                 service.keys.push(Key::new("restart", Toml::text("on-failure"), at).with_comment(why));
             }
+            // A process is always restarted by default, so only deviations from that are written.
             "" | "always" | "unless-stopped" | "any" | "on-failure" => {
                 if condition == "on-failure" {
                     service.set("restart", Toml::text("on-failure"), at);
                 }
-                if let Some(max) = max {
-                    service.set("max_restarts", Toml::raw(max), at);
+                if let Some(max_attempts) = max_attempts {
+                    service.set("max_restarts", Toml::raw(max_attempts), at);
                 }
             }
             "no" | "false" | "none" => service.set("restart", Toml::text("no"), at),
@@ -479,7 +517,7 @@ impl Translator<'_> {
         }
     }
 
-    /// Translates `healthcheck`.
+    /// Translates the `healthcheck` of a service into the manifest's `health` table.
     fn translate_health(&mut self, node: &Node, service: &mut Service) {
         let check =
             self.checked_mapping(node, "healthcheck", "test interval timeout retries start_period disable");
@@ -496,9 +534,10 @@ impl Translator<'_> {
             return;
         };
 
-        // A `test` that is a single text is a script. In a list, the first word says what the others are.
+        // If `test` is a string, it is a shell script. If it is a list, its first word says how to run the rest.
+        let is_string = check.text_of("test").is_some();
         let command = match first.as_str() {
-            _ if check.text_of("test").is_some() => in_shell(&words),
+            _ if is_string => in_shell(&words),
             "NONE" => return service.set("health", Toml::raw(false), &check.at),
             "CMD" => rest.to_vec(),
             "CMD-SHELL" => in_shell(rest),
@@ -512,6 +551,7 @@ impl Translator<'_> {
         let retries =
             self.parse_or_refuse(check.get("retries"), number).filter(|count| *count > 0).unwrap_or(3);
 
+        // Docker accepts shorter intervals and more retries than a manifest does, so those two values are clamped.
         let table = Toml::table([
             ("type", Toml::text("exec")),
             ("command", Toml::Words(command)),
@@ -537,16 +577,19 @@ impl Translator<'_> {
         self.ok_or_refuse(&node.at, parse(&text))
     }
 
-    /// Translates the limits on memory, replicas, CPU, processes and open files. A well-known image has its own
-    /// defaults.
+    /// Translates a service's limits on memory, replicas, CPU, processes and open files.
+    ///
+    /// If the service runs a well-known image, this also applies that image's default port, memory and volume size.
     fn translate_limits(&mut self, node: &Node, service: &mut Service) {
         let deploy = self.checked_mapping(node, "deploy", "replicas resources restart_policy");
         let resources = self.checked_mapping(&deploy, "deploy.resources", "limits reservations");
         let caps = self.checked_mapping(&resources, "deploy.resources.limits", "memory pids");
         let reserved = self.checked_mapping(&resources, "deploy.resources.reservations", "cpus");
 
-        let unknown = KnownImage { names: "", port: None, memory: "512Mi", volume_size: service.volume_size };
-        let KnownImage { port, memory, volume_size, .. } = known_image(node).unwrap_or(unknown);
+        let generic_defaults =
+            KnownImage { names: "", port: None, memory: "512Mi", volume_size: service.volume_size };
+        let KnownImage { port, memory: default_memory, volume_size, .. } =
+            known_image(node).unwrap_or(generic_defaults);
         if port == Some(holdfast_types::database::PORT) {
             self.note(
                 &node.at,
@@ -564,11 +607,11 @@ impl Translator<'_> {
                 self.note(
                     &node.at,
                     format!(
-                        "the service gets the default of {memory} of memory. To change it, set `mem_limit`"
+                        "the service gets the default of {default_memory} of memory. To change it, set `mem_limit`"
                     ),
                 );
                 service.keys.push(
-                    Key::new("default_memory", Toml::text(memory), &node.at)
+                    Key::new("default_memory", Toml::text(default_memory), &node.at)
                         .with_comment("Compose has no cap"),
                 );
             }
@@ -585,12 +628,12 @@ impl Translator<'_> {
         }
 
         let pids = caps.get("pids").or(node.get("pids_limit"));
-        let is_large_server = !has_word("512Mi 1Gi", memory);
+        let is_large_server = !matches!(default_memory, "512Mi" | "1Gi");
         let pids_limit = match self.parse_or_refuse(pids, number) {
             Some(count) if count > 0 => Some(count),
             // In Compose, zero or less means no limit.
             Some(_) => Some(PIDS_LIMIT_HIGH),
-            // Large servers start many threads.
+            // The well-known images that need much memory also start many threads.
             None if is_large_server => Some(PIDS_LIMIT_HIGH),
             None => None,
         };
@@ -619,6 +662,7 @@ impl Translator<'_> {
 
     /// Translates the keys that say how a container is run and stopped, such as `user`, `init` and `extra_hosts`.
     fn translate_runtime_options(&mut self, node: &Node, service: &mut Service) {
+        // These keys have the same name and meaning in a manifest.
         for key in ["user", "working_dir", "hostname", "stop_signal"] {
             if let Some(value) = node.get(key)
                 && let Some(text) = self.plain_text(value)
@@ -627,6 +671,7 @@ impl Translator<'_> {
                 service.set(key, Toml::Text(text), &value.at);
             }
         }
+
         if let Some(value) = node.get("stop_grace_period")
             && let Some(grace) = self.parse_or_refuse(Some(value), value_syntax::duration)
         {

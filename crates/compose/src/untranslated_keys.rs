@@ -123,8 +123,8 @@ impl Translator<'_> {
         node
     }
 
-    /// Checks `cap_add`, `security_opt`, `sysctls` and `network_mode`. A value that needs power over the host is
-    /// refused, and a harmless one gets a note.
+    /// Checks the keys `cap_add`, `security_opt`, `sysctls` and `network_mode` of a service, none of which is
+    /// translated. A value that needs privileges on the host causes an error. A harmless value causes a note.
     pub(crate) fn check_sandbox(&mut self, service: &Node) {
         for item in service.items_of("cap_add") {
             let name = self.plain_text(item).unwrap_or_default().to_uppercase();
@@ -155,7 +155,9 @@ impl Translator<'_> {
         }
 
         for (name, value) in self.mapping(service, "sysctls").entries() {
-            if name.ends_with("forward") || name.ends_with("forwarding") || name.ends_with("src_valid_mark") {
+            let is_for_routing =
+                name.ends_with("forward") || name.ends_with("forwarding") || name.ends_with("src_valid_mark");
+            if is_for_routing {
                 self.refuse(&value.at, format!("the sysctl {name} {POWER}"));
             } else {
                 self.note(&value.at, format!("the sysctl {name} is not applied"));

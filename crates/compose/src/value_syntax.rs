@@ -7,28 +7,38 @@ const UNCLOSED: &str = "a quote or a parenthesis is not closed; write the comman
 const UNITS: [(&str, f64); 7] =
     [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 36e5), ("d", 864e5)];
 
-/// Splits a command into words, as Compose does without a shell. The command ends at the first unquoted operator, such
-/// as `&` or `;`, which is returned with the words.
+/// Splits a command line into words by the shell's quoting rules, as Compose does.
+///
+/// The command ends at the first unquoted shell operator, such as `&` or `;`. Returns the words before that operator,
+/// and the operator if there is one.
 pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
     let mut words = Vec::new();
-    // An empty pair of quotes makes an empty word, which differs from no word.
+    // The current word is `None` between words. It is an empty string after an empty pair of quotes.
     let mut word = None::<String>;
-    // This is the character that ends the open quote or substitution, if there is one.
+    // Inside quotes or a command substitution, this is the character that closes them.
     let mut closer = None;
 
     let mut chars = text.chars();
     while let Some(char) = chars.next() {
+        // Each arm yields the character to append to the current word, or skips it with `continue`.
         let literal = match (char, closer) {
+            // A backslash escapes the next character, except inside single quotes.
             ('\\', _) if closer != Some('\'') => match chars.next().ok_or(UNCLOSED)? {
                 'n' => '\n',
                 't' => '\t',
                 escaped => escaped,
             },
-            ('"' | '\'', _) if closer.is_none() || closer == Some(char) => {
-                closer = if closer.is_none() { Some(char) } else { None };
+            // Quotes are not part of the word, but an opening quote starts one.
+            ('"' | '\'', None) => {
+                closer = Some(char);
                 word.get_or_insert_default();
                 continue;
             }
+            ('"' | '\'', Some(end)) if char == end => {
+                closer = None;
+                continue;
+            }
+            // A command substitution stays in the word as it is written, including its delimiters.
             (_, Some(end)) => {
                 if char == end {
                     closer = None;
@@ -48,7 +58,7 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
                 continue;
             }
             (';' | '&' | '|' | '<' | '>', None) => {
-                // In `2>`, the number belongs to the operator.
+                // In `2>`, the number is a file descriptor. It belongs to the operator, and is not a word.
                 let is_descriptor =
                     char == '>' && word.as_ref().is_some_and(|word| word.parse::<u8>().is_ok());
                 if !is_descriptor && let Some(word) = word {

@@ -86,14 +86,15 @@ impl Translator<'_> {
         if problems.is_empty() { Ok(done + rest) } else { Err(problems) }
     }
 
-    /// Evaluates the text between `${` and `}`: a name, and optionally `-default`, `+replacement` or `?message`.
-    /// `depth` counts the expressions around this one.
+    /// Evaluates the `expression` between `${` and `}`, and returns its value with passwords replaced by references.
+    ///
+    /// The expression is a variable name, optionally followed by `-default`, `+replacement` or `?message`. `depth` is
+    /// the number of expressions in which this one is nested.
     fn evaluate(&mut self, expression: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
         let (name, rest) = expression.split_at(name_length(expression));
-        // With a colon, an empty value counts as not set.
-        let needs_text = rest.starts_with(':');
-        let operator = rest.strip_prefix(':').unwrap_or(rest);
-        let is_valid = rest.is_empty() || operator.starts_with(['-', '+', '?']);
+        let has_colon = rest.starts_with(':');
+        let modifier = rest.strip_prefix(':').unwrap_or(rest);
+        let is_valid = rest.is_empty() || modifier.starts_with(['-', '+', '?']);
         if name.is_empty() || !is_valid || depth > NESTING_MAX {
             return Err(ValueProblem::only(
                 "expected ${NAME} or ${NAME:-default}; for the text itself write $${",
@@ -104,30 +105,33 @@ impl Translator<'_> {
         if current.is_none() && name == "COMPOSE_PROJECT_NAME" {
             current = self.variables.project_name.clone();
         }
-        if needs_text && current.as_deref() == Some("") {
+        // With a colon, as in `${NAME:-default}`, an empty value counts as not set.
+        if has_colon && current.as_deref() == Some("") {
             current = None;
         }
 
-        let sign_and_argument = operator.split_at_checked(1);
-        let value = match (sign_and_argument, current) {
+        let operator_and_argument = modifier.split_at_checked(1);
+        let value = match (operator_and_argument, current) {
             (Some(("+", replacement)), Some(_)) => self.interpolate(replacement, depth + 1)?,
             (Some(("+", _)), None) => String::new(),
             (_, Some(value)) => value,
             (Some(("-", default)), None) => {
                 let value = self.interpolate(default, depth + 1)?;
-                // In a template of Coolify, a default also counts for the other uses of the variable.
+                // In a Coolify template, a default also applies to later uses of the variable that have no default.
                 if self.variables.is_template {
                     self.variables.from_template.entry(name.to_owned()).or_insert_with(|| value.clone());
                 }
                 value
             }
-            // Only `?message` is left.
+            // The only remaining operator is `?`, which makes an unset variable an error.
             (Some((_, message)), None) => {
                 let why = if message.is_empty() { String::new() } else { format!(" ({message})") };
-                return Err([ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"))].into());
+                let problem = ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"));
+                return Err([problem].into());
             }
+            // The variable is not set, and the expression has no operator.
             (None, None) => match self.variables.from_template.get(name) {
-                Some(value) => value.clone(),
+                Some(template_default) => template_default.clone(),
                 None => {
                     let advice = format!("; add {name}=VALUE to .env, or {name}= to leave it empty");
                     return Err([ValueProblem::unset(name, &advice)].into());
@@ -192,10 +196,11 @@ impl Translator<'_> {
         Some(self.secrets.generate(name, format))
     }
 
-    /// Reads a file such as `.env`, and returns its variables. Each variable is also added to those of the project, so
-    /// that later lines can use it.
+    /// Parses the `text` of a file such as `.env`, and returns its variables. Each variable is also added to the
+    /// project's variables, so that later lines can refer to it.
     pub(crate) fn read_variables(&mut self, text: &str, start: &At, quoting: Quoting) -> Vec<(String, Node)> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        // `MARK` is the NUL character, which only a binary file contains.
         let is_binary = text.contains(MARK);
 
         let mut variables = Vec::new();
@@ -217,10 +222,17 @@ impl Translator<'_> {
             line += consumed.matches('\n').count();
             rest = statement.rest;
 
+            // Blank lines and comments have no name.
             let Some(name) = statement.name else { continue };
             let value = match statement.template {
-                Some(template) => self.interpolate(&template, 0).map_or_else(Value::Invalid, Value::Text),
-                // A name without a value takes the value that this variable has elsewhere.
+                Some(template) => {
+                    let nesting_depth = 0;
+                    match self.interpolate(&template, nesting_depth) {
+                        Ok(text) => Value::Text(text),
+                        Err(problems) => Value::Invalid(problems),
+                    }
+                }
+                // A line with only a name takes the value that the variable already has, if any.
                 None => match self.variable(name) {
                     Ok(Some(text)) => Value::Text(text),
                     Ok(None) => continue,
@@ -252,7 +264,8 @@ struct Statement<'a> {
     rest: &'a str,
 }
 
-/// Parses the first statement of a file of variables. Returns `None` if it is invalid.
+/// Parses the first statement in the `text` of a file such as `.env`. A statement is a blank line, a comment, a bare
+/// name or an assignment. Returns `None` if the statement is invalid.
 fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
     let (whole_line, rest) = text.split_once('\n').unwrap_or((text, ""));
     let line = whole_line.trim_start();
@@ -271,7 +284,8 @@ fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
 
     let mut statement = Statement { name: Some(name), template: None, rest };
     let Some(value) = value else { return Some(statement) };
-    // A raw value is not interpolated, so its dollar signs are escaped.
+
+    // The template is interpolated later. A raw value must stay as it is, so escape its dollar signs.
     if quoting == Quoting::Raw {
         statement.template = Some(value.replace('$', "$$"));
         return Some(statement);
@@ -279,7 +293,7 @@ fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
 
     let value = value.trim_start();
     if value.starts_with(['"', '\'']) {
-        // The closing quote may be on a later line.
+        // The closing quote may be on a later line, so continue in the whole text from where the value starts.
         let value_start = whole_line.len() - value.len();
         let (template, after_quote) = unquote(&text[value_start..])?;
         statement.template = Some(template);

@@ -25,7 +25,7 @@ struct ServiceMount {
 }
 
 impl Translator<'_> {
-    /// Makes one `[[volumes]]` table for each source that the services mount.
+    /// Builds one `[[volumes]]` table for each distinct source that the `services` mount.
     pub(crate) fn volumes(&mut self, project: &Project, services: &mut [Service]) -> Vec<Table> {
         let mut mounts = Vec::new();
         for (service_index, service) in services.iter().enumerate() {
@@ -43,47 +43,51 @@ impl Translator<'_> {
         share_folders(&mut mounts);
         self.refuse_lost_data(project, services, &mounts);
 
-        // Named volumes come first, so that a conflict of names is reported at the other volume.
+        // Handle named volumes first. If another volume gets the same name, the error then points to that other volume.
         let (named, unnamed): (Vec<_>, Vec<_>) =
-            mounts.into_iter().partition(|user| matches!(user.mount.source, Source::Named(_)));
+            mounts.into_iter().partition(|entry| matches!(entry.mount.source, Source::Named(_)));
         let mut remaining = [named, unnamed].concat();
 
         let mut names = BTreeSet::new();
         let mut tables = Vec::new();
         while let Some(ServiceMount { mount: first, .. }) = remaining.first().cloned() {
-            let users: Vec<_> = remaining.extract_if(.., |user| user.mount.source == first.source).collect();
+            // All mounts that have the same source as the first remaining mount belong to one volume.
+            let volume_mounts: Vec<_> =
+                remaining.extract_if(.., |entry| entry.mount.source == first.source).collect();
 
-            // Equal names are refused and not numbered, because an edit could then swap the data of two volumes.
+            // A duplicate name is an error. If duplicates were numbered instead, reordering the Compose file could swap
+            // the data of two volumes.
             let name = name_of(first.source.text());
             if !names.insert(name.clone()) {
                 self.refuse(&first.at, format!("another volume is named {name} too; rename one"));
             }
-            tables.push(self.volume_table(project, &name, &users, services));
+            tables.push(self.volume_table(project, &name, &volume_mounts, services));
         }
         tables
     }
 
-    /// The table of one volume. `users` are all of its mounts, and at least one.
+    /// Builds the `[[volumes]]` table of the volume `name`. `mounts` has all mounts of that volume, and is not empty.
     fn volume_table(
         &mut self,
         project: &Project,
         name: &Name,
-        users: &[ServiceMount],
+        mounts: &[ServiceMount],
         services: &mut [Service],
     ) -> Table {
-        let first = &users[0];
+        let first = &mounts[0];
         let at = &first.mount.at;
         let declared = match &first.mount.source {
             Source::Named(source) => declaration(project, source),
             Source::Folder(_) | Source::Anonymous(_) => None,
         };
 
-        // The size in the volume's own declaration wins over that in `x-holdfast` at the top.
-        let mut extension = self.extend_volume(project, declared, name);
-        let size_index = extension.iter().position(|key| key.name == "size");
-        let passed_size = size_index.map(|index| extension.remove(index).value);
+        // The size may come from the volume's declaration, or from the other `x-holdfast` keys for this volume. Take it
+        // out of those keys, so that it is written only once. The declaration takes precedence.
+        let mut extension_keys = self.extend_volume(project, declared, name);
+        let size_index = extension_keys.iter().position(|key| key.name == "size");
+        let extension_size = size_index.map(|index| extension_keys.remove(index).value);
         let declared_size = declared.and_then(|declared| self.declared_size(declared));
-        let size = match declared_size.or(passed_size) {
+        let size = match declared_size.or(extension_size) {
             Some(size) => Key::new("size", size, at),
             None => {
                 let default = services[first.service_index].volume_size;
@@ -95,9 +99,9 @@ impl Translator<'_> {
         };
 
         let mut table = Table::new("[[volumes]]", vec![("name", Toml::text(name))], at);
-        table.keys.extend(users_of(users, services));
+        table.keys.extend(mount_keys(mounts, services));
         table.keys.push(size);
-        table.keys.extend(extension);
+        table.keys.extend(extension_keys);
         table
     }
 
@@ -245,11 +249,12 @@ fn share_folders(mounts: &mut [ServiceMount]) {
     }
 }
 
-/// Makes the keys of a volume that say which processes mount it. In the long form, this also marks a writing process
-/// with one instance as `unique`.
-fn users_of(users: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
-    // One process that mounts all of the volume for writing gets the short form.
-    if let [ServiceMount { service_index, mount }] = users
+/// Builds the keys of a `[[volumes]]` table that say which processes mount the volume, and where.
+///
+/// If the volume needs a `mounts` list, this also sets `unique` on each single-instance service that writes to it.
+fn mount_keys(mounts: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
+    // The short form, with `process` and `path`, is for a single instance that mounts the whole volume for writing.
+    if let [ServiceMount { service_index, mount }] = mounts
         && mount.subdir.is_none()
         && !mount.is_read_only
         && has_one_instance(&services[*service_index])
@@ -261,9 +266,10 @@ fn users_of(users: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
     }
 
     let mut lines = Vec::new();
-    for ServiceMount { service_index, mount } in users {
+    for ServiceMount { service_index, mount } in mounts {
         let service = &mut services[*service_index];
-        if !mount.is_read_only && has_one_instance(service) && !service.has("unique") {
+        let is_single_instance_writer = !mount.is_read_only && has_one_instance(service);
+        if is_single_instance_writer && !service.has("unique") {
             let why = "as in Compose, two releases never write to a volume at once";
             service.keys.push(Key::new("unique", Toml::raw(true), &mount.at).with_comment(why));
         }
@@ -277,7 +283,7 @@ fn users_of(users: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
         }
         lines.push(Key::new("", Toml::table(table), &mount.at));
     }
-    vec![Key::new("mounts", Toml::Lines(lines), &users[0].mount.at)]
+    vec![Key::new("mounts", Toml::Lines(lines), &mounts[0].mount.at)]
 }
 
 fn has_one_instance(service: &Service) -> bool {

@@ -196,7 +196,7 @@ pub(crate) fn parse(text: &str, start: &At) -> Result<Node, (At, String)> {
         let (event, span) = event
             .map_err(|error| (position(start, error.marker()), format!("invalid YAML: {}", error.info())))?;
         let at = position(start, &span.start);
-        builder.take(event, &at).map_err(|problem| (at, problem))?;
+        builder.add_event(event, &at).map_err(|problem| (at, problem))?;
     }
 
     let root = builder.root.filter(|root| matches!(root.value, Value::Map(_)));
@@ -244,8 +244,9 @@ impl Open {
 }
 
 impl Builder {
-    /// Adds one event of the YAML parser to the tree.
-    fn take(&mut self, event: Event<'_>, at: &At) -> Result<(), String> {
+    /// Adds one event of the YAML parser to the tree. `self.open` is the stack of lists and mappings that have started
+    /// and not yet ended.
+    fn add_event(&mut self, event: Event<'_>, at: &At) -> Result<(), String> {
         match event {
             Event::DocumentStart { .. } if self.root.is_some() => {
                 return Err("more than one document; put each into a file, and name them all with -f".into());
@@ -258,6 +259,7 @@ impl Builder {
                 let is_verbatim = is_key || is_tagged_as_text || is_quoted;
                 let value = if is_verbatim { Value::Text(value.into_owned()) } else { plain(&value) };
 
+                // A scalar can have an anchor and a tag, so it is opened and closed like a list or a mapping.
                 let scalar = Open::new(at, value, anchor_id, tag.as_deref())?;
                 self.close(scalar)?;
             }
@@ -274,10 +276,11 @@ impl Builder {
                 self.close(finished)?;
             }
             Event::Alias { anchor_id, .. } => {
+                // An anchor is recorded only when its value ends, so an unknown anchor belongs to an enclosing value.
                 let Some(node) = self.anchors.get(&anchor_id).cloned() else {
                     return Err("an alias refers to a value that contains it".into());
                 };
-                self.count(&node)?;
+                self.count_copy(&node)?;
                 self.put(node)?;
             }
             _ => {}
@@ -297,13 +300,13 @@ impl Builder {
             node.value = Value::Null;
         }
         if anchor > 0 {
-            self.count(&node)?;
+            self.count_copy(&node)?;
             self.anchors.insert(anchor, node.clone());
         }
         self.put(node)
     }
 
-    fn count(&mut self, copy: &Node) -> Result<(), String> {
+    fn count_copy(&mut self, copy: &Node) -> Result<(), String> {
         let Weight { bytes, depth } = copy.weight();
         self.copied_bytes += bytes;
         let is_small = self.copied_bytes <= COPIED_BYTES_MAX && depth <= DEPTH_MAX;

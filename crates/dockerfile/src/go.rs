@@ -9,36 +9,53 @@ use super::{
 /// The oldest Go 1.x that is used. It compiles an older module with the semantics that its `go.mod` declares.
 const MINOR_MIN: u32 = 26;
 
-/// Writes a Dockerfile that builds all main packages of a Go module, and runs one of them.
+/// Generates a Dockerfile that builds all main packages of a Go module, and runs one of them.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
-    let module = source.text("go.mod")?;
-    let minor = minor_version(source, &module)?;
-    let name = program_name(&module).ok_or("go.mod names no valid module; correct its `module` line")?;
+    let go_mod = source.text("go.mod")?;
+    let minor = minor_version(source, &go_mod)?;
+    let module_name =
+        program_name(&go_mod).ok_or("go.mod names no valid module; correct its `module` line")?;
 
+    // By convention, main packages are in the root, in `cmd`, or in a directory directly below `cmd`.
     let mut packages = vec![".".to_owned(), "./cmd".to_owned()];
-    packages.extend(source.children("./cmd", ""));
+    let any_suffix = "";
+    packages.extend(source.children("./cmd", any_suffix));
     packages.retain(|package| is_main(source, package));
 
-    // The package in the root is named after the module, and any other after its directory.
-    let programs: Vec<&str> =
-        packages.iter().map(|path| path.rsplit_once('/').map_or(name, |(_, last)| last)).collect();
-    let usual_program = [name, "server", "web", "api"].into_iter().find(|program| programs.contains(program));
+    // Go names the root package's program after the module, and every other program after its directory.
+    let programs: Vec<&str> = packages
+        .iter()
+        .map(|path| match path.rsplit_once('/') {
+            Some((_, directory)) => directory,
+            None => module_name,
+        })
+        .collect();
+
+    // Run the Procfile's command, or else a program with a usual name, or else the only program.
+    let usual_program =
+        [module_name, "server", "web", "api"].into_iter().find(|program| programs.contains(program));
     let preferred_command = source.procfile_command.as_deref().or(usual_program);
     let command = match (preferred_command, programs.as_slice()) {
         (_, []) => return Err("found no `package main` beside go.mod or in cmd; add a Dockerfile".into()),
-        (Some(command), _) | (None, &[command]) => command,
+        (Some(command), _) => command,
+        (None, &[only_program]) => only_program,
         (None, [first, ..]) => {
             return Err(format!("cmd has several programs; name one in a Procfile, as in `web: {first}`"));
         }
     };
 
-    // Modules cannot be downloaded ahead of the source if they are vendored, or replaced by local directories.
-    let download = if source.has("vendor") || module.contains("=> .") {
+    // Dependencies cannot be downloaded before the source is copied if they are vendored, or if a `replace` directive
+    // points to a local directory.
+    let has_local_dependencies = source.has("vendor") || go_mod.contains("=> .");
+    let download = if has_local_dependencies {
         ""
     } else {
         "# The modules are downloaded again only when these files change.\nCOPY go.* ./\nRUN go mod download\n"
     };
-    let cgo = u8::from(module.contains("github.com/mattn/go-sqlite3"));
+
+    // This SQLite driver is written in C, so it needs `CGO_ENABLED=1`.
+    let cgo = u8::from(go_mod.contains("github.com/mattn/go-sqlite3"));
+
     let mut assets = String::new();
     for name in source.present("templates views static public assets migrations") {
         assets.push_str(&format!("COPY --chown=app:app {name} {name}\n"));

@@ -51,10 +51,11 @@ holdfast.toml
 const OTHER_LANGUAGES: &str =
     "Gemfile composer.json index.php Cargo.toml mix.exs pom.xml build.gradle build.gradle.kts deno.json";
 
-/// Writes a Dockerfile for the project in `directory`, which is relative to the folder and may be empty.
+/// Generates a Dockerfile for the project in `directory`. That path is relative to `folder`, and is empty if the
+/// project is the folder itself.
 ///
 /// # Errors
-/// The project is not recognised. The text says what was looked for, and what to do.
+/// Fails if the kind of project is not recognised. The message says which files were looked for, and what to do.
 pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, String> {
     let source = Source::open(folder, directory)?;
     if let Some(file) = source.present(OTHER_LANGUAGES).first() {
@@ -63,10 +64,12 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
         ));
     }
 
+    // The first of `PROJECT_FILES` that exists decides the kind of project.
     let mut generated = match PROJECT_FILES.iter().copied().find(|name| source.has(name)) {
         Some("package.json") => return node::generate(&source),
         Some("index.html") => nginx::static_folder(&source),
         Some("go.mod") => go::generate(&source)?,
+        // All other project files belong to Python.
         Some(_) => python::generate(&source)?,
         None => {
             let names = PROJECT_FILES.join(", ");
@@ -76,6 +79,7 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
         }
     };
 
+    // A Node.js project has returned above. Another project may still have a `package.json`, usually for its frontend.
     if source.has("package.json") {
         generated.notes.push(
             "package.json is not built; to add a stage for it, run `holdfast init --dockerfile`".into(),

@@ -25,11 +25,15 @@ pub(super) fn static_folder(source: &Source<'_>) -> Generated {
 }
 
 impl Site {
-    /// Writes the stage that serves this site with nginx. `origin` is put before the site's directory in the `COPY`
-    /// instruction, as in `--from=base /app/`.
+    /// Returns the Dockerfile stage that serves this site with nginx.
+    ///
+    /// `origin` is the text that precedes the site's directory in the `COPY` instruction. It is `--from=base /app/` for
+    /// a site that an earlier stage has built, and empty for files from the build context.
     pub fn stage(&self, origin: &str) -> String {
         let Self { directory, hashed, fallback } = self;
-        let hashed = match hashed {
+
+        // A file with a content hash in its name never changes, so browsers may cache it for a year.
+        let immutable_rule = match hashed {
             Some(path) => format!(r#" ~^{path} "max-age=31536000, immutable";"#),
             None => String::new(),
         };
@@ -48,7 +52,7 @@ http {{
   gzip on; gzip_vary on; gzip_proxied any; gzip_comp_level 5;
   gzip_types text/css text/plain text/xml text/javascript image/svg+xml
     application/javascript application/json application/wasm;
-  map $uri $cache_control {{ default no-cache;{hashed} }}
+  map $uri $cache_control {{ default no-cache;{immutable_rule} }}
   server {{
     listen {PORT};
     root /srv/site;

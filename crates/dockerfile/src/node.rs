@@ -21,17 +21,20 @@ enum Output {
     Server(String),
 }
 
-/// Writes a Dockerfile for a project with a `package.json`.
+/// Generates a Dockerfile for a project with a `package.json`.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let text = source.text("package.json")?;
     let json =
         serde_json::from_str(&text).map_err(|error| format!("package.json is not valid JSON: {error}"))?;
     let package = Package(json);
 
+    // `framework` is the name of a package, and `title` begins the description of the project.
+    let no_framework = ("", "a Node.js");
     let (framework, title) =
-        FRAMEWORKS.into_iter().find(|(name, _)| package.has(name)).unwrap_or(("", "a Node.js"));
+        FRAMEWORKS.into_iter().find(|(name, _)| package.has(name)).unwrap_or(no_framework);
+
     let has_build = package.script("build").is_some();
-    let output = match output(source, &package, framework)? {
+    let output = match detect_output(source, &package, framework)? {
         Some(Output::Site(_)) if !has_build => {
             return Err("package.json has no `build` script; add one that builds the site".into());
         }
@@ -54,7 +57,8 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
             "there is no lock file, so versions can change between builds; `{program} install` writes one"
         ));
     }
-    if installer.setup.contains(" npm@12") && package.0["allowScripts"].is_null() {
+    let uses_npm_12 = installer.setup.contains(" npm@12");
+    if uses_npm_12 && package.0["allowScripts"].is_null() {
         notes.push("npm 12 runs only the install scripts that `allowScripts` in package.json lists".into());
     }
     if source.has(".env.production") {
@@ -70,25 +74,31 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
         image = NODE.image(&version),
         system = system_packages(&SYSTEM_PACKAGES, |name| package.has(name)),
         setup = installer.setup,
-        rest = stages(source, &package, &installer, &output)?,
+        rest = app_instructions(source, &package, &installer, &output)?,
     );
     Ok(Generated::new(format!("{title} {kind}, built with {program} on Node.js {version}"), &stages, notes))
 }
 
-/// Decides whether a project is a static site or a server. `framework` is the package of its framework, or empty.
-/// Returns `None` if there is no way to start the project.
-fn output(source: &Source<'_>, package: &Package, framework: &str) -> Result<Option<Output>, String> {
+/// Decides whether a project is a static site or a server, and how it is served or started. Returns `None` if there is
+/// no way to start the project.
+///
+/// `framework` is the package name of the project's framework, or empty if it uses no known framework.
+fn detect_output(source: &Source<'_>, package: &Package, framework: &str) -> Result<Option<Output>, String> {
+    // The configuration file may have any of these extensions. A missing file reads as empty.
     let mut config = String::new();
     for extension in ["js", "mjs", "ts", "mts"] {
         config += &source.text(&format!("{framework}.config.{extension}"))?;
     }
 
+    // A start script makes the project a server, unless Next.js is configured to export a static site.
     let is_static_export = framework == "next" && quoted_after(&config, "output") == Some("export");
     let declared_script = start_script(source, package);
     if !is_static_export && let Some(script) = declared_script {
         return Ok(Some(Output::Server(script)));
     }
 
+    // Otherwise follow the framework's conventions. `site` takes the default output directory, and the URL prefix of
+    // the files that have a content hash in their names.
     let output = match framework {
         "next" if is_static_export => site(&config, "out", Some("/_next/static/"), MANY_PAGES)?,
         "next" => Output::Server("next start".into()),
@@ -110,9 +120,9 @@ fn output(source: &Source<'_>, package: &Package, framework: &str) -> Result<Opt
         "astro" => site(&config, "dist", Some("/_astro/"), MANY_PAGES)?,
 
         "vite" if source.has("index.html") => {
-            // Vite copies `public/assets` to the same directory as its hashed files.
-            let hashed = if source.has("public/assets") { None } else { Some("/assets/") };
-            site(&config, "dist", hashed, SINGLE_PAGE)?
+            // Vite copies `public/assets` into `/assets/` too, and those files have no hash in their names.
+            let hashed_prefix = if source.has("public/assets") { None } else { Some("/assets/") };
+            site(&config, "dist", hashed_prefix, SINGLE_PAGE)?
         }
 
         _ => match server_file(source, package) {
@@ -183,8 +193,8 @@ fn start_script(source: &Source<'_>, package: &Package) -> Option<String> {
     }
 }
 
-/// Writes the instructions that install the dependencies, build the project and start it.
-fn stages(
+/// Returns the Dockerfile instructions that install the dependencies, build the project and start it.
+fn app_instructions(
     source: &Source<'_>,
     package: &Package,
     installer: &Installer,
@@ -193,7 +203,8 @@ fn stages(
     let Installer { install_all, install_production, .. } = installer;
     let needs_source = package.install_needs_source(source)?;
 
-    // The source is copied after the installation, unless the installation reads it.
+    // Copy the source after the installation, so that the installed dependencies stay cached when the source changes.
+    // If the installation reads the source, it must be copied before.
     let copy_before =
         if needs_source { COPY_SOURCE.to_owned() } else { copy_install_inputs(source, installer) };
     let copy_after = if needs_source { "" } else { COPY_SOURCE };
@@ -217,7 +228,8 @@ fn stages(
         start(script)
     );
 
-    if needs_source || runs_development_tool(source, package, script)? {
+    let keeps_dev_dependencies = needs_source || runs_development_tool(source, package, script)?;
+    if keeps_dev_dependencies {
         return Ok(format!(
             "{copy_before}# The image keeps devDependencies, because the project's scripts use them.\n{install_all}{run}{build}"
         ));
@@ -226,6 +238,7 @@ fn stages(
         return Ok(format!("{copy_before}{install_production}{run}{copy_after}"));
     }
 
+    // Build in a separate stage that has all dependencies, and copy only its result into the final image.
     let build_and_clean =
         build_step(package, installer, copy_after) + " && rm -rf node_modules .next/cache\n";
     Ok(format!(

@@ -66,8 +66,9 @@ const LOCK_FILES: [(&str, &str); 3] =
     [("pnpm", "pnpm-lock.yaml"), ("yarn", "yarn.lock"), ("npm", "package-lock.json npm-shrinkwrap.json")];
 
 impl Installer {
-    /// Finds the package manager of a project and its version. `node` is the version of Node.js in the image.
-    pub fn detect(source: &Source<'_>, package: &Package, node: &str) -> Result<Self, String> {
+    /// Detects a project's package manager and its version, and prepares the instructions that install dependencies.
+    /// `node_version` is the version of Node.js in the image.
+    pub fn detect(source: &Source<'_>, package: &Package, node_version: &str) -> Result<Self, String> {
         let name = manager_name(source, package);
         let Some((program, lock_files)) = LOCK_FILES.into_iter().find(|(program, _)| *program == name) else {
             return Err(format!(
@@ -76,47 +77,45 @@ impl Installer {
         };
         let lock_file = source.present(lock_files).first().copied();
 
-        // A lock file that is too large to read gives no hint about the version.
+        // The lock file only hints at the version, so an unreadable one is treated as empty.
         let lock = lock_file.and_then(|name| source.text(name).ok()).unwrap_or_default();
 
-        // These are the major versions that suit the project, with the preferred one first. The last four arms are for
-        // pnpm.
-        let majors = match program {
+        // List the major versions of the package manager that suit the project, with the preferred one first.
+        let suitable_majors = match program {
             "npm" => "11 10 12",
             "yarn" if lock.contains("__metadata:\n  version: 6") => "3",
             "yarn" if lock.contains("__metadata:") || source.has(".yarnrc.yml") => "4",
             "yarn" => "1",
-            _ if lock.starts_with("lockfileVersion: '6") => "8",
-            // pnpm 11 needs Node.js 22, and no longer reads the settings of pnpm 10.
-            _ if numbers(node) < vec![22] || package.0["pnpm"].is_object() => "10",
-            _ if source.text("pnpm-workspace.yaml")?.contains("BuiltDependencies") => "10",
-            _ => "12 11 10",
+            _ => suitable_pnpm_majors(source, package, &lock, node_version)?,
         };
 
-        let tool = tool_version(source, &[program])?;
+        // A version that the project asks for takes precedence over that list.
+        let tool_file_version = tool_version(source, &[program])?;
         let pinned_version = package.pinned_manager().map(|(_, version)| version);
-        let range = pinned_version.or(tool.as_deref()).or(package.range(program)).unwrap_or("*");
-        let version = choose(range, majors).ok_or_else(|| {
+        let range = pinned_version.or(tool_file_version.as_deref()).or(package.range(program)).unwrap_or("*");
+        let version = choose(range, suitable_majors).ok_or_else(|| {
             format!("{range:?} is not a version of {program}; correct `packageManager` in package.json")
         })?;
         let major = numbers(&version)[0];
 
+        let is_open_range = range.starts_with(['*', '>']);
         let setup = match (program, major) {
-            // The npm that comes with Node.js will do, unless the project asks for a particular version.
-            ("npm", ..12) if range.starts_with(['*', '>']) => String::new(),
+            // The npm that comes with Node.js is good enough, unless the project asks for a particular version.
+            ("npm", ..12) if is_open_range => String::new(),
             ("pnpm", _) => install_globally("pnpm", &version) + PNPM_SETTINGS,
             ("yarn", 2..) => {
                 install_globally("@yarnpkg/cli-dist", &version) + "ENV YARN_NODE_LINKER=node-modules\n"
             }
             _ => install_globally(program, &version),
         };
+
         let install = match (program, major) {
             _ if lock_file.is_none() => format!("{program} install"),
             ("npm", _) => "npm ci".into(),
             ("yarn", 2..) => "yarn install --immutable".into(),
             _ => format!("{program} install --frozen-lockfile"),
         };
-        let production = match (program, major) {
+        let install_production = match (program, major) {
             ("npm", _) => format!("{install} --omit=dev"),
             ("yarn", 4..) => "yarn workspaces focus --all --production".into(),
             ("yarn", 2..) => install.clone(),
@@ -128,9 +127,29 @@ impl Installer {
             lock_file,
             setup,
             install_all: run_install(package, &install),
-            install_production: run_install(package, &production),
+            install_production: run_install(package, &install_production),
         })
     }
+}
+
+/// Returns the major versions of pnpm that suit a project, with the preferred one first. `lock` is the text of the
+/// project's lock file.
+fn suitable_pnpm_majors(
+    source: &Source<'_>,
+    package: &Package,
+    lock: &str,
+    node_version: &str,
+) -> Result<&'static str, String> {
+    if lock.starts_with("lockfileVersion: '6") {
+        return Ok("8");
+    }
+
+    // pnpm 11 needs Node.js 22, and no longer reads the settings of pnpm 10.
+    let is_node_too_old = numbers(node_version) < vec![22];
+    let needs_pnpm_10 = is_node_too_old
+        || package.0["pnpm"].is_object()
+        || source.text("pnpm-workspace.yaml")?.contains("BuiltDependencies");
+    Ok(if needs_pnpm_10 { "10" } else { "12 11 10" })
 }
 
 /// The package manager that the project declares, or else the one whose lock file it has.

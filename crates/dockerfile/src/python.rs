@@ -57,26 +57,28 @@ struct Installer {
     listed: BTreeSet<String>,
 }
 
-/// Writes a Dockerfile for a Python project.
+/// Generates a Dockerfile for a Python project.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let pyproject: Value = toml::from_str(&source.text("pyproject.toml")?)
         .map_err(|error| format!("pyproject.toml is not valid TOML: {}", error.message()))?;
     let version = PYTHON.version(source, pyproject["project"]["requires-python"].as_str())?;
-    let Installer { program, setup, mut install, add, finish, listed } = installer(source, &pyproject)?;
-    let App { framework, command, mut packages, instructions, mut notes } = app(source, &listed)?;
+    let Installer { program, setup, mut install, add: add_command, finish, listed: declared_packages } =
+        installer(source, &pyproject)?;
+    let App { framework, command, packages: mut extra_packages, instructions, mut notes } =
+        app(source, &declared_packages)?;
 
-    // The build adds what the command needs and the project does not list.
+    // Also install the packages that the app needs to run, but that the project does not declare.
     for server in ["gunicorn", "uvicorn"] {
         if command.split(' ').any(|word| word == server) {
-            packages.push(server);
+            extra_packages.push(server);
         }
     }
-    packages.retain(|name| !listed.contains(*name));
-    if !packages.is_empty() {
-        install = format!("{install}RUN {add} {}\n", packages.join(" "));
+    extra_packages.retain(|name| !declared_packages.contains(*name));
+    if !extra_packages.is_empty() {
+        install = format!("{install}RUN {add_command} {}\n", extra_packages.join(" "));
         notes.push(format!(
             "the build also installs {}; to pin versions, list them in your dependencies",
-            packages.join(", ")
+            extra_packages.join(", ")
         ));
     }
 
@@ -92,7 +94,7 @@ FROM dependencies
 ENV PORT={PORT} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
 {start}{COPY_SOURCE}{finish}",
         image = PYTHON.image(&version),
-        system = system_packages(&SYSTEM_PACKAGES, |name| listed.contains(name)),
+        system = system_packages(&SYSTEM_PACKAGES, |name| declared_packages.contains(name)),
         start = start(&command),
     );
     Ok(Generated::new(format!("a {framework} app, built with {program} on Python {version}"), &stages, notes))
@@ -180,9 +182,10 @@ fn package_name(requirement: &str) -> String {
         .collect()
 }
 
-/// Describes how a Django project runs. `listed` has the names of its declared dependencies.
-fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String> {
-    // A formatter may have put the value on the line after its name.
+/// Works out the start command, the Dockerfile instructions and the notes for a Django project.
+fn django(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Result<App, String> {
+    // `manage.py` names the settings module in `setdefault("DJANGO_SETTINGS_MODULE", "…")`. A formatter may have broken
+    // that call after the comma, so join such lines first.
     let manage = source.text("manage.py")?.replace(",\n", ",");
     let module = quoted_after(&manage, "DJANGO_SETTINGS_MODULE")
         .filter(|module| is_word(module))
@@ -193,11 +196,12 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
     let mut command = source.procfile_command.clone().unwrap_or_else(|| format!("{GUNICORN} {package}.wsgi"));
 
     // Static files are collected at the start and not in the build, because settings often need the app's secrets.
-    let needs_static_files = listed.contains("whitenoise") || settings.contains("ManifestStatic");
+    let needs_static_files = declared_packages.contains("whitenoise") || settings.contains("ManifestStatic");
     if needs_static_files && !command.contains("collectstatic") {
         command = format!("python manage.py collectstatic --noinput && {command}");
     }
 
+    // Each pair is a text to look for in the settings, and the note that the user gets if it is there.
     let hints = [
         (
             "ALLOWED_HOSTS = []",
@@ -210,8 +214,8 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
         ("backends.sqlite3", "an SQLite database is lost with each deploy unless it is in a volume"),
     ];
     let mut notes = Vec::new();
-    for (sign, note) in hints {
-        if settings.contains(sign) {
+    for (pattern, note) in hints {
+        if settings.contains(pattern) {
             notes.push(note.into());
         }
     }
@@ -219,14 +223,16 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
         notes.push("to run migrations, add `release: python manage.py migrate` to a Procfile".into());
     }
 
+    // `write_file` makes a shell command that ends with the path. A second command can therefore be appended to the
+    // path.
+    let write_settings = write_file(
+        "/opt/python/holdfast_settings.py && mkdir /opt/python/static",
+        &format!("from {module} import *\n{DJANGO_SETTINGS}"),
+    );
     let instructions = format!(
         "# These settings add what production needs to those of the project.\n{}\
          ENV PYTHONPATH=/opt/python DJANGO_SETTINGS_MODULE=holdfast_settings\n",
-        // The instruction ends with the path, so the `mkdir` after it becomes a second command.
-        write_file(
-            "/opt/python/holdfast_settings.py && mkdir /opt/python/static",
-            &format!("from {module} import *\n{DJANGO_SETTINGS}")
-        ),
+        write_settings,
     );
     Ok(App { framework: "Django", command, packages: vec!["django", "whitenoise"], instructions, notes })
 }

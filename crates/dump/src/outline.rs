@@ -219,7 +219,7 @@ impl OutlineReader {
         self.outline.completeness = Completeness::Unknown;
         self.outline.roles.extend(statement.roles().into_iter().map(str::to_owned));
 
-        let tolerance = self.note(statement, line);
+        let tolerance = self.record_statement(statement, line);
         if line == self.last_line {
             // An error names only the line, so it could be that of either statement.
             self.outline.tolerances.remove(&line);
@@ -231,17 +231,21 @@ impl OutlineReader {
         self.last_line = line;
     }
 
-    /// Records in the outline what a statement of the dump needs. Returns which errors of that statement are tolerated,
-    /// or `None` if it must succeed.
-    fn note(&mut self, statement: Statement<'_>, line: u64) -> Option<Tolerance> {
-        let connected = self.outline.database_at(line).to_owned();
-        let database = self.database(&connected);
+    /// Records a statement of the dump in the outline. Returns which of the statement's errors the import can tolerate,
+    /// or `None` if the statement must succeed.
+    fn record_statement(&mut self, statement: Statement<'_>, line: u64) -> Option<Tolerance> {
+        let database_name = self.outline.database_at(line).to_owned();
+        let database = self.database(&database_name);
 
-        if statement.subject_schema().is_some_and(|schema| database.left_out_schemas.contains(schema)) {
+        let is_in_left_out_schema =
+            statement.subject_schema().is_some_and(|schema| database.left_out_schemas.contains(schema));
+        if is_in_left_out_schema {
+            // A `COPY` needs a stand-in table even though its rows are not imported. If the `COPY` failed, psql would
+            // read the rows as SQL.
             if let Some(target) = statement.copy_target() {
-                let names = 1 + target.columns.len();
+                let table_and_column_names = 1 + target.columns.len();
                 database.stand_ins.push(target);
-                self.names += names;
+                self.names += table_and_column_names;
             }
             return Some(Tolerance::Any);
         }
@@ -260,11 +264,11 @@ impl OutlineReader {
                 Some(Tolerance::Reported)
             }
             Kind::Unsupported => Some(Tolerance::Reported),
-            // While the database has nothing of the dump, it does not matter why a `DROP` fails.
+            // Before the dump has created anything, there is nothing to drop, so any error is harmless.
             Kind::Drop if !database.has_content => Some(Tolerance::Any),
             Kind::Drop => Some(Tolerance::Undefined),
             Kind::CreateSchema => Some(Tolerance::DuplicateSchema),
-            Kind::CreateExtension { name, schema } => self.note_extension(&connected, name, schema),
+            Kind::CreateExtension { name, schema } => self.note_extension(&database_name, name, schema),
             Kind::Content => {
                 database.has_content = true;
                 None

@@ -114,10 +114,11 @@ impl Target {
 }
 
 impl Plan {
-    /// Plans the transfer of a loaded database.
+    /// Plans how a database that was loaded from a dump is transferred to `target`. `inventory` lists the objects in
+    /// the loaded database.
     ///
     /// # Errors
-    /// The dump needs something that the app may not have.
+    /// Fails if the dump is empty, or needs an extension or a role that cannot be created in the target.
     pub fn new(source: Source<'_>, inventory: Inventory, target: &Target) -> Result<Self, Refusal> {
         let mut plan = Self {
             declared_extensions: source.outline.declared_extensions.clone(),
@@ -126,12 +127,14 @@ impl Plan {
             ..Self::default()
         };
 
+        // Only one database of the dump is imported. The others are reported as left out.
         for name in source.outline.choices() {
             if name != source.name {
                 plan.left_out.push(LeftOut::Database(name));
             }
         }
 
+        // Schemas that belong to a hosting platform, or to pg_cron, are not part of the app's data.
         let mut left_out_schemas = source.database.left_out_schemas.clone();
         left_out_schemas.extend(platforms::SCHEMAS);
         if plan.declared_extensions.iter().any(|name| name == platforms::CRON) {
@@ -158,8 +161,11 @@ impl Plan {
             return Err(Refusal::NoContent);
         }
 
+        // A row security policy can be restored only if the role that it names exists in the target.
         for policy in inventory.policy_roles {
-            if !left_out_schemas.contains(policy.schema.as_str()) && !target.roles.contains(&policy.role) {
+            let is_imported = !left_out_schemas.contains(policy.schema.as_str());
+            let is_role_missing = !target.roles.contains(&policy.role);
+            if is_imported && is_role_missing {
                 plan.add_role(policy.role)?;
             }
         }
@@ -168,29 +174,33 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Plans the creation of the dump's extensions in the target, and leaves out those that belong to a hosting
-    /// platform.
+    /// Adds the dump's `extensions` to the plan, so that they are created in `target`. Extensions that belong to a
+    /// hosting platform are left out.
     fn add_extensions(
         &mut self,
         source: Source<'_>,
         extensions: Vec<LoadedExtension>,
         target: &Target,
     ) -> Result<(), Refusal> {
+        // The superuser creates the extensions that the manifest declares, and those that they require.
         let declared = &source.outline.declared_extensions;
-        let wanted = target.with_requirements(declared);
+        let declared_with_requirements = target.with_requirements(declared);
 
-        // The names come from the outline too, which has the extensions that the temporary server could not create.
+        // Report the platform extensions that are left out. `extensions` has only those that could be loaded, so also
+        // check the names that were read from the dump's text.
         let mut names: BTreeSet<&String> = source.database.extensions.iter().collect();
         names.extend(extensions.iter().map(|extension| &extension.name));
         for name in names {
-            if platforms::schemas_left_out_with(name, declared).is_some() && !declared.contains(name) {
+            let is_left_out = platforms::schemas_left_out_with(name, declared).is_some();
+            if is_left_out && !declared.contains(name) {
                 self.left_out.push(LeftOut::Extension(name.clone()));
             }
         }
 
         for extension in extensions {
             let LoadedExtension { name, schema, schema_oid, tables } = extension;
-            if platforms::schemas_left_out_with(&name, declared).is_some() {
+            let is_left_out = platforms::schemas_left_out_with(&name, declared).is_some();
+            if is_left_out {
                 for table in tables {
                     self.exclude_rows(table);
                 }
@@ -199,7 +209,7 @@ impl Plan {
 
             let creator = match target.extensions.get(&name) {
                 None => return Err(Refusal::MissingExtension(name)),
-                Some(_) if wanted.contains(name.as_str()) => Creator::Superuser,
+                Some(_) if declared_with_requirements.contains(name.as_str()) => Creator::Superuser,
                 Some(available) if available.is_trusted => Creator::Importer,
                 Some(_) => return Err(Refusal::UndeclaredExtension(name)),
             };
@@ -208,6 +218,7 @@ impl Plan {
                 return Err(Refusal::UnusualName(schema));
             }
 
+            // Only a few known extensions may have rows restored into their own tables.
             if !platforms::EXTENSIONS_WITH_ROWS.contains(&name.as_str()) {
                 for table in tables {
                     if table.rows > 0 {

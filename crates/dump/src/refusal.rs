@@ -50,38 +50,46 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Says what the user can do about the refusal.
+    /// Returns advice on how the user can make the import succeed.
     pub fn hint(&self) -> String {
         match self {
-Self::UnsupportedFormat(_) => "unpack it, or convert it to UTF-8, and import the result".to_owned(),
-Self::Empty | Self::ZeroByte { .. } | Self::OpenCopy | Self::OpenTransaction | Self::MissingTrailer => {
-"make the dump again, and check that pg_dump and the download succeed".to_owned()
-}
-Self::OpenStatement => "make the dump again; if you wrote it by hand, end it with a semicolon".to_owned(),
-Self::NoContent => {
-"import the dump of the database itself; pg_dumpall --globals-only writes only roles".to_owned()
-}
+            Self::UnsupportedFormat(_) => "unpack it, or convert it to UTF-8, and import the result".to_owned(),
+            Self::Empty
+            | Self::ZeroByte { .. }
+            | Self::OpenCopy
+            | Self::OpenTransaction
+            | Self::MissingTrailer => {
+                "make the dump again, and check that pg_dump and the download succeed".to_owned()
+            }
+            Self::OpenStatement => {
+                "make the dump again; if you wrote it by hand, end it with a semicolon".to_owned()
+            }
+            Self::NoContent => {
+                "import the dump of the database itself; pg_dumpall --globals-only writes only roles".to_owned()
+            }
 
-Self::TooManyNames(_) | Self::NoSuchDatabase(_) | Self::EarlierDatabase { .. } => {
-"dump one database, with pg_dump".to_owned()
-}
-Self::Statement { .. } | Self::Load(_) | Self::RowsDiffer { .. } | Self::UnreadableAnswer => {
+            Self::TooManyNames(_) | Self::NoSuchDatabase(_) | Self::EarlierDatabase { .. } => {
+                "dump one database, with pg_dump".to_owned()
+            }
+            Self::Statement { .. } | Self::Load(_) | Self::RowsDiffer { .. } | Self::UnreadableAnswer => {
                 "correct that in the original database, or leave it out with the options of pg_dump, and dump again. An \
                  import replaces the whole database, so pipe a dump that has only data into `holdfast db shell` instead"
-.to_owned()
-}
+                    .to_owned()
+            }
 
-Self::MissingExtension(name) => format!(
-"in holdfast.toml, give the database an image that has it and extensions = [\"{name}\"], and deploy"
-),
-Self::UndeclaredExtension(name) => {
-format!("in holdfast.toml, add \"{name}\" to the extensions of the database, and deploy")
-}
-Self::ExtensionRows { table, .. } => {
-format!("dump again with --exclude-table-data={table}, and add those rows as the superuser")
-}
-Self::UnusualName(_) => "rename it to letters, digits and underscores, and dump again".to_owned(),
-Self::TooManyRoles(_) => "dump again with --no-policies, and create the policies afterwards".to_owned(),
-}
+            Self::MissingExtension(name) => format!(
+                "in holdfast.toml, give the database an image that has it and extensions = [\"{name}\"], and deploy"
+            ),
+            Self::UndeclaredExtension(name) => {
+                format!("in holdfast.toml, add \"{name}\" to the extensions of the database, and deploy")
+            }
+            Self::ExtensionRows { table, .. } => {
+                format!("dump again with --exclude-table-data={table}, and add those rows as the superuser")
+            }
+            Self::UnusualName(_) => "rename it to letters, digits and underscores, and dump again".to_owned(),
+            Self::TooManyRoles(_) => {
+                "dump again with --no-policies, and create the policies afterwards".to_owned()
+            }
+        }
     }
 }

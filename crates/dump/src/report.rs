@@ -74,7 +74,7 @@ impl fmt::Display for LeftOut {
 }
 
 impl Report {
-    /// The lines that end an import.
+    /// Returns the summary that is printed at the end of an import, line by line.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = table_lines(&self.tables);
 

@@ -120,7 +120,8 @@ impl Plan {
         sql
     }
 
-    /// Returns the SQL that creates the extensions in the empty database. That SQL runs as [`Session::Staged`].
+    /// Returns the SQL that creates the extensions in the staging database, before the dump is restored into it. The
+    /// SQL must be run as [`Session::Staged`].
     pub fn create_extensions(&self) -> String {
         let mut sql = String::new();
         for extension in &self.extensions {
@@ -129,10 +130,11 @@ impl Plan {
             if extension.schema != "pg_catalog" {
                 sql += &format!("create schema if not exists {schema} authorization app_import;\n");
             }
-            if let Some(schema) = platforms::second_schema(&extension.name) {
-                sql += &format!("create schema if not exists {schema} authorization app_import;\n");
+            if let Some(extra_schema) = platforms::second_schema(&extension.name) {
+                sql += &format!("create schema if not exists {extra_schema} authorization app_import;\n");
             }
-            // The role `none` is the session's own user, which is the superuser.
+
+            // `set role none` selects the session's own user, which is the superuser.
             let role = match extension.creator {
                 Creator::Superuser => "none",
                 Creator::Importer => "app_import",
@@ -142,8 +144,8 @@ impl Plan {
             );
         }
 
-        // pg_cron is skipped. It can exist only in the database named `app`, so it is created once this database has
-        // replaced that one.
+        // Also create the extensions that the manifest declares. The exception is pg_cron, which can exist only in the
+        // database named `app`. It is created later, when the staging database has been renamed to `app`.
         sql += "set search_path = public;\n";
         for name in &self.declared_extensions {
             if name != platforms::CRON {
@@ -151,7 +153,8 @@ impl Plan {
             }
         }
 
-        // The importer must be able to restore the rows and sequences that some extensions keep in their own tables.
+        // Some extensions keep data in their own tables and sequences, which `extconfig` lists. Grant the importer the
+        // right to restore that data. `\gexec` makes psql run each generated `grant`.
         sql + &format!(
             "reset search_path;
 select format('grant %s on %s to app_import', case relkind when 'S' then 'update' else 'insert' end, pg_class.oid::regclass)

@@ -46,8 +46,11 @@ pub(crate) struct CopyTarget {
 }
 
 impl<'a> Statement<'a> {
+    /// Classifies the statement by its first words.
     pub(crate) fn kind(self) -> Kind<'a> {
+        // `CREATE USER MAPPING` begins like `CREATE USER`, but is not about a role.
         let is_user_mapping = self.word(2) == "mapping";
+
         match (self.word(0), self.word(1)) {
             ("grant" | "revoke", _) | ("alter", "default") | ("set", "default_tablespace") => {
                 Kind::Privileges
@@ -58,14 +61,17 @@ impl<'a> Statement<'a> {
             ("comment", "on") if SERVER_OBJECTS.contains(&self.word(2)) => Kind::Privileges,
             ("comment", "on") if matches!(self.word(2), "extension" | "database") => Kind::ServerComment,
             ("alter", _) if self.sets_owner() => Kind::Privileges,
+
             ("alter", "database") if self.word(3) == "set" => Kind::DatabaseSetting(self.object_name()),
             ("create" | "alter" | "drop", "database") => Kind::Database(self.object_name()),
             ("create" | "alter", "publication" | "subscription") | ("security", "label") => Kind::Unsupported,
+
+            // `pg_dump --clean` drops one object in each statement. It removes large objects with `lo_unlink`.
             ("drop", _) if !self.has_list() => Kind::Drop,
-            ("alter", _) if self.outer_tokens().any(|token| token.is_word("drop")) && !self.has_list() => {
-                Kind::Drop
-            }
+            ("alter", _) if self.has_outer_word("drop") && !self.has_list() => Kind::Drop,
             ("select", _) if self.0.iter().any(|token| token.is_word("lo_unlink")) => Kind::Drop,
+
+            // A `CREATE SCHEMA` that contains further `CREATE`s counts as content below.
             ("create", "schema") if !self.0[2..].iter().any(|token| token.is_word("create")) => {
                 Kind::CreateSchema
             }
@@ -73,7 +79,7 @@ impl<'a> Statement<'a> {
                 Kind::CreateExtension { name: self.object_name(), schema: self.name_after("schema") }
             }
             ("create" | "copy" | "insert" | "do", _) => Kind::Content,
-            ("select", _) if self.outer_tokens().any(|token| token.is_word("into")) => Kind::Content,
+            ("select", _) if self.has_outer_word("into") => Kind::Content,
             _ => Kind::Other,
         }
     }
@@ -175,6 +181,11 @@ impl<'a> Statement<'a> {
     /// Whether it has several objects or actions. If one of them fails, the others are not done either.
     fn has_list(self) -> bool {
         self.outer_tokens().any(|token| *token == Token::Symbol(b','))
+    }
+
+    /// Returns whether `word` appears outside of all parentheses.
+    fn has_outer_word(self, word: &str) -> bool {
+        self.outer_tokens().any(|token| token.is_word(word))
     }
 
     /// The tokens that are outside of all parentheses.

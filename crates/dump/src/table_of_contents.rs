@@ -50,36 +50,42 @@ impl<'a> Entry<'a> {
 }
 
 impl Plan {
-    /// Chooses from the output of `pg_restore --list`.
+    /// Chooses which entries of an archive are restored. `table_of_contents` is the output of `pg_restore --list`.
     ///
     /// # Errors
-    /// That output has another form.
+    /// Fails if a line of that output cannot be parsed.
     pub fn select(&self, table_of_contents: &str) -> Result<Selection, Refusal> {
         let mut selection = Selection::default();
         for line in table_of_contents.lines() {
-            if line.starts_with(';') {
+            let is_comment = line.starts_with(';');
+            if is_comment {
                 continue;
             }
             let entry = Entry::parse(line).ok_or(Refusal::UnreadableAnswer)?;
 
+            // Extensions and their schemas are created before the restore.
             if self.has_created_schema(&entry) || entry.is_about("EXTENSION") {
                 continue;
             }
 
-            let line = format!("{};\n", entry.id);
-            match LEFT_OUT_KINDS.into_iter().find(|kind| entry.is_about(kind)) {
-                None if entry.description.starts_with("MATERIALIZED VIEW DATA ") => {
-                    selection.view_rows += &line
+            if let Some(kind) = LEFT_OUT_KINDS.into_iter().find(|kind| entry.is_about(kind)) {
+                // Only the object itself is reported, and not the entries for its parts or its comment.
+                if let Some(name) = entry.name_as(kind) {
+                    selection
+                        .left_out
+                        .push(LeftOut::Object { kind: kind.to_lowercase(), name: name.to_owned() });
                 }
-                None if entry.description.starts_with("ROW SECURITY ") => selection.row_security += &line,
-                None => selection.objects += &line,
-                Some(kind) => {
-                    if let Some(name) = entry.name_as(kind) {
-                        selection
-                            .left_out
-                            .push(LeftOut::Object { kind: kind.to_lowercase(), name: name.to_owned() });
-                    }
-                }
+                continue;
+            }
+
+            // Each of these lists is in the format of `pg_restore --use-list`, which needs only the entry's id.
+            let list_line = format!("{};\n", entry.id);
+            if entry.description.starts_with("MATERIALIZED VIEW DATA ") {
+                selection.view_rows += &list_line;
+            } else if entry.description.starts_with("ROW SECURITY ") {
+                selection.row_security += &list_line;
+            } else {
+                selection.objects += &list_line;
             }
         }
         Ok(selection)

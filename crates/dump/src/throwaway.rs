@@ -102,7 +102,8 @@ create subscription {LOADER} connection '' publication unused with (connect = fa
         )
     }
 
-    /// The SQL that creates what the dump expects in its database.
+    /// Returns the SQL that prepares the temporary database for the dump. It creates the schemas, extensions and tables
+    /// that the dump uses but does not create itself.
     pub fn prepare_database(&self) -> String {
         let mut statements = vec!["set search_path = public;".to_owned()];
 
@@ -112,13 +113,16 @@ create subscription {LOADER} connection '' publication unused with (connect = fa
             }
         }
 
-        // A dump of single tables or schemas does not create the extensions that they use.
+        // A dump of selected tables or schemas has no `CREATE EXTENSION`, so create the manifest's extensions here.
         for extension in &self.outline.declared_extensions {
-            if !self.database.extensions.contains(extension) && extension != platforms::CRON {
+            let is_created_by_dump = self.database.extensions.contains(extension);
+            if !is_created_by_dump && extension != platforms::CRON {
                 statements.push(format!("create extension if not exists {} cascade;", identifier(extension)));
             }
         }
 
+        // The dump may copy rows into tables that are not imported. Give each such `COPY` a stand-in table, because
+        // psql would otherwise read the rows as SQL.
         for target in &self.database.stand_ins {
             let schema = identifier(&target.schema);
             let columns: Vec<String> = target.columns.iter().map(|name| identifier(name) + " text").collect();

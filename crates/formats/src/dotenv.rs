@@ -181,7 +181,7 @@ fn assignment<'a>(
         _ => None,
     };
     if quote.is_some() {
-        let (text, rest) = word(value)?;
+        let (text, rest) = parse_quoted_value(value)?;
         return Ok((Variable { name, text, quote, line }, rest));
     }
 
@@ -199,10 +199,11 @@ pub fn left_out(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| line.strip_prefix("# ")?.strip_suffix(LEFT_OUT))
 }
 
-/// Parses a quoted value as a shell does. Returns the value, and the text after the line on which it ends.
+/// Parses the quoted value at the start of `text` by the rules of a shell. Returns the value, and the lines that follow
+/// it.
 ///
-/// Unlike a shell, and like all other parsers, this reads `\n` in double quotes as a line end.
-fn word(text: &str) -> Result<(String, &str), &'static str> {
+/// Unlike in a shell, `\n` inside double quotes means a newline. Other `.env` parsers read it the same way.
+fn parse_quoted_value(text: &str) -> Result<(String, &str), &'static str> {
     let mut value = String::new();
     let mut quote = None;
     let mut after_word = "";
@@ -212,10 +213,12 @@ fn word(text: &str) -> Result<(String, &str), &'static str> {
         match (quote, letter) {
             (None, '\'' | '"') => quote = Some(letter),
             (Some(open), letter) if open == letter => quote = None,
+            // Unquoted whitespace ends the value.
             (None, ' ' | '\t' | '\n' | '\r') => {
                 after_word = &text[index..];
                 break;
             }
+            // A backslash escapes the next character, except inside single quotes.
             (None | Some('"'), '\\') => match letters.next() {
                 Some((_, escaped)) if quote.is_none() => value.push(escaped),
                 Some((_, escaped)) => push_escaped_in_quotes(&mut value, escaped),
@@ -228,6 +231,7 @@ fn word(text: &str) -> Result<(String, &str), &'static str> {
         return Err("unclosed quote");
     }
 
+    // Only a comment may follow the value on its last line.
     let (rest_of_line, next_lines) = after_word.split_once('\n').unwrap_or((after_word, ""));
     let trailing = rest_of_line.trim();
     if !trailing.is_empty() && !trailing.starts_with('#') {

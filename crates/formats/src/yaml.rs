@@ -24,7 +24,7 @@ pub(crate) fn read(text: &str) -> Result<Read, Fault> {
     let mut builder = Builder::default();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| fault(*error.marker(), error.info()))?;
-        builder.take(event, span.start).map_err(|what| fault(span.start, what))?;
+        builder.add_event(event, span.start).map_err(|what| fault(span.start, what))?;
     }
     match builder.root {
         Some(Json::Object(fields)) => Ok(Read { fields, respelled: builder.respelled }),
@@ -67,33 +67,35 @@ enum Key {
 
 impl Builder {
     /// Adds one event of the YAML parser to the document.
-    fn take(&mut self, event: Event<'_>, at: Marker) -> Result<(), String> {
+    fn add_event(&mut self, event: Event<'_>, at: Marker) -> Result<(), String> {
         match event {
             Event::DocumentStart { .. } if self.root.is_some() => {
                 return Err("there is more than one document".into());
             }
             Event::Scalar { value, style, anchor_id, tag, .. } => {
-                let is_plain = matches!(style, ScalarStyle::Plain { .. });
-                if let Some(key) = self.wanted_key() {
-                    let is_merge = is_plain && value == "<<";
-                    *key = Some(if is_merge { Key::Merge } else { Key::Name(value.into_owned()) });
+                let is_unquoted = matches!(style, ScalarStyle::Plain { .. });
+
+                // If the enclosing mapping expects a key, this scalar is that key.
+                if let Some(key_slot) = self.wanted_key() {
+                    let is_merge = is_unquoted && value == "<<";
+                    *key_slot = Some(if is_merge { Key::Merge } else { Key::Name(value.into_owned()) });
                     return self.check_key();
                 }
 
                 // A tag says whether the scalar is text. Without a tag, a quoted scalar is text.
                 let is_text = match core_tag(tag.as_deref())? {
                     Some(name) => name == "str",
-                    None => !is_plain,
+                    None => !is_unquoted,
                 };
                 let value = if is_text { value.into_owned().into() } else { self.plain(&value, at) };
                 self.put(value, anchor_id)?;
             }
             Event::SequenceStart { anchor_id, tag, .. } => {
-                core_tag(tag.as_deref())?;
+                check_tag(tag.as_deref())?;
                 self.begin(anchor_id, Inner::List(Vec::new()))?;
             }
             Event::MappingStart { anchor_id, tag, .. } => {
-                core_tag(tag.as_deref())?;
+                check_tag(tag.as_deref())?;
                 let mapping = Inner::Mapping { fields: Fields::new(), key: None, merged: Vec::new() };
                 self.begin(anchor_id, mapping)?;
             }
@@ -224,6 +226,11 @@ fn core_tag(tag: Option<&Tag>) -> Result<Option<&str>, String> {
     }
 }
 
+/// Refuses a tag that is not of the core schema.
+fn check_tag(tag: Option<&Tag>) -> Result<(), String> {
+    core_tag(tag).map(|_name| ())
+}
+
 /// The approximate size of a value in bytes.
 fn weight(value: &Json) -> usize {
     16 + match value {
@@ -252,12 +259,13 @@ fn mapping(out: &mut String, fields: &Fields, indent: usize) {
         } else {
             write!(out, "{:indent$}{name}:", "")
         };
-        node(out, value, indent + 2);
+        write_value(out, value, indent + 2);
     }
 }
 
-/// Writes a value after a colon or a dash, with its line end.
-fn node(out: &mut String, value: &Json, indent: usize) {
+/// Appends `value` as YAML to `out`, followed by a newline. `out` must end with the colon of a key or the dash of a
+/// list item. Nested lines are indented by `indent` spaces.
+fn write_value(out: &mut String, value: &Json, indent: usize) {
     match value {
         Json::Object(fields) if !fields.is_empty() => {
             out.push('\n');
@@ -267,10 +275,11 @@ fn node(out: &mut String, value: &Json, indent: usize) {
             out.push('\n');
             for item in items {
                 let _infallible = write!(out, "{:indent$}-", "");
-                node(out, item, indent + 2);
+                write_value(out, item, indent + 2);
             }
         }
         Json::String(value) if is_block(value) => {
+            // In a block scalar, `|-` means no final newline, `|` means exactly one, and `|+` keeps all of them.
             let chomp = match value.strip_suffix('\n') {
                 None => "-",
                 Some(rest) if rest.ends_with('\n') => "+",
@@ -284,7 +293,7 @@ fn node(out: &mut String, value: &Json, indent: usize) {
         }
         Json::String(value) => out.extend([" ", &text(value), "\n"]),
         Json::Number(value) => out.extend([" ", &spelled(value), "\n"]),
-        // As in JSON: `true`, `[]`.
+        // Booleans, null and empty collections are written as in JSON.
         value => out.extend([" ", &value.to_string(), "\n"]),
     }
 }

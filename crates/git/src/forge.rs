@@ -284,14 +284,22 @@ impl ForgeClient<'_> {
         parse(&bytes).map(Some)
     }
 
-    /// Posts `body`, or sends a GET if there is none. Returns the response's content, or none if a GET finds nothing.
+    /// Calls the forge's API at `path`, and returns the body of the response. The request is a POST if `body` is given,
+    /// and a GET otherwise. Returns `None` if a GET is answered with 404.
     async fn call(&self, path: &str, body: Option<Value>) -> Result<Option<Vec<u8>>, ForgeError> {
         let url = format!("{}{path}", self.forge.api).parse().map_err(|_| ForgeError::InvalidUrl)?;
         let method = if body.is_some() { Method::POST } else { Method::GET };
-        let login = self.token.reveal();
-        let token = login.split_once(':').map_or(login, |(_user, token)| token);
 
-        let mut request = self.egress.request(method, url, None).await.map_err(ForgeError::Egress)?;
+        // The stored credential is either a token or `user:token`. The API needs only the token.
+        let credential = self.token.reveal();
+        let token = match credential.split_once(':') {
+            Some((_user, token)) => token,
+            None => credential,
+        };
+
+        let redirected_by = None;
+        let mut request =
+            self.egress.request(method, url, redirected_by).await.map_err(ForgeError::Egress)?;
         request = request.bearer_auth(token).timeout(CALL_TIMEOUT);
         if let Some(body) = &body {
             request = request.json(body);
@@ -301,6 +309,7 @@ impl ForgeClient<'_> {
         match response.status().as_u16() {
             200..300 => {}
             404 if body.is_none() => return Ok(None),
+            // Forges also answer 404 when the token has no access to the repository.
             401 | 403 | 404 => return Err(ForgeError::Denied(response.status())),
             _ => return Err(ForgeError::Status(response.status())),
         }

@@ -259,41 +259,49 @@ impl Remote {
         self.run(command, None).await
     }
 
-    /// Checks out a commit with its submodules and LFS files into an empty folder that [`crate::NOBODY`] owns. Returns
-    /// the commit, and a digest of the files in the connection's paths. The caller bounds time, memory and space.
+    /// Checks out a commit into `folder`, together with its submodules and LFS files. Returns the commit, and a digest
+    /// of the files under `checkout.source.paths`.
+    ///
+    /// `folder` must be empty and owned by the user [`crate::NOBODY`]. The caller must limit time, memory and disk
+    /// space.
     ///
     /// # Errors
-    /// Git has failed.
+    /// Fails if Git fails, or prints something unexpected.
     pub async fn fetch(&self, checkout: &Checkout, folder: &Path) -> Result<(Commit, Digest), GitError> {
         let origin = self.url.web_origin();
-        let listed = self.listed_repositories(checkout);
+
+        // Only these repositories get the credentials. `None` means all repositories on the host.
+        let allowed_repositories = self.listed_repositories(checkout);
 
         let mut settings = self.settings();
-        settings.push(("credential.useHttpPath".to_owned(), listed.is_some().to_string()));
+        settings.push(("credential.useHttpPath".to_owned(), allowed_repositories.is_some().to_string()));
+        // Without an SSH key, submodules with SSH URLs on the same host are fetched over HTTP instead.
         if !self.url.is_ssh() {
             settings.push((format!("url.{origin}/.insteadOf"), format!("git@{}:", self.url.host())));
         }
 
+        // `FETCH` is a shell script. It gets its helper scripts and its settings in environment variables.
         let mut command = self.command(FETCH, &settings);
-        let format = if checkout.commit.len() == 64 { "sha256" } else { "sha1" };
+        let object_format = if checkout.commit.len() == 64 { "sha256" } else { "sha1" };
         command
-            .args([&checkout.commit, format])
+            .args([&checkout.commit, object_format])
             .args(&checkout.source.paths)
             .env("SSH_FOR_LISTED", SSH_FOR_LISTED)
             .env("UNLISTED", UNLISTED)
             .env("PULL_LFS", PULL_LFS)
             .env("WEB_ORIGIN", &origin)
-            .env("LISTED", listed.as_deref().unwrap_or_default().join("\n"))
-            .env("REQUESTS", ssh_requests(&listed.unwrap_or_default()))
+            .env("LISTED", allowed_repositories.as_deref().unwrap_or_default().join("\n"))
+            .env("REQUESTS", ssh_requests(&allowed_repositories.unwrap_or_default()))
             .env("TMPDIR", folder.join(".git"));
         let output = self.run(command, Some(folder)).await?;
 
+        // The script prints the author, the subject and the output of `sha256sum`, which is the hash followed by `  -`.
         let lines: Vec<&str> = output.lines().map(str::trim).collect();
         let [.., author, subject, hash] = lines[..] else { return Err(GitError::UnexpectedOutput) };
-        let files = format!("sha256:{}", hash.trim_end_matches([' ', '-']))
+        let files_digest = format!("sha256:{}", hash.trim_end_matches([' ', '-']))
             .parse()
             .map_err(|_| GitError::UnexpectedOutput)?;
-        Ok((Commit::new(&checkout.commit, author, subject), files))
+        Ok((Commit::new(&checkout.commit, author, subject), files_digest))
     }
 
     /// The repositories on this host that get the credentials in a fetch, each with and without `.git`, as in `team/app`. None

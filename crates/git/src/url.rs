@@ -16,40 +16,45 @@ pub struct RepositoryUrl {
 impl std::str::FromStr for RepositoryUrl {
     type Err = &'static str;
 
+    /// Parses the URL of a Git repository. It may use HTTP, HTTPS or SSH, and must not contain a password.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const FORMS: &str =
+        const EXPECTED_FORMS: &str =
             "it must look like https://git.example.com/team/app.git or git@git.example.com:team/app.git";
+
         let text = text.trim().trim_end_matches('/');
-        let is_plain =
+        let has_only_safe_characters =
             text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~/:@+%[]".contains(&byte));
-        if !is_plain || text.len() > URL_BYTES_MAX {
-            return Err(FORMS);
+        if !has_only_safe_characters || text.len() > URL_BYTES_MAX {
+            return Err(EXPECTED_FORMS);
         }
 
-        // The form `git@host:path` is no URL, so it is checked as one with `ssh://`.
+        // The scp-like form `git@host:path` is not a valid URL, so convert it to `ssh://git@host/path` for parsing.
         let as_url = match text.split_once(':') {
             Some((login, path)) if login.contains('@') => {
                 format!("ssh://{login}/{}", path.trim_start_matches('/'))
             }
             _ => text.to_owned(),
         };
-        let parsed = Url::parse(&as_url).map_err(|_| FORMS)?;
-        let has_repository_path = parsed.path().len() >= 2;
-        if !parsed.host_str().is_some_and(is_word) || !has_repository_path {
-            return Err(FORMS);
+        let parsed = Url::parse(&as_url).map_err(|_| EXPECTED_FORMS)?;
+        let has_valid_host = parsed.host_str().is_some_and(is_word);
+        let has_repository_path = parsed.path().len() > "/".len();
+        if !has_valid_host || !has_repository_path {
+            return Err(EXPECTED_FORMS);
         }
 
-        let text = match (parsed.scheme(), parsed.username(), parsed.password()) {
-            ("ssh", user, None) if is_word(user) && text.matches('@').count() == 1 => text.to_owned(),
+        // An SSH address is stored as it was written, and an HTTP URL is normalized.
+        let has_one_at_sign = text.matches('@').count() == 1;
+        let stored_text = match (parsed.scheme(), parsed.username(), parsed.password()) {
+            ("ssh", user, None) if is_word(user) && has_one_at_sign => text.to_owned(),
             ("http" | "https", "", None) => parsed.to_string(),
             ("http" | "https", ..) => {
                 return Err(
                     "it has a user name or a password; leave them out, and give a token with --with-token",
                 );
             }
-            _ => return Err(FORMS),
+            _ => return Err(EXPECTED_FORMS),
         };
-        Ok(Self { text, parsed })
+        Ok(Self { text: stored_text, parsed })
     }
 }
 

@@ -60,7 +60,8 @@ pub fn stop_with_parent(command: &mut Command) {
     }
 }
 
-/// Waits for SIGINT or SIGTERM, then reports the pending failure and exits. Drops `ready` once it listens.
+/// Waits for SIGINT or SIGTERM, then prints the failure that the running command has registered for this case, and
+/// exits the process. `ready` is dropped as soon as the signal handlers are installed.
 fn handle(ready: SyncSender<()>) {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
     runtime.block_on(async {
@@ -73,6 +74,8 @@ fn handle(ready: SyncSender<()>) {
             _ = terminate.recv() => {}
         }
     });
+
+    // The running command may have chosen to handle the signal itself.
     if IS_LEFT_TO_CALLER.load(Ordering::Relaxed) {
         return;
     }
@@ -81,9 +84,10 @@ fn handle(ready: SyncSender<()>) {
     let pending = pending_failure();
     let Some((failure, form)) = pending.as_ref() else { std::process::exit(INTERRUPTED) };
 
-    // A redraw of the progress would erase the message.
+    // Lock stderr, so that a redraw of the progress display cannot erase the message.
     let _stderr = std::io::stderr().lock();
-    // Ends the line of a prompt or of the progress.
+
+    // The cursor may be behind a prompt or a progress line, so start a new line.
     if form.is_text() {
         crate::output::note("");
     }

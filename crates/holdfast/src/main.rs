@@ -38,33 +38,47 @@ use std::{env::args_os, process::ExitCode};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // If a shell has started this program for tab completion, this prints the candidates and exits.
     commands::completion::answer_shell(cli::with_help);
-    let form = if args_os().any(|arg| arg == "--json") { Form::Json } else { Form::Text };
-    let typed: Vec<_> = args_os().collect();
-    let line = global_flags::check(&typed).map(|()| typed);
-    #[cfg(feature = "roles")]
-    let line =
-        line.and_then(|line| roles::config_file::extend(<cli::Cli as clap::CommandFactory>::command, line));
-    let line = match line {
-        Ok(line) => line,
-        Err(failure) => return failure.report(form),
+
+    // Errors in the arguments must respect `--json` too, so look for that flag before parsing.
+    let error_form = if args_os().any(|arg| arg == "--json") { Form::Json } else { Form::Text };
+    let arguments = match arguments() {
+        Ok(arguments) => arguments,
+        Err(failure) => return failure.report(error_form),
     };
-    let (mut cli, matches) = match hide_passwords::parse(&line, cli::parse) {
+    let (mut cli, matches) = match hide_passwords::parse(&arguments, cli::parse) {
         Ok(parsed) => parsed,
         #[cfg(not(feature = "roles"))]
         Err(error) if let Some(failure) = commands::without_roles::absent(&error) => {
-            return failure.report(form);
+            return failure.report(error_form);
         }
-        Err(error) if form.is_text() || !error.use_stderr() => error.exit(),
+        // Clap returns `--help` and `--version` as errors that go to stdout. Those are never printed as JSON.
+        Err(error) if error_form.is_text() || !error.use_stderr() => error.exit(),
         Err(error) => return Failure::usage_of(&error).report(Form::Json),
     };
+
     cli.global.note_typed(&matches);
     let form = cli.global.form();
     output::set_detail(output::Detail { verbose: cli.global.verbose, wide: cli.global.wide });
+
     let outcome = match cli.command {
         #[cfg(feature = "roles")]
         Command::Role(role) => roles::run(*role, cli.global, &matches),
         Command::Daily(command) => commands::run(command, cli.global, cli::with_help),
     };
-    outcome.map_or_else(|failure| failure.report(form), |()| ExitCode::SUCCESS)
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(form),
+    }
+}
+
+/// Returns the program's arguments. For a role, the options from its configuration file are added.
+fn arguments() -> Result<Vec<std::ffi::OsString>, Failure> {
+    let arguments: Vec<_> = args_os().collect();
+    global_flags::check(&arguments)?;
+
+    #[cfg(feature = "roles")]
+    let arguments = roles::config_file::extend(<cli::Cli as clap::CommandFactory>::command, arguments)?;
+    Ok(arguments)
 }

@@ -18,7 +18,8 @@ const DATABASES_MAX: usize = 8;
 /// The last checkpoint of a busy database can take this long.
 const STOP_GRACE: &str = "60s";
 
-/// Replaces each table in `[databases]` by a process, a volume, two generated secrets, and a variable for its clients.
+/// Expands each table in `[databases]` into a process, a volume and two generated secrets. The database's clients get
+/// an environment variable with its URL.
 pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
     let Some(section) = take(root, "databases") else { return };
     let Some(databases) = section.get_ref().as_table().filter(|databases| has_valid_shape(databases)) else {
@@ -36,11 +37,14 @@ pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
                 continue;
             }
         };
-        if get(root, "processes").and_then(|processes| get(processes, name.as_str())).is_some() {
+        let is_process_name =
+            get(root, "processes").and_then(|processes| get(processes, name.as_str())).is_some();
+        if is_process_name {
             report.at(&at, format!("a process is named {name} too; choose another name"));
             continue;
         }
 
+        // The name of the variable must be a string that no earlier database uses.
         let variable = take(&mut database, "variable").unwrap_or_else(|| text(&at, "DATABASE_URL"));
         if let Some(variable_name) = variable.get_ref().as_str()
             && used_variables.insert(variable_name.to_owned())
@@ -53,7 +57,7 @@ pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
 
         generate_login(root, &name, &at);
 
-        // The volume takes its keys from the database first, and the process gets the rest.
+        // `volume` removes the keys that belong to the volume from `database`. The remaining keys go to the process.
         let volume = volume(&name, &mut database, &at);
         push(root, "volumes", volume);
         let process = process(&name, database, &at, report.text);

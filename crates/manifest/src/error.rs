@@ -215,22 +215,24 @@ struct Explanation {
     next: Option<String>,
 }
 
-/// Rewords a message of serde about the key at `path`.
+/// Rewrites an error `message` from serde for the author of a manifest, and adds advice where possible. `path` is the
+/// dotted path of the key that caused the error, if it is known.
 fn explain(message: &str, path: Option<&str>) -> Explanation {
     let prefix = path.map(|path| format!("{path}: ")).unwrap_or_default();
     let key = path.and_then(|path| path.rsplit('.').next()).unwrap_or_default();
 
+    // Serde puts the offending name in backticks, followed by the valid names.
     if let Some((given, mut valid_keys)) = quoted_after(message, "unknown field ") {
         let table = table_of(path, &given);
         valid_keys.extend(other_keys(table).into_iter().map(str::to_owned));
         let within = table.map(|table| format!(" in {table}")).unwrap_or_default();
         let what = format!("unknown key `{given}`{within}");
-        return Explanation { what, next: Some(nearest(&given, &valid_keys)) };
+        return Explanation { what, next: Some(suggest_nearest(&given, &valid_keys)) };
     }
 
     if let Some((given, valid_values)) = quoted_after(message, "unknown variant ") {
         let what = format!("{prefix}invalid value `{given}`");
-        return Explanation { what, next: Some(nearest(&given, &valid_values)) };
+        return Explanation { what, next: Some(suggest_nearest(&given, &valid_values)) };
     }
 
     if let Some((missing, _)) = quoted_after(message, "missing field ") {
@@ -254,7 +256,8 @@ fn explain(message: &str, path: Option<&str>) -> Explanation {
         return Explanation { what: format!("{prefix}is {}", plain(actual)), next: Some(next) };
     }
 
-    // A service of Compose may have an underscore in its name, and a process may not.
+    // Compose allows underscores in the name of a service, but a manifest does not allow them in the name of a process.
+    // Suggest a valid name, and keep the old one as an alias.
     let is_process_name = path.and_then(|path| path.strip_prefix("processes.")) == Some(key);
     let next = if is_process_name && key.contains('_') {
         Some(format!("name it {}, with aliases = [{key:?}]", key.replace('_', "-")))
@@ -346,7 +349,7 @@ fn quoted_after(message: &str, start: &str) -> Option<(String, Vec<String>)> {
 }
 
 /// Suggests the valid word that is nearest to a misspelt one, or else lists all valid words.
-fn nearest(given: &str, valid: &[String]) -> String {
+fn suggest_nearest(given: &str, valid: &[String]) -> String {
     let mut close_words = Vec::new();
     for word in valid {
         let distance = strsim::damerau_levenshtein(given, word);

@@ -72,7 +72,10 @@ pub(super) fn take_environments<'a>(
     overlays
 }
 
-/// Applies an environment's overlay, `like` and all short forms. Returns the tree that serde reads, and its builds.
+/// Expands a parsed manifest into the full form that serde can deserialize. Returns the expanded tree, and the image
+/// builds that the manifest declares.
+///
+/// This merges the environment's `overlay`, copies the keys that `like` inherits, and replaces all short forms.
 pub(super) fn expand<'a>(
     mut root: Value<'a>,
     overlay: Option<Value<'a>>,
@@ -84,11 +87,12 @@ pub(super) fn expand<'a>(
     }
     remove_if_false(&mut root, "sleep_after");
 
-    // The sources of volumes are found first, because `inherit` removes each `like`.
+    // A task gets the volumes of the process that it is `like`. Look those processes up before `inherit`, which removes
+    // the `like` keys.
     let sources = volume_sources(&root);
     inherit(&mut root, report);
-    for (task, process) in sources {
-        pass_volumes(&mut root, &task, &process, report);
+    for (task, source) in sources {
+        pass_volumes(&mut root, &task, &source, report);
     }
     for task in entries(get(&mut root, "tasks")) {
         remove_if_false(task, VOLUMES_FROM);
@@ -99,12 +103,14 @@ pub(super) fn expand<'a>(
     let mut builds = Builds::default();
     if let Some(image) = get(&mut root, "image") {
         expand_image(image, &mut builds, report);
+        // `image = "name"` is short for `image = { ref = "name" }`.
         if image.get_ref().is_str() {
             wrap(image, "ref");
         }
     }
 
-    let mut room_for_files = limits::MANIFEST_BYTES;
+    // The contents of files are read into the manifest, so all files together must fit into its size limit.
+    let mut file_bytes_left = limits::MANIFEST_BYTES;
     for kind in WORKLOADS {
         for workload in entries(get(&mut root, kind)) {
             if let Some(image) = get(workload, "image") {
@@ -115,7 +121,7 @@ pub(super) fn expand<'a>(
             expand_texts(workload, report.text);
             expand_tmpfs(workload, report);
             for file in elements(get(workload, "files")) {
-                read_source(file, read, &mut room_for_files, report);
+                read_source(file, read, &mut file_bytes_left, report);
             }
         }
     }
@@ -180,9 +186,11 @@ pub(super) fn preview<'a>(
     root
 }
 
-/// Removes what a preview must not take over: host names, ports, backups, schedules, and access to or from others.
+/// Removes the keys that a preview environment must not inherit from the production manifest. These are host names,
+/// public ports, backups, schedules, and access to or from other apps.
 fn remove_production_keys(root: &mut Value<'_>) {
-    // Only HTTP routes to a process work with a generated host name.
+    // A preview gets generated host names, which work only for HTTP routes that lead to a process. Drop all other
+    // routes.
     if let Some(DeValue::Array(routes)) = get(root, "routes").map(Value::get_mut) {
         let usable =
             routes.iter().filter(|route| is_http(route) && route.get_ref().get("redirect_to").is_none());
@@ -208,7 +216,7 @@ fn remove_production_keys(root: &mut Value<'_>) {
         take(network, "allow_from");
     }
 
-    // A preview that sleeps runs on one host.
+    // A preview that sleeps when idle runs on one host, so remove the placement rules that need several hosts.
     for kind in WORKLOADS {
         for placement in entries(get(root, kind)).filter_map(|workload| get(workload, "placement")) {
             take(placement, "one_per_host");
@@ -288,10 +296,11 @@ fn explicit_source(named: &Value<'_>) -> Option<VolumeSource> {
     Some(VolumeSource { name: named.get_ref().as_str()?.to_owned(), is_explicit: true })
 }
 
-/// Gives the task `name` the volumes of the process `source`, so that the task does not write to files that are thrown
-/// away. The task gets its own mount of each shared volume, and `volumes_from` for the volumes that only the process
-/// has.
-fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report: &mut Report<'_>) {
+/// Gives a task access to the volumes of the process `source`, so that the task's writes to those paths are kept.
+///
+/// For a shared volume, the task gets a copy of the process's mounts. For a volume that only the process mounts, the
+/// task gets `volumes_from`, which stops the process while the task runs.
+fn pass_volumes(root: &mut Value<'_>, task_name: &str, source: &VolumeSource, report: &mut Report<'_>) {
     let process = source.name.as_str();
 
     // An exclusive volume names its `process`, and a shared volume has a list of `mounts`.
@@ -308,27 +317,30 @@ fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report:
         }
         has_shared = true;
 
-        let task_has_mount = mounts.iter().any(|mount| text_at(mount, "process") == Some(name));
+        let task_has_mount = mounts.iter().any(|mount| text_at(mount, "process") == Some(task_name));
         if !task_has_mount {
             for copy in &mut copies {
-                insert_text(copy, "process", name);
+                insert_text(copy, "process", task_name);
             }
             *mounts = mounts.iter().cloned().chain(copies).collect();
         }
     }
 
-    let Some(task) = get(root, "tasks").and_then(|tasks| get(tasks, name)) else { return };
+    let Some(task) = get(root, "tasks").and_then(|tasks| get(tasks, task_name)) else { return };
+
+    // A scheduled task would stop the process for every run, so the user must ask for that explicitly.
     let is_scheduled = task.get_ref().get("schedule").is_some();
-    if has_exclusive && is_scheduled && !source.is_explicit {
+    let lacks_explicit_choice = is_scheduled && !source.is_explicit;
+    if has_exclusive && lacks_explicit_choice {
         let problem = format!(
-            "{name} is like {process}, which has a volume; write volumes_from = \"{process}\" to stop {process} for \
+            "{task_name} is like {process}, which has a volume; write volumes_from = \"{process}\" to stop {process} for \
              each run and use its volumes, or volumes_from = false to run without them"
         );
         report.at(&task.span(), problem);
     } else if has_exclusive && task.get_ref().get(VOLUMES_FROM).is_none() {
         insert_text(task, VOLUMES_FROM, process);
     } else if !has_exclusive && has_shared {
-        // The task's own mounts give it all volumes, so the process need not be stopped for it.
+        // All volumes are shared and the task now mounts them itself, so the process need not be stopped.
         take(task, VOLUMES_FROM);
     }
 }

@@ -67,8 +67,9 @@ pub fn absolute_reference(reference: &str, home: &Path) -> String {
     path.map_or_else(|| reference.to_owned(), |path| format!("oci:{}", path.display()))
 }
 
-/// Deserializes and validates an expanded tree, and adds all errors to `report`. Returns as much of the manifest as
-/// could be read.
+/// Deserializes and validates an expanded manifest, and adds all errors to `report`.
+///
+/// Returns the manifest without its invalid values, or `None` if no usable manifest remains.
 fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
     let spans = Spans::of(&tree);
     let mut removed = Removed::default();
@@ -81,6 +82,8 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
         };
 
         let span = error.span().unwrap_or(tree.span());
+
+        // If this loop has removed a required key, serde now reports that key as missing. The user must not see that.
         let follows_from_removal =
             error.message().starts_with("missing field") && removed.tables.contains(&span);
         if !follows_from_removal {
@@ -88,26 +91,31 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
         }
 
         if error.message() == "missing field `app`" {
-            // A stand-in for the name lets the other keys be checked.
+            // Insert a placeholder for the app's name, so that the other keys can still be checked.
             insert_text(&mut tree, "app", "app");
             continue;
         }
-        if report.is_full() || span == tree.span() {
+
+        let concerns_whole_manifest = span == tree.span();
+        if report.is_full() || concerns_whole_manifest {
             return None;
         }
-        let has_removed = removed.remove(&mut tree, "", &span);
+        let root_path = "";
+        let has_removed = removed.remove(&mut tree, root_path, &span);
         if !has_removed {
             return None;
         }
     };
 
     for error in manifest.errors().into_iter().chain(reference_errors(&manifest)) {
+        // Removing list elements has shifted the indexes, so translate the path back to the text as it was written.
         let mut path = removed.original_path(error.path);
-        if removed.may_cause(&spans, &path) {
+        let may_be_caused_by_removal = removed.may_cause(&spans, &path);
+        if may_be_caused_by_removal {
             continue;
         }
 
-        // If the value comes from `[databases]`, the error names that table, and not the process that was made from it.
+        // A table in `[databases]` was expanded into a process. Report the error at the table that the user wrote.
         let span = spans.around(&path);
         if let Some(span) = &span
             && let Some(written_path) = report.path_at(span)

@@ -62,7 +62,9 @@ fn parameter(challenge: &ChallengeRef<'_>, wanted: &str) -> Option<String> {
 }
 
 impl Service {
-    /// The URL of the token request, and its form data for an identity token.
+    /// Builds the request for a token from this service. Returns its URL, and the body of a form if one must be posted.
+    ///
+    /// An identity token is exchanged by posting an OAuth form. In all other cases the parameters go into the URL.
     pub(crate) fn request(
         &self,
         scope: Option<&str>,
@@ -84,7 +86,7 @@ impl Service {
                     ("refresh_token", &credential.secret),
                 ]);
 
-                // A form is encoded like a query, so a URL serves as the encoder.
+                // A form body is encoded like a query string, so use a dummy URL to encode it.
                 let mut form: Url = "form:/".parse().expect("it is a URL");
                 form.query_pairs_mut().extend_pairs(fields);
                 (self.realm.clone(), form.query().map(str::to_owned))

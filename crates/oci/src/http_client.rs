@@ -78,8 +78,9 @@ struct Request<'a> {
 const REDIRECTS: usize = 5;
 
 impl Endpoint {
-    /// Creates the client for the registry that a reference names. If an operator has approved the reference, that
-    /// registry is allowed even in a private network.
+    /// Creates a client for the registry and repository in `name`.
+    ///
+    /// With [`Trust::Trusted`], an operator has approved the image, and the registry may be in a private network.
     pub(crate) fn of_registry(
         name: &RegistryName,
         registries: &Registries,
@@ -97,7 +98,8 @@ impl Endpoint {
             )
         })?;
 
-        // A registry on this machine is tried with plain HTTP first, unless it has a certificate authority configured.
+        // For a registry on this machine, `send_first` tries plain HTTP and then falls back to TLS. No fallback is
+        // needed if the registry is configured for HTTP. If it has a certificate authority, TLS is used from the start.
         let is_loopback = name.is_loopback() && !setting.http;
         let uses_tls = is_loopback && !setting.authorities.is_empty();
         let policy = match trust {
@@ -191,39 +193,45 @@ impl Endpoint {
         if response.status().is_success() { Ok(()) } else { Err(self.refusal("", &response)) }
     }
 
-    /// Sends a request, and repeats it with authentication if the registry requires that.
+    /// Sends a request to the registry. If the registry answers 401, this authenticates for `scope` and sends the
+    /// request again.
     async fn send_authorized(
         &self,
         path: &str,
         request: Request<'_>,
         scope: Option<&str>,
     ) -> Result<Response, FetchError> {
+        // Send nothing while the registry is rate-limiting this account.
         let account = self.account().await;
         if let Some(until) = self.registries.paused(&account) {
             return Err(self.limited(until));
         }
 
-        let key = (account, scope.unwrap_or_default().to_owned());
-        let cached = self.registries.authorization(&key);
+        let cache_key = (account, scope.unwrap_or_default().to_owned());
+        let cached = self.registries.authorization(&cache_key);
         let response = self.send_first(path, Request { authorization: cached.as_ref(), ..request }).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
 
-        let user = self.credential();
-        let fresh = match (Challenge::of(&response), user) {
-            (Some(Challenge::Bearer(service)), _) => self.token(&service, scope, user, &response).await?,
-            (Some(Challenge::Basic), Some(user)) if !user.is_identity_token() => {
-                Some((Authorization::Basic(user.clone()), authorization::PASSWORD_LIFETIME))
+        // The challenge in the response says whether the registry wants a token or a password.
+        let credential = self.credential();
+        let new_authorization = match (Challenge::of(&response), credential) {
+            (Some(Challenge::Bearer(service)), _) => {
+                self.fetch_token(&service, scope, credential, &response).await?
+            }
+            (Some(Challenge::Basic), Some(credential)) if !credential.is_identity_token() => {
+                Some((Authorization::Basic(credential.clone()), authorization::PASSWORD_LIFETIME))
             }
             _ => None,
         };
-        let Some((authorization, lifetime)) = fresh else { return Ok(response) };
+        let Some((authorization, lifetime)) = new_authorization else { return Ok(response) };
 
         let authorized = Request { authorization: Some(&authorization), ..request };
-        let repeated = self.follow(&self.url(path), authorized, None).await?;
+        let redirected_by = None;
+        let repeated = self.follow(&self.url(path), authorized, redirected_by).await?;
         if repeated.status() != StatusCode::UNAUTHORIZED {
-            self.registries.store_authorization(key, authorization, lifetime);
+            self.registries.store_authorization(cache_key, authorization, lifetime);
         }
         Ok(repeated)
     }
@@ -337,25 +345,29 @@ impl Endpoint {
         })
     }
 
-    /// Requests a token for this repository; `None` if the service refuses.
-    async fn token(
+    /// Requests a bearer token for `scope` from a registry's token service. Returns the token and its lifetime, or
+    /// `None` if the service denies the request.
+    ///
+    /// `challenge` is the registry's 401 response, which has named the service.
+    async fn fetch_token(
         &self,
         service: &Service,
         scope: Option<&str>,
-        user: Option<&Credential>,
-        refusal: &Response,
+        credential: Option<&Credential>,
+        challenge: &Response,
     ) -> Result<Option<(Authorization, std::time::Duration)>, FetchError> {
+        // Without TLS, a password may go only to this machine or to the registry itself.
         let is_loopback =
             holdfast_egress::address(&service.realm).is_some_and(|address| address.is_loopback());
         let is_registry_itself = service.realm.origin() == self.url("").origin();
         let may_get_password = service.realm.scheme() == "https" || is_loopback || is_registry_itself;
-        if user.is_some() && !may_get_password {
+        if credential.is_some() && !may_get_password {
             return Err(self.unreachable("its token service does not use TLS; refusing to send the password"));
         }
 
-        // An identity token goes into the form, and a password into the header.
-        let (url, form) = service.request(scope, user);
-        let basic = if form.is_none() { user.cloned().map(Authorization::Basic) } else { None };
+        // An identity token is sent in a form. If there is no form, the credential is sent as basic authentication.
+        let (url, form) = service.request(scope, credential);
+        let basic = if form.is_none() { credential.cloned().map(Authorization::Basic) } else { None };
         let request = Request {
             accept: "application/json",
             authorization: basic.as_ref(),
@@ -363,9 +375,10 @@ impl Endpoint {
             part: None,
         };
 
-        let response = self.follow(&url, request, Some(refusal)).await?;
+        let response = self.follow(&url, request, Some(challenge)).await?;
         match response.status().as_u16() {
             200 => {}
+            // A rate limit or a server error is not a denial, so it is returned as an error.
             429 | 500..=599 => return Err(self.refusal("", &response)),
             _ => return Ok(None),
         }

@@ -50,7 +50,7 @@ impl FromStr for Reference {
         } else if let Some(rest) = text.strip_prefix("oci:") {
             layout(rest).map(Self::Layout)
         } else {
-            registry(text).map(Self::Registry)
+            parse_registry_name(text).map(Self::Registry)
         };
         parsed.map_err(|why| ParseError::new("image reference", text, why))
     }
@@ -85,9 +85,9 @@ fn split_tag(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Parses `[registry/]name[:tag][@digest]`, with the grammar of the `distribution` project.
-fn registry(text: &str) -> Result<RegistryName, &'static str> {
-    const WHY: &str = "expected registry/name:tag, name@sha256:…, or oci:/absolute/path:tag";
+/// Parses an image reference of the form `[registry/]name[:tag][@digest]`, by the same grammar as Docker.
+fn parse_registry_name(text: &str) -> Result<RegistryName, &'static str> {
+    const EXPECTED_FORMS: &str = "expected registry/name:tag, name@sha256:…, or oci:/absolute/path:tag";
 
     let (name, digest) = match text.split_once('@') {
         Some((name, digest)) => {
@@ -104,16 +104,16 @@ fn registry(text: &str) -> Result<RegistryName, &'static str> {
     let is_repository_valid = repository.len() <= REPOSITORY_CHARS && repository.split('/').all(is_component);
     let is_tag_valid = tag.is_none_or(is_tag);
     if !is_repository_valid || !is_tag_valid {
-        return Err(WHY);
+        return Err(EXPECTED_FORMS);
     }
 
     let host = host.unwrap_or(DOCKER_HUB);
     let is_docker_hub = host == DOCKER_HUB || host == "index.docker.io";
     let registry = match host.strip_prefix('[') {
-        Some(rest) => bracketed(rest)?,
+        Some(ipv6_host) => parse_ipv6_host(ipv6_host)?,
         None if is_docker_hub => "index.docker.io".to_owned(),
         None if is_host(host) => host.to_owned(),
-        None => return Err(WHY),
+        None => return Err(EXPECTED_FORMS),
     };
 
     // Docker Hub keeps its official images below `library`.
@@ -169,7 +169,7 @@ fn is_label(label: &str) -> bool {
         && label.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_'))
 }
 
-fn bracketed(host: &str) -> Result<String, &'static str> {
+fn parse_ipv6_host(host: &str) -> Result<String, &'static str> {
     const WHY: &str = "expected [address]:port before the name when the registry is an IPv6 address";
     let (address, port) = host.split_once(']').ok_or(WHY)?;
     address.parse::<std::net::Ipv6Addr>().map_err(|_| WHY)?;

@@ -58,11 +58,13 @@ impl FoundImage {
     }
 }
 
-/// Returns the digest of the image manifest for `platform`. The manifest is fetched and checked. If `pinned` is given, that
-/// image is checked and used, even if the tag has changed.
+/// Resolves an image `reference` to the image for `platform`, and fetches and checks that image's manifest.
+///
+/// If `pinned` is given, the image with that digest is used, even if the tag now points to another image. Temporary
+/// failures are retried for at most [`limits::IMAGE_RESOLVE_TIMEOUT`].
 ///
 /// # Errors
-/// See [`ResolveError`]. Takes at most [`limits::IMAGE_RESOLVE_TIMEOUT`].
+/// See [`ResolveError`].
 pub async fn resolve(
     reference: &str,
     pinned: Option<Digest>,
@@ -77,16 +79,17 @@ pub async fn resolve(
     loop {
         let error = match timeout_at(deadline, find(&source, pinned.as_ref(), platform)).await {
             Ok(Ok((digest, config))) => {
-                let pinned = PinnedImage { reference: reference.to_owned(), digest };
-                return Ok(FoundImage { pinned, source, config });
+                let image = PinnedImage { reference: reference.to_owned(), digest };
+                return Ok(FoundImage { pinned: image, source, config });
             }
             Ok(Err(error)) => error,
-            Err(_) => {
+            Err(_elapsed) => {
                 let why = format!("no complete answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);
                 FetchError::unreachable(source.location(), why)
             }
         };
 
+        // An unreachable registry is retried a few times, and a rate limit is waited out once. Other errors are final.
         let pause = match &error {
             FetchError::Unreachable { .. } => retry_pauses.next(),
             FetchError::Limited { until, .. } if !has_waited_for_limit => {

@@ -162,7 +162,8 @@ impl Source {
         }
     }
 
-    /// Requests the rest of a blob until it is complete. Gives up after several failures in a row without a new byte.
+    /// Downloads the blob `wanted` and writes it to `into`, resuming after interruptions. `check` counts and hashes the
+    /// received bytes. Gives up after several failures in a row that bring no new bytes.
     async fn download_with_retries(
         &self,
         check: &mut Check<'_>,
@@ -177,8 +178,9 @@ impl Source {
             let has_progress = check.received() > received_before;
             let error = match result {
                 Err(error) => error,
-                // Some proxies close the connection early without an error.
+                // Some proxies close the connection early without an error. The loop's condition detects that.
                 Ok(()) if has_progress => continue,
+                // The request succeeded without new bytes, so there is nothing more to download.
                 Ok(()) => break,
             };
 
@@ -189,7 +191,7 @@ impl Source {
 
             match error {
                 FetchError::Unreachable { .. } => {}
-                // Only short pauses are waited for here.
+                // Wait out a rate limit that ends soon. A longer one is returned to the caller.
                 FetchError::Limited { until, .. } if until < now().plus(REGISTRY_BACKOFF) => {
                     tokio::time::sleep(until.since(now()).into()).await;
                 }

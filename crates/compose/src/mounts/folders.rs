@@ -49,9 +49,16 @@ impl Listing {
     }
 }
 
+/// Returns whether `path` is inside `directory`, and is not that directory itself.
+fn is_strictly_below(path: &str, directory: &str) -> bool {
+    path_below(path, directory).is_some_and(|rest| !rest.is_empty())
+}
+
 impl Translator<'_> {
-    /// Translates a mount of the directory `path`. It is added to `extras` as a folder, and is also returned as the
-    /// source of a volume if a service writes to it. A directory that contains the build's `context` is not mounted.
+    /// Translates a bind mount of the project's directory `path`, and adds its files to `extras`.
+    ///
+    /// Returns the source of a volume if any service writes to the directory. Returns `None` if the directory stays
+    /// read-only, or if it is not mounted because it contains the build `context`.
     pub(super) fn mount_directory(
         &mut self,
         project: &Project,
@@ -61,7 +68,8 @@ impl Translator<'_> {
         extras: &mut Extras,
     ) -> Option<Source> {
         let at = &item.node.at;
-        if context.is_some_and(|context| path_below(context, &path).is_some()) {
+        let contains_build_context = context.is_some_and(|context| path_below(context, &path).is_some());
+        if contains_build_context {
             let text = format!(
                 "{path} is not mounted: the image is built from it, and must have its files. What the app writes \
                  there is lost at a restart; mount a volume for that"
@@ -70,15 +78,17 @@ impl Translator<'_> {
             return None;
         }
 
-        // If the path is inside a volume, the volume's whole folder is sent. Any service that mounts a part of the
-        // volume may start first, and must then fill all of it.
+        // If `path` is part of a larger folder that becomes a volume, send that whole folder. This service may be the
+        // first to start, and must then fill the whole volume.
         let volume_root = self.volume_folder(project, &path);
         let root = volume_root.as_deref().unwrap_or(&path);
 
+        // A small folder of text files is written into the manifest. Any other folder is sent as an image layer.
         let mut listing = Listing::default();
-        let is_listed = self.list(root, 0, extras, &mut listing).is_some();
-        let is_empty = is_listed && listing.is_empty();
-        if is_listed {
+        let root_depth = 0;
+        let fits_in_manifest = self.list(root, root_depth, extras, &mut listing).is_some();
+        let is_empty = fits_in_manifest && listing.is_empty();
+        if fits_in_manifest {
             self.add_listed(item, root, listing, extras);
         } else {
             let text = format!(
@@ -139,23 +149,21 @@ impl Translator<'_> {
         }
     }
 
-    /// Adds a small folder to the manifest, with the text of each file in `listing`. `root` is the folder's path in the
-    /// project.
+    /// Adds the mounted folder `item` to `extras`, together with the text of each file in `listing`. `root` is the
+    /// folder's path in the project.
     fn add_listed(&mut self, item: &Item, root: &str, listing: Listing, extras: &mut Extras) {
         let at = &item.node.at;
         let target = &item.target;
 
-        // An empty, writable folder inside another writable mount needs nothing: the outer volume keeps what is
-        // written.
-        let is_in_writable_mount = extras
-            .writable
-            .iter()
-            .any(|outer| path_below(target, outer).is_some_and(|rest| !rest.is_empty()));
-        if listing.is_empty() && !item.is_read_only && is_in_writable_mount {
+        // An empty, writable folder inside another writable mount needs no mount of its own. Files that the app writes
+        // there end up in the outer volume.
+        let is_empty_and_writable = listing.is_empty() && !item.is_read_only;
+        let is_in_writable_mount = extras.writable.iter().any(|outer| is_strictly_below(target, outer));
+        if is_empty_and_writable && is_in_writable_mount {
             return;
         }
 
-        // This folder hides what an outer folder has at its path.
+        // This mount hides the files that an outer folder has at the same path, so drop those files.
         extras.files.retain(|(path, _)| path_below(path, target).is_none());
 
         let mut table = vec![("path", Toml::text(target))];
@@ -168,7 +176,8 @@ impl Translator<'_> {
         extras.listed_files += listing.files.len();
         extras.listed_bytes += listing.bytes();
 
-        // Adding a file also records it in `single_files`. That list is for files outside folders, so it is cut back.
+        // `add_project_file` also appends each file to `single_files`. That list is only for files that are mounted on
+        // their own, so restore its length afterwards.
         let single_file_count = extras.single_files.len();
         for file in listing.files {
             let path = mounted_path(&file.path, root, target);
@@ -177,32 +186,40 @@ impl Translator<'_> {
         extras.single_files.truncate(single_file_count);
     }
 
-    /// Adds what is at and below a path. Returns `None` if the manifest cannot list it.
+    /// Adds the file or directory at `path` to `listing`, recursively. `depth` is 0 for the mounted folder itself.
+    ///
+    /// Returns `None` if the folder cannot be written into the manifest, because it is unreadable, too large or too
+    /// deep, or has a file that is not text.
     fn list(&mut self, path: &str, depth: usize, extras: &Extras, listing: &mut Listing) -> Option<()> {
+        let is_mounted_folder = depth == 0;
         match self.read(path).ok()? {
-            // As in Compose, a folder that does not exist is empty. Within a folder this is a link that leads nowhere.
-            Entry::Missing => return (depth == 0).then_some(()),
+            // As in Compose, a mounted folder that does not exist counts as empty.
+            Entry::Missing if is_mounted_folder => return Some(()),
+            // A missing entry inside the folder is a dangling link.
+            Entry::Missing => return None,
             Entry::File { bytes, is_executable } => {
                 let text = text_of(path, bytes).ok().filter(|text| !text.contains('\0'))?;
                 listing.files.push(ProjectFile { path: path.to_owned(), text, is_executable });
             }
+            // A directory that has only placeholder files counts as empty.
             Entry::Directory(names) if names.iter().all(|name| has_word(PLACEHOLDERS, name)) => {
-                if depth > 0 {
+                if !is_mounted_folder {
                     listing.empty_directories.push(path.to_owned());
                 }
             }
             Entry::Directory(_) if depth == DEPTH_MAX => return None,
             Entry::Directory(names) => {
                 for name in names.iter().filter(|name| !crate::UNSENT_NAMES.contains(&name.as_str())) {
-                    let inner = resolve("", &format!("{path}/{name}"));
-                    if inner.len() > PATH_BYTES_MAX || name.contains(char::is_control) {
+                    let child_path = resolve("", &format!("{path}/{name}"));
+                    if child_path.len() > PATH_BYTES_MAX || name.contains(char::is_control) {
                         return None;
                     }
-                    self.list(&inner, depth + 1, extras, listing)?;
+                    self.list(&child_path, depth + 1, extras, listing)?;
                 }
             }
         }
 
+        // The limits on files apply to all folders of the service together, and `extras` counts the earlier folders.
         let fits = extras.listed_files + listing.files.len() <= FILES_MAX
             && extras.listed_bytes + listing.bytes() <= FILES_BYTES_MAX
             && listing.empty_directories.len() <= DIRECTORIES_MAX;
@@ -218,10 +235,12 @@ impl Translator<'_> {
         outer.min_by_key(|outer| (*outer != ".", outer.len())).cloned()
     }
 
-    /// Finds the mounted folders that must be volumes. These are the folders that a service may write to, and the
-    /// read-only folders below which another service writes.
+    /// Returns the bind-mounted folders that must become volumes.
+    ///
+    /// A folder must become a volume if a service mounts it writable. A read-only folder must become a volume too if
+    /// another service writes to a directory inside it, so that the reader sees those writes.
     fn find_volume_folders(&mut self, project: &Project) -> VolumeFolders {
-        // Both sets hold a path with the index of the service that mounts it.
+        // Each entry of these sets is a mounted path and the index of the service that mounts it.
         let mut writable = BTreeSet::new();
         let mut read_only = BTreeSet::new();
         for (index, (name, service)) in project.services.iter().enumerate() {
@@ -233,9 +252,9 @@ impl Translator<'_> {
                     || item.source.contains('/')
                     || node.text_of("type") == Some("bind");
                 let path = resolve(&node.at.directory, &item.source);
-                let is_build_source =
+                let contains_build_context =
                     context.as_ref().is_some_and(|context| path_below(context, &path).is_some());
-                if !is_path || is_build_source {
+                if !is_path || contains_build_context {
                     continue;
                 }
 
@@ -248,15 +267,17 @@ impl Translator<'_> {
         }
 
         let mut folders: VolumeFolders = writable.iter().map(|(path, _)| path.clone()).collect();
-        for (path, reader) in read_only {
-            // The set is sorted by path, so all paths below this one follow each other.
+        for (path, reader_index) in read_only {
+            // `writable` is sorted by path, so the paths below `path` form one range that starts at `prefix`.
             let prefix = format!("{path}/");
+            let range_start = (prefix.clone(), 0);
             let mut writable_below =
-                writable.range((prefix.clone(), 0)..).take_while(|(inner, _)| inner.starts_with(&prefix));
+                writable.range(range_start..).take_while(|(inner_path, _)| inner_path.starts_with(&prefix));
 
-            // A mounted file does not count, because it is read-only with or without `:ro`.
-            let is_written = writable_below.any(|(inner, writer)| *writer != reader && !self.is_file(inner));
-            if is_written {
+            // Only directories count, because a mounted file is always read-only.
+            let has_other_writer = writable_below
+                .any(|(inner_path, writer_index)| *writer_index != reader_index && !self.is_file(inner_path));
+            if has_other_writer {
                 folders.insert(path);
             }
         }

@@ -161,8 +161,9 @@ impl Context {
         }
     }
 
-    /// Builds the context from the flags and the saved contexts. `announced` are the servers that the cluster has
-    /// announced, and `app_here` is the app of the current directory.
+    /// Builds the context of a command from its `global` flags and the user's saved contexts. Flags take precedence.
+    ///
+    /// `announced` has the server URLs that the cluster has announced. `app_here` is the app in the current directory.
     fn compose(
         global: &Global,
         mut saved: SavedContexts,
@@ -171,21 +172,22 @@ impl Context {
     ) -> Result<Self, Failure> {
         let other_context = saved.choose(global)?;
         let saved_servers = saved.servers();
-        let trusted = [saved_servers.as_slice(), announced].concat();
-        let named = match &global.server {
-            Some(list) => pinned(list, &trusted),
+        let trusted_servers = [saved_servers.as_slice(), announced].concat();
+        let chosen_servers = match &global.server {
+            Some(list) => pinned(list, &trusted_servers),
             None => saved_servers.clone(),
         };
-        if named.is_empty() || named.len() > CLIENT_SERVERS {
+        if chosen_servers.is_empty() || chosen_servers.len() > CLIENT_SERVERS {
             let what = format!("--server takes 1 to {} comma-separated URLs", CLIENT_SERVERS);
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
 
-        // The saved token is sent only if all named servers are trusted with it.
+        // Use the saved token only if every chosen server is trusted. Otherwise `withheld` explains why it is not sent.
         let mut token = global.token.clone();
         let mut withheld = None;
         if token.is_none() && saved.token.is_some() {
-            match named.iter().find(|server| !is_known(server, &trusted)) {
+            let untrusted_server = chosen_servers.iter().find(|server| !is_known(server, &trusted_servers));
+            match untrusted_server {
                 Some(server) => {
                     let owners = saved_servers.join(",");
                     withheld =
@@ -195,18 +197,21 @@ impl Context {
             }
         }
 
-        let client = client_for(&named[0], token.clone(), global)?;
+        let client = client_for(&chosen_servers[0], token.clone(), global)?;
         let mut others = Vec::new();
-        for server in &named[1..] {
+        for server in &chosen_servers[1..] {
             others.push(client_for(server, token.clone(), global)?);
         }
 
-        // Commands that a message suggests need these flags to reach the same servers.
+        // When a message suggests a command, these flags are appended so that the command reaches the same servers.
         let flags = match other_context {
             Some(name) => format!(" --context {name}"),
-            None if named == saved_servers => String::new(),
-            None => format!(" --server {}", named.join(",")),
+            None if chosen_servers == saved_servers => String::new(),
+            None => format!(" --server {}", chosen_servers.join(",")),
         };
+
+        let org = global.org.clone().or(saved.org);
+        let env = global.env.clone().or(saved.env);
         Ok(Self {
             first: client.server(),
             announced_file: None,
@@ -215,16 +220,8 @@ impl Context {
             others,
             flags,
             withheld,
-            org: global
-                .org
-                .clone()
-                .or(saved.org)
-                .unwrap_or_else(|| DEFAULT_ORG.parse().expect("a valid name")),
-            env: global
-                .env
-                .clone()
-                .or(saved.env)
-                .unwrap_or_else(|| DEFAULT_ENV.parse().expect("a valid name")),
+            org: org.unwrap_or_else(|| DEFAULT_ORG.parse().expect("a valid name")),
+            env: env.unwrap_or_else(|| DEFAULT_ENV.parse().expect("a valid name")),
             app: global.app.clone().or(app_here).or(saved.app),
             typed: global.typed.clone(),
             form: global.form(),

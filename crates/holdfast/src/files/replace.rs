@@ -46,13 +46,15 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<bool> {
 /// before the file changes. See [`replace`] for how the file is written.
 ///
 /// # Errors
-/// The system refused, a link leads elsewhere, or `before_change` has failed. The file is then unchanged.
+/// Fails if the file cannot be written, if a link in `path` may not be followed, or if `before_change` fails. The file
+/// is then unchanged.
 pub fn replace_after(
     path: &Path,
     text: &[u8],
     before_change: impl Fn() -> io::Result<()>,
 ) -> io::Result<bool> {
-    // Reading a terminal or a pipe would block. A link into /proc, such as /dev/stdout, is a stream of this process.
+    // Accept only regular files, because reading a terminal or a pipe would block. A link into /proc, such as
+    // /dev/stdout, is one of this process's own streams.
     let is_stream = fs::read_link(path).is_ok_and(|target| target.starts_with("/proc"));
     if is_stream || fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
@@ -77,16 +79,21 @@ pub fn replace_after(
         Err(error) => return Err(error.into()),
     };
 
-    let Err(error) = entry.rename_onto(old_metadata.as_ref(), text, &before_change) else { return Ok(true) };
+    // The usual way is to write a temporary file and rename it onto the target.
+    let rename_error = match entry.rename_onto(old_metadata.as_ref(), text, &before_change) {
+        Ok(()) => return Ok(true),
+        Err(error) => error,
+    };
 
-    // The rename has failed. For some causes, a file that exists can be overwritten in place instead.
+    // That has failed. After some errors, an existing file can still be overwritten in place.
     if old_metadata.is_none() {
-        return Err(error);
+        return Err(rename_error);
     }
-    let Some((why, advice)) = only_in_place(&error) else { return Err(error) };
+    let Some((why, advice)) = only_in_place(&rename_error) else { return Err(rename_error) };
     before_change()?;
     entry.write_in_place(&old_content, text)?;
 
+    // Writing in place is not atomic, so warn the user, but only once in each run.
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
         let path = path.display();

@@ -20,34 +20,38 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
     names
 }
 
-/// Collects the images that one reading of a Dockerfile names. `args` are the build arguments.
+/// Returns the names of the images that a Dockerfile's `instructions` use, without the names of its own stages. `args`
+/// are the build arguments.
 fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let mut values = BTreeMap::new();
-    let mut stages = BTreeSet::from(["scratch".to_owned()]);
-    let mut stage_count = 0;
-    // A stage joins `stages` only when the next one begins, because within a stage its own name still means an image.
+    let mut arg_values = BTreeMap::new();
+
+    // A name in `finished_stages` does not refer to an image. The current stage is not in that set, because a stage
+    // cannot refer to itself.
+    let mut finished_stages = BTreeSet::from(["scratch".to_owned()]);
     let mut current_stage = None;
-    let mut has_heredoc = false;
+    let mut stage_count = 0;
+    let mut may_be_in_heredoc = false;
 
     for Instruction { keyword, flags, arguments, may_open_heredoc } in instructions {
         match (keyword.as_str(), arguments.as_slice()) {
             // Only arguments before the first stage can be used in `FROM`.
             ("ARG", _) if stage_count == 0 => {
                 for word in arguments {
-                    declare_argument(word, args, &mut values);
+                    declare_argument(word, args, &mut arg_values);
                 }
             }
             ("FROM", [image, after @ ..]) => {
-                stages.extend(current_stage.take());
-                let name = expand(image, &values);
-                if !stages.contains(&name) {
+                finished_stages.extend(current_stage.take());
+                let name = expand(image, &arg_values);
+                if !finished_stages.contains(&name) {
                     names.insert(name);
                 }
 
-                // After a heredoc may have begun, this `FROM` may be mere text. Its stage is then not trusted to hide
-                // an image.
-                if !has_heredoc || stage_count == 0 {
+                // Inside a heredoc, this `FROM` would be plain text. Do not record its stage in that case, because a
+                // fake stage could hide an image of the same name.
+                let is_real_stage = stage_count == 0 || !may_be_in_heredoc;
+                if is_real_stage {
                     stage_count += 1;
                     current_stage = stage_name(after);
                 }
@@ -55,14 +59,15 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
             ("COPY" | "ADD" | "RUN" | "ONBUILD COPY" | "ONBUILD ADD" | "ONBUILD RUN", _) => {
                 for name in sources(flags) {
                     let is_stage_index = name.parse::<u32>().is_ok_and(|index| index < stage_count);
-                    if !is_stage_index && !stages.contains(&name) {
+                    let is_stage = is_stage_index || finished_stages.contains(&name);
+                    if !is_stage {
                         names.insert(name);
                     }
                 }
             }
             _ => {}
         }
-        has_heredoc |= may_open_heredoc;
+        may_be_in_heredoc |= may_open_heredoc;
     }
     names
 }

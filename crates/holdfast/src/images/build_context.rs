@@ -13,23 +13,25 @@ use std::{
 /// The names of ignore files in a context.
 pub(super) const IGNORE_FILES: [&str; 2] = [".containerignore", ".dockerignore"];
 
-/// Copies the folder `context`, by its real path, to the new directory `to`. Links stay links, and sockets and pipes are
-/// left out. `ignored` is the text of the build's ignore file.
+/// Copies the build context to the new directory `to`. `context` must be a canonical path.
+///
+/// Skips the paths that `ignore_file` excludes or that `consent` does not allow, and also sockets and pipes. Symbolic
+/// links are copied as links.
 ///
 /// # Errors
-/// A file cannot be read or written. The message names it.
-pub(super) fn copy(context: &Path, to: &Path, ignored: &str, consent: &Consent) -> io::Result<()> {
-    let ignored = Ignored::parse(ignored);
+/// Fails if a file cannot be read or written. The message names the file.
+pub(super) fn copy(context: &Path, to: &Path, ignore_file: &str, consent: &Consent) -> io::Result<()> {
+    let ignored = Ignored::parse(ignore_file);
     fs::create_dir(to)?;
 
-    // The temporary directory around `to` may itself be in the context, and must then be skipped.
+    // The parent of `to` is a temporary directory. If it lies inside the context, it must not be copied into itself.
     let scratch = crate::files::parent(to).canonicalize()?;
 
     let mut pending_folders = vec![PathBuf::new()];
-    let mut modes = Vec::new();
+    let mut folder_permissions = Vec::new();
     while let Some(folder) = pending_folders.pop() {
         let source = context.join(&folder);
-        modes.push((to.join(&folder), fs::metadata(&source)?.permissions()));
+        folder_permissions.push((to.join(&folder), fs::metadata(&source)?.permissions()));
 
         for entry in fs::read_dir(&source).map_err(|error| with_path(&source, &error))? {
             let entry = entry?;
@@ -63,9 +65,9 @@ pub(super) fn copy(context: &Path, to: &Path, ignored: &str, consent: &Consent) 
         }
     }
 
-    // The modes are set last, because nothing could be copied into a read-only folder.
-    for (folder, mode) in modes.into_iter().rev() {
-        fs::set_permissions(folder, mode)?;
+    // Set the folders' permissions last and from the inside out, because nothing can be copied into a read-only folder.
+    for (folder, permissions) in folder_permissions.into_iter().rev() {
+        fs::set_permissions(folder, permissions)?;
     }
     Ok(())
 }

@@ -188,7 +188,8 @@ impl Engine {
         flags
     }
 
-    /// Builds an image for the hosts, and returns its name in the engine.
+    /// Builds an image for the platform of `target` with this engine, and returns the image's local name. Each entry of
+    /// `secrets` is the value of one `--secret` flag.
     pub(super) fn build(
         self,
         target: &Target<'_>,
@@ -198,17 +199,18 @@ impl Engine {
     ) -> Result<String, Failure> {
         let Inputs { build, context, .. } = inputs;
 
-        // The tag is a hash of the build's settings. So different builds do not replace each other's images, and the
-        // engine keeps the cache of each.
-        let key = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
-        let name = format!("localhost/holdfast/{}:{}", target.repository.app, &key.hex()[..12]);
+        // The tag is a hash of the build's settings. Different builds therefore do not replace each other's images, and
+        // each keeps its cached layers.
+        let settings_hash = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
+        let name = format!("localhost/holdfast/{}:{}", target.repository.app, &settings_hash.hex()[..12]);
 
-        let mut command = Command::new(self.0);
-        match self.0 {
+        let Self(program) = self;
+        let mut command = Command::new(program);
+        match program {
             "docker" => {
                 command.args(["buildx", "build", "--load"]).env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
             }
-            // The OCI format would drop `HEALTHCHECK` and `SHELL`.
+            // Podman and Buildah default to the OCI format, which would drop `HEALTHCHECK` and `SHELL`.
             _ => command.args(["build", "--layers", "--format=docker"]),
         };
         command.arg(format!("--platform={}", target.platform)).arg(format!("--tag={name}"));
@@ -221,9 +223,13 @@ impl Engine {
 
         let scratch = super::layers::scratch()?;
         let dir = scratch.path();
+
+        // Give the engine registry settings in which short image names resolve to Docker Hub.
         if let Some(settings) = registry_settings().and_then(|settings| with_docker_hub(&settings)) {
             command.env(REGISTRIES, write_temporary(dir, "registries.conf", &settings)?);
         }
+
+        // Give Podman and Buildah a policy that stops a Dockerfile from using local files as images.
         if self.shares_storage()
             && let Some(policy) = image_policy().and_then(|policy| without_local_transports(&policy))
         {

@@ -42,15 +42,17 @@ pub(super) struct Inputs {
 }
 
 impl Inputs {
-    /// Finds the files of a build, and notes those that need consent.
+    /// Reads the Dockerfile and the ignore files of a build. Paths outside the project are recorded in `consent`, so
+    /// that the user can be asked about them.
     ///
     /// # Errors
-    /// `build_failed`: a file is missing, or the project has no Dockerfile and is not recognised.
+    /// Fails with `build_failed` if a file is missing, or if there is no Dockerfile and none can be generated.
     pub(super) fn find(build: &Build, consent: &Consent) -> Result<Self, Failure> {
         let declared_context = Path::new(&build.context);
         let context =
             consent.want_path(declared_context).map_err(|error| unreadable(declared_context, &error))?;
 
+        // A Dockerfile may have an ignore file of its own, such as `Dockerfile.dockerignore`.
         let mut own_ignore_file = None;
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
             text.clone()
@@ -59,7 +61,8 @@ impl Inputs {
             own_ignore_file = read_optional(&context.join(format!("{name}.dockerignore")), consent)?;
 
             let path = context.join(name);
-            if build.dockerfile.is_none() && path.symlink_metadata().is_err() {
+            let lacks_default_dockerfile = build.dockerfile.is_none() && path.symlink_metadata().is_err();
+            if lacks_default_dockerfile {
                 let generated = generate_dockerfile(consent, &build.context);
                 generated.map_err(|why| unreadable(&context, &why))?.dockerfile
             } else {
@@ -67,7 +70,8 @@ impl Inputs {
             }
         };
 
-        // Builders differ in which of two ignore files they read, so one is applied here only if it is the only one.
+        // The context may have several ignore files, and builders disagree on which one counts. Apply an ignore file
+        // here only if there is exactly one, and otherwise leave the choice to the builder.
         let mut ignore_files = Vec::new();
         for name in IGNORE_FILES {
             ignore_files.extend(read_optional(&context.join(name), consent)?);
@@ -77,6 +81,7 @@ impl Inputs {
             _ => String::new(),
         };
 
+        // A generated Dockerfile gets default ignore rules, unless the project has rules of its own.
         let has_ignore_file = own_ignore_file.is_some() || !ignore_files.is_empty();
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
             own_ignore_file = Some(DEFAULT_IGNORE.to_owned());

@@ -61,7 +61,7 @@ pub(super) fn digest_of_file(path: &Path) -> io::Result<Digest> {
     Ok(Digest::from_sha256(hash.finalize().into()))
 }
 
-/// Lists the files, links and folders in the copy of a context, each by its path in that copy.
+/// Lists all files, links and folders below the directory `context`. The returned paths are relative to `context`.
 pub(super) fn list(context: &Path) -> io::Result<Vec<(PathBuf, Entry)>> {
     let mut entries = Vec::new();
     let mut total_bytes = 0;

@@ -103,7 +103,8 @@ fn unsent(source: &str, error: &io::Error) -> Failure {
     )
 }
 
-/// Lists the files, links and directories below `root` that the project may read. `root` must be a real path.
+/// Lists the files, links and directories below `root` that `consent` allows the project to read. `root` must be a
+/// canonical path.
 fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
     let mut members = Members::new();
     let mut total_bytes = 0;
@@ -117,7 +118,7 @@ fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
                 continue;
             }
 
-            // In a layer, a name that begins with `.wh.` deletes another file.
+            // In an image layer, a name that begins with `.wh.` is a whiteout, which would delete another file.
             let path = directory.join(entry.file_name());
             if entry.file_name().to_string_lossy().starts_with(".wh.") {
                 return Err(io::Error::other(format!("a layer cannot have the name {}", path.display())));
@@ -167,7 +168,9 @@ fn add_mount_points(
     }
 }
 
-/// Writes the archive of a folder to `to`, and returns its digest. Every user of the instance can read its files.
+/// Writes the `members` of the folder `root` to a tar archive at `to`, and returns the archive's digest.
+///
+/// All entries get a fixed owner and time, and are readable by every user.
 fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Result<Digest> {
     let mut archive = tar::Builder::new(io::BufWriter::new(File::create(to)?));
     for (path, member) in members {
@@ -184,6 +187,7 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
                 header.set_entry_type(EntryType::Directory);
                 archive.append_data(&mut header, path, io::empty())?;
             }
+            // A mount point is an empty file.
             Member::MountPoint => archive.append_data(&mut header, path, io::empty())?,
             Member::Link(target) => {
                 header.set_entry_type(EntryType::Symlink);
@@ -209,7 +213,8 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
     }
     archive.into_inner()?.flush()?;
 
-    // If a file was replaced by a link to another folder after it was listed, opening it has asked for new consent.
+    // All members were allowed when they were listed. If consent is missing now, a member was replaced in the meantime
+    // by a link that leads outside the allowed folders.
     if !consent.missing().is_empty() {
         return Err(io::Error::other("it has changed while it was read"));
     }

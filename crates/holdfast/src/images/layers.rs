@@ -42,7 +42,7 @@ struct ExportedImage {
     in_cluster: KnownLayers,
 }
 
-/// Sends an image of an engine, and returns the digest of its manifest.
+/// Exports the image `name` from a local `engine`, uploads it to `target`, and returns the digest of its manifest.
 pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Result<Digest, Failure> {
     let scratch = scratch()?;
     let dir = scratch.path();
@@ -51,6 +51,7 @@ pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Res
         None => export_with_save(target, engine, name, dir).await?,
     };
 
+    // Only the layers that the cluster does not have yet are compressed and uploaded.
     let mut layers = Vec::new();
     let mut new_blobs = Vec::new();
     for (path, diff_id) in image.layers {
@@ -64,7 +65,7 @@ pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Res
                 blob.descriptor
             }
         };
-        remember(&diff_id, &descriptor);
+        cache_descriptor(&diff_id, &descriptor);
         layers.push(descriptor);
     }
 
@@ -244,7 +245,7 @@ async fn layers_in_cluster(target: &Target<'_>, diff_ids: &[Digest]) -> Result<K
 }
 
 /// Caches the compressed form's descriptor of a layer. If that fails, the layer is compressed again the next time.
-fn remember(diff_id: &Digest, descriptor: &Descriptor) {
+fn cache_descriptor(diff_id: &Digest, descriptor: &Descriptor) {
     if let Some(cache) = cache()
         && fs::create_dir_all(&cache).is_ok()
     {

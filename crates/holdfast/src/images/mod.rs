@@ -97,10 +97,11 @@ async fn local_engine(context: &Context, app: &Name) -> Option<Result<Engine, Fa
 }
 
 impl Sources {
-    /// Finds the images of a manifest, and notes in its [`Consent`] all that they read outside the project.
+    /// Determines where each image of a manifest comes from. Anything outside the project that an image needs is
+    /// recorded in `loaded.consent`, so that the user can be asked about it.
     ///
     /// # Errors
-    /// `build_failed`: a build lacks a file or a variable.
+    /// Fails with `build_failed` if a build lacks a file or a variable.
     pub async fn find(context: &Context, loaded: &Loaded) -> Result<Self, Failure> {
         let consent: &Consent = &loaded.consent;
         let folders = folder_layers::Layers::find(&loaded.manifest, consent)?;
@@ -114,11 +115,12 @@ impl Sources {
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let inputs = Inputs::find(build, consent)?;
                 let builder = match local_engine(context, &loaded.manifest.app).await {
-                    Some(engine) => {
-                        if let Ok(engine) = &engine {
+                    // If no engine was found, the error is kept and reported when the image is built.
+                    Some(engine_or_error) => {
+                        if let Ok(engine) = &engine_or_error {
                             engine.want_base_images(&inputs, consent);
                         }
-                        Builder::Local(engine, inputs.local_secrets(consent)?)
+                        Builder::Local(engine_or_error, inputs.local_secrets(consent)?)
                     }
                     None => Builder::Cluster,
                 };
@@ -230,7 +232,8 @@ impl Source {
         }
     }
 
-    /// The reference by which the cluster finds the image, which is built and sent first if it is on this machine.
+    /// Makes this image available to the cluster, and returns the reference by which the cluster can pull it. Depending
+    /// on its source, the image is built or uploaded first.
     async fn send(
         &self,
         context: &Context,
@@ -255,9 +258,9 @@ impl Source {
                 let inputs = with_variables(context, &env, Inputs::clone(inputs)).await?;
                 match builder {
                     Builder::Cluster => remote::build(context, &env, request, &inputs, consent).await?,
-                    Builder::Local(engine, secrets) => {
+                    Builder::Local(engine_or_error, secrets) => {
                         let target = target_of(context, &repository).await?;
-                        let engine = engine.clone()?;
+                        let engine = engine_or_error.clone()?;
                         let name = engine.build(&target, &inputs, secrets, consent)?;
                         layers::send(&target, engine, &name).await?
                     }

@@ -130,7 +130,7 @@ impl Target<'_> {
             Registry::Server(client) => {
                 match client.push_manifest(&self.repository, digest, manifest).await {
                     Ok(()) => Ok(()),
-                    Err(error) if error.code().is_none() => Err(cut(&error)),
+                    Err(error) if error.code().is_none() => Err(upload_interrupted(&error)),
                     Err(error) => Err(Failure::of_read(error)),
                 }
             }
@@ -141,7 +141,7 @@ impl Target<'_> {
         }
     }
 
-    /// Uploads one blob. An upload to a server is resumed after a break.
+    /// Uploads one blob. If an upload to a server is interrupted, it is resumed at the offset that the server reports.
     async fn upload(&self, upload: &Upload<'_>) -> Result<(), Failure> {
         let Descriptor { digest, size, .. } = &upload.blob.descriptor;
         let client = match self.registry {
@@ -173,7 +173,8 @@ impl Target<'_> {
                 Err(error) => error,
             };
 
-            // Another command of the same user may have moved or ended the upload.
+            // An error without a code is a network error. `NotFound` and `InvalidRequest` are retried too, because
+            // another command of the same user may have advanced or finished this upload.
             let is_transient = matches!(
                 error.code(),
                 None | Some(Code::Unavailable | Code::NotFound | Code::InvalidRequest)
@@ -184,7 +185,7 @@ impl Target<'_> {
 
             failures += 1;
             if failures >= FAILURES_MAX {
-                return Err(cut(&error));
+                return Err(upload_interrupted(&error));
             }
             tokio::time::sleep(PAUSE * failures).await;
         }
@@ -243,7 +244,7 @@ async fn show_progress(progress: &mut Progress, uploads: &[Upload<'_>], total_by
     }
 }
 
-fn cut(error: &ClientError) -> Failure {
+fn upload_interrupted(error: &ClientError) -> Failure {
     let what = format!("the upload was cut, and nothing was deployed: {error}");
     Failure::new(Code::Unavailable, what, "run the same command again; it goes on from there")
 }

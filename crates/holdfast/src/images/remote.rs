@@ -43,7 +43,7 @@ struct RunningBuild<'a> {
     run: InstanceId,
 }
 
-/// Builds an image for an environment, and returns its digest.
+/// Builds an image for the environment `env` on a builder in the cluster, and returns the image's digest.
 pub(super) async fn build(
     context: &Context,
     env: &EnvironmentName,
@@ -51,10 +51,10 @@ pub(super) async fn build(
     inputs: &Inputs,
     consent: &Consent,
 ) -> Result<Digest, Failure> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let scratch = layers::scratch()?;
-    let copy = inputs.copy_context(scratch.path(), consent)?;
-    let entries = file_sync::list(&copy).map_err(|error| {
+    let context_copy = inputs.copy_context(scratch.path(), consent)?;
+    let entries = file_sync::list(&context_copy).map_err(|error| {
         let what = format!("{} cannot be sent: {error}", inputs.context.display());
         failed(what, "name what the build does not need in .dockerignore")
     })?;
@@ -64,12 +64,13 @@ pub(super) async fn build(
     let name = inputs.name();
     let mut steps = Steps::new(context.form, format!("Building {name} on the cluster"));
 
+    // There is no session if the build has ended before its builder could be reached.
     let session = build.connect().await?;
     let hint = if session.is_some() { AFTER_FAILURE } else { NOT_STARTED };
     let result = match session {
         Some(session) => {
             with_stream(session, async |stream| {
-                exchange(stream, &order, &copy, context.form, &mut steps).await
+                exchange(stream, &order, &context_copy, context.form, &mut steps).await
             })
             .await
         }
@@ -80,7 +81,7 @@ pub(super) async fn build(
         Ok(digest) => {
             // Dropping the steps removes them from the terminal.
             drop(steps);
-            let took = DurationMs::from_ms(began.elapsed().as_millis() as u64);
+            let took = DurationMs::from_ms(started_at.elapsed().as_millis() as u64);
             context.form.note(&format!("Built {name} in {}", output::span(took)));
             Ok(digest)
         }
@@ -115,7 +116,7 @@ impl<'a> RunningBuild<'a> {
 
     /// Waits until the build runs, and connects to its builder. Returns `None` if the build ends before that.
     async fn connect(&self) -> Result<Option<Session>, Failure> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut running_since = None;
         let mut last_detail = None;
         loop {
@@ -124,14 +125,14 @@ impl<'a> RunningBuild<'a> {
                 return Ok(None);
             }
 
-            let is_slow = began.elapsed() > NOTE_DELAY;
+            let is_slow = started_at.elapsed() > NOTE_DELAY;
             if row.state == RunState::Running {
                 let Some(mut session) = self.open_session().await? else { return Ok(None) };
                 if let Some(Frame::Started) = session.receiver.next().await {
                     return Ok(Some(session));
                 }
 
-                // The builder runs, but does not listen yet.
+                // The builder is running but not listening yet. Keep trying for a while after the first attempt.
                 let first_attempt = *running_since.get_or_insert_with(Instant::now);
                 if first_attempt.elapsed() > SETTLE_TIMEOUT {
                     return Err(Failure::new(
@@ -141,13 +142,15 @@ impl<'a> RunningBuild<'a> {
                     ));
                 }
             } else if is_slow && row.detail != last_detail {
+                // The build has been waiting for a while. Tell the user why, each time that the reason changes.
                 if let Some(why) = &row.detail {
                     self.context.form.note(&format!("The build waits: {why}"));
                 }
                 last_detail = row.detail;
             }
 
-            tokio::time::sleep(if is_slow { 5 * POLL_INTERVAL } else { POLL_INTERVAL }).await;
+            let pause = if is_slow { 5 * POLL_INTERVAL } else { POLL_INTERVAL };
+            tokio::time::sleep(pause).await;
         }
     }
 

@@ -159,8 +159,11 @@ impl Project {
         Self::open_with(named, home, &[], grants)
     }
 
-    /// Opens the `named` Compose files, or those of the current directory. `home` is the project's folder, and defaults
-    /// to the directory of the first file. `env_files` replace `.env`, if there are any.
+    /// Opens a Compose project from the `named` files. If no files are named, they are searched for in the current
+    /// directory.
+    ///
+    /// `home` is the project's folder, and defaults to the directory of the first file. If `env_files` is not empty,
+    /// those files are read instead of `.env`.
     pub fn open_with(
         named: &[PathBuf],
         home: Option<&Path>,
@@ -194,8 +197,8 @@ impl Project {
             directory_name,
         };
 
-        // Unless the user has named files, `COMPOSE_FILE` says which are used. Its error is stored and not returned,
-        // because it may quote something that has no consent yet.
+        // If the user has named no files, `COMPOSE_FILE` may list them. An error is stored instead of returned, because
+        // its text may quote data that the user has not yet allowed the project to read.
         if named.is_empty() && project.sets_compose_file() {
             project.problem = project.take_listed_files().err();
         }
@@ -227,8 +230,8 @@ impl Project {
         (name_without == name).then_some(name)
     }
 
-    /// Reads the Compose files that `COMPOSE_FILE` lists. As in Compose, the directory of the first file becomes the
-    /// one in which relative paths begin.
+    /// Reads the Compose files that the variable `COMPOSE_FILE` lists. As in Compose, relative paths are then resolved
+    /// from the directory of the first file.
     pub(super) fn take_listed_files(&mut self) -> Result<(), String> {
         let paths = holdfast_compose::listed_files(&self.input())?;
         let Some(first) = paths.first() else { return Ok(()) };
@@ -250,8 +253,9 @@ impl Project {
             return Ok(());
         }
 
+        // Unless the user has named env files, read the `.env` of both directories. The previous directory comes last,
+        // so that its values take precedence.
         if self.env_files.is_empty() {
-            // The `.env` of the current directory comes last, so its values count.
             for directory in [new_directory, &self.directory] {
                 let path = Path::new(directory).join(".env").display().to_string();
                 if let Some(file) = self.text_file(&path)? {
@@ -260,13 +264,13 @@ impl Project {
             }
         }
 
-        let real = self
+        let real_directory = self
             .home
             .join(new_directory)
             .canonicalize()
             .map_err(|error| format!("{new_directory}: {error}"))?;
         self.directory = new_directory.to_owned();
-        self.directory_name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        self.directory_name = real_directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(())
     }
 

@@ -9,24 +9,28 @@ use holdfast_manifest::{
 use holdfast_types::manifest::schema::json_schema;
 use serde_json::{Map, Value, json};
 
-/// The JSON Schema of `holdfast.toml`.
+/// Returns the JSON Schema of `holdfast.toml`.
+///
+/// It starts from the schema of the expanded manifest, and adds the short forms and sections that only the file has.
 pub fn file_schema() -> Value {
     let mut schema = json_schema();
     remove_nulls(&mut schema);
     schema["$schema"] = json!("http://json-schema.org/draft-07/schema#");
     schema["description"] = json!("The manifest of a Holdfast app.");
-    // An environment may supply all but the name.
+    // Only `app` is required at the top level, because every other key may come from an `[environments]` section.
     schema["required"] = json!(["app"]);
 
     let keys = &mut schema["properties"];
     keys["image"]["properties"]["build"] = build_schema();
     keys["image"]["required"] = json!([]);
-    allow(&mut keys["image"], json!({ "type": "string" }), "A string is its `ref`.");
-    allow(&mut keys["sleep_after"], json!({ "const": false }), "`false` keeps it awake.");
+    allow_form(&mut keys["image"], json!({ "type": "string" }), "A string is its `ref`.");
+    allow_form(&mut keys["sleep_after"], json!({ "const": false }), "`false` keeps it awake.");
 
     for kind in ["processes", "tasks"] {
         add_short_forms(&mut keys[kind]["additionalProperties"]["properties"]);
     }
+
+    // A task has fewer keys than a process, and its `volumes_from` also accepts `false`.
     if let Some(task) = keys["tasks"]["additionalProperties"]["properties"].as_object_mut() {
         let process_only = ["replicas", "ports", "health", "unique", "aliases", "database"];
         task.retain(|key, _| !process_only.contains(&key.as_str()));
@@ -58,34 +62,40 @@ fn environments_schema(keys: &Value) -> Value {
     })
 }
 
-/// Builds the schema of `databases` from the `keys` of the manifest, and removes the key `database` of processes.
+/// Builds the schema of the `[databases]` section. `keys` has the schemas of the manifest's top-level keys.
+///
+/// In the expanded manifest, a database is a process with a `database` key. The file does not have that key, so its
+/// schema is moved out of `keys` and becomes the base of the result.
 fn databases_schema(keys: &mut Value) -> Value {
-    let process = keys["processes"]["additionalProperties"]["properties"].as_object_mut();
-    let mut database = process.and_then(|keys| keys.remove("database")).unwrap_or_default();
-    // An environment may change one key of it.
+    let process_keys = keys["processes"]["additionalProperties"]["properties"].as_object_mut();
+    let mut database =
+        process_keys.and_then(|process_keys| process_keys.remove("database")).unwrap_or_default();
+    // No key is required, because an `[environments]` section may override a single key of a database.
     database["required"] = json!([]);
     database["description"] = json!("A database.");
 
-    let own = &mut database["properties"];
+    // A database also accepts some keys of a process and some keys of a volume.
+    let database_keys = &mut database["properties"];
     for key in DATABASE_PROCESS_KEYS {
-        own[key] = keys["processes"]["additionalProperties"]["properties"][key].clone();
+        database_keys[key] = keys["processes"]["additionalProperties"]["properties"][key].clone();
     }
     for key in DATABASE_VOLUME_KEYS {
-        own[key] = keys["volumes"]["items"]["properties"][key].clone();
+        database_keys[key] = keys["volumes"]["items"]["properties"][key].clone();
     }
-    if let Some(backup_keys) = own["backup"]["properties"].as_object_mut() {
+    if let Some(backup_keys) = database_keys["backup"]["properties"].as_object_mut() {
         backup_keys.remove("verify");
     }
 
-    own["image"]["description"] =
+    database_keys["image"]["description"] =
         json!("An image with that version of PostgreSQL; absent means the official one.");
-    own["memory"]["description"] =
+    database_keys["memory"]["description"] =
         json!(format!("The memory cap, which its settings follow; absent means {DATABASE_MEMORY}."));
-    own["size"]["description"] =
+    database_keys["size"]["description"] =
         json!(format!("The size of data and WAL together; absent means {DATABASE_SIZE}."));
-    own["settings"]["additionalProperties"]["type"] = json!(["string", "number", "boolean"]);
-    own["variable"] =
+    database_keys["settings"]["additionalProperties"]["type"] = json!(["string", "number", "boolean"]);
+    database_keys["variable"] =
         json!({ "description": "The variable with its URL; absent means `DATABASE_URL`.", "type": "string" });
+
     json!({ "description": "PostgreSQL databases, each a process with a volume of the same name.", "type": "object", "additionalProperties": database })
 }
 
@@ -106,7 +116,7 @@ fn build_schema() -> Value {
 
     let mut build =
         table("Instead of `ref`: builds the image on this machine, and sends it to the cluster.", keys);
-    allow(&mut build, json!({ "type": "string" }), "A string is its `context`.");
+    allow_form(&mut build, json!({ "type": "string" }), "A string is its `context`.");
     build
 }
 
@@ -122,22 +132,27 @@ fn map(description: &str, values: Value) -> Value {
     json!({ "type": "object", "description": description, "additionalProperties": values })
 }
 
+/// Extends the schemas in `keys`, which are the keys of a process or a task, with the short forms that the file
+/// accepts.
 fn add_short_forms(keys: &mut Value) {
     let like = format!("A process or task whose keys it takes, except `{}`.", NOT_INHERITED.join("`, `"));
     keys["like"] = json!({ "description": like, "type": "string" });
+
     let built = json!({ "type": "object", "properties": { "build": { "$ref": BUILD } }, "additionalProperties": false });
-    allow(&mut keys["image"], built, "Or a table with `build`, as the app's.");
+    allow_form(&mut keys["image"], built, "Or a table with `build`, as the app's.");
+
     keys["env"]["additionalProperties"]["type"] = json!(["string", "number", "boolean"]);
     keys["user"]["type"] = json!(["string", "integer"]);
+
     let paths = json!({ "type": "array", "items": { "type": "string" } });
-    allow(&mut keys["tmpfs"], paths, &format!("In a list of paths, each has {TMPFS_SIZE}."));
+    allow_form(&mut keys["tmpfs"], paths, &format!("In a list of paths, each has {TMPFS_SIZE}."));
 
     let port = &mut keys["ports"]["items"];
     port["required"] = json!(["port"]);
     if let Some(protocols) = port["properties"]["protocol"]["oneOf"].as_array_mut() {
         protocols.push(json!({ "const": "grpc", "description": "The same as `h2c`." }));
     }
-    allow(port, json!({ "type": "integer" }), "A number is its `port`.");
+    allow_form(port, json!({ "type": "integer" }), "A number is its `port`.");
 
     let file = &mut keys["files"]["items"];
     file["required"] = json!(["path"]);
@@ -146,13 +161,13 @@ fn add_short_forms(keys: &mut Value) {
 
     let health = &mut keys["health"];
     health["properties"]["port"]["type"] = json!(["string", "integer"]);
-    // An environment may change one key of it.
+    // No key is required, because an `[environments]` section may override a single key of the health check.
     health["required"] = json!([]);
-    allow(health, json!({ "const": false }), "`false` turns off the image's `HEALTHCHECK`.");
+    allow_form(health, json!({ "const": false }), "`false` turns off the image's `HEALTHCHECK`.");
 }
 
 /// Allows another form of a value.
-fn allow(schema: &mut Value, form: Value, note: &str) {
+fn allow_form(schema: &mut Value, form: Value, note: &str) {
     let description = format!("{} {note}", schema["description"].as_str().unwrap_or_default());
     *schema = json!({ "description": description, "anyOf": [schema.take(), form] });
 }

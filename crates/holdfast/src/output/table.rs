@@ -155,7 +155,8 @@ const fn colour_of(class: StateClass) -> Option<u8> {
     }
 }
 
-/// Aligns the cells of lines, of which the first has the headings. With a `limit`, the table is at most that wide.
+/// Renders `lines` as a table with aligned columns. The first line has the headings. If `limit` is given, columns are
+/// shortened so that the table fits into that width.
 fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
     let limit = limit.unwrap_or(usize::MAX);
     let headings = &lines[0];
@@ -163,13 +164,15 @@ fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
         headings.iter().map(|heading| heading.width().max(CELL_COLUMNS_MIN)).collect();
     let mut widths: Vec<usize> = (0..headings.len()).map(|column| column_width(lines, column)).collect();
 
-    // The last column is never cut, so it is left out of `widths`. Its long cells move below their rows.
+    // The last column is never truncated, so take it out of `widths`. If its cell does not fit, that cell is printed
+    // below the row.
     let Some(last_width) = widths.pop() else { return String::new() };
     let last_column = widths.len();
     let last_min_width = min_widths[last_column];
 
-    // The widest column shrinks until the table fits, or until all columns have their minimum.
-    while width_with_gaps(&widths) + last_width.min(last_min_width) > limit {
+    // Shrink the widest column until the table fits, or until all columns have their minimum width.
+    let reserved_for_last = last_width.min(last_min_width);
+    while width_with_gaps(&widths) + reserved_for_last > limit {
         let shrinkable = (0..last_column).filter(|&column| widths[column] > min_widths[column]);
         let Some(widest) = shrinkable.max_by_key(|&column| widths[column]) else { break };
         widths[widest] -= 1;
@@ -178,13 +181,15 @@ fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
 
     let mut text = String::new();
     for line in lines {
-        let last = &line[last_column];
-        let start: String = line.iter().zip(&widths).map(|(cell, width)| cell.padded(*width) + GAP).collect();
-        if last.width() <= room_for_last {
-            text.push_str((start + &last.padded(last.width())).trim_end());
+        let last_cell = &line[last_column];
+        let leading_cells: String =
+            line.iter().zip(&widths).map(|(cell, width)| cell.padded(*width) + GAP).collect();
+        if last_cell.width() <= room_for_last {
+            let row = leading_cells + &last_cell.padded(last_cell.width());
+            text.push_str(row.trim_end());
         } else {
-            text.push_str(start.trim_end());
-            text.push_str(&below(&last.text, limit));
+            text.push_str(leading_cells.trim_end());
+            text.push_str(&below(&last_cell.text, limit));
         }
         text.push('\n');
     }

@@ -38,7 +38,8 @@ pub struct AgentArgs {
     pub egress: EgressArgs,
 }
 
-/// Runs an agent until it is stopped. Its instances keep running.
+/// Runs the agent role until the process is told to stop. The app instances that it has started keep running
+/// afterwards.
 pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     installer::note_start("agent");
     let shutdown = process::shutdown_signal()?;
@@ -83,12 +84,14 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     let agent = Agent::start(config, Arc::new(holdfast_rt::RealDisk), client.clone()).await;
     let agent = agent.map_err(|error| Failure::cannot_start(process::error_chain(&error), None))?;
 
-    // The overlay starts before the instances do, so that none of them sends to another host unencrypted.
+    // Start the encrypted overlay network before any instance runs, so that no traffic reaches another host in clear.
     if has_overlay {
         let config = args.overlay.config(identity.node, NodeRole::Agent, &data_dir, agent.silent_hosts());
         overlay::start(config, client, shutdown.clone()).await;
     } else {
-        holdfast_rt::spawn(shutdown.clone().run_until_cancelled_owned(overlay::report_outside(client)));
+        // Keep telling the servers that this node is not part of the overlay network.
+        let report = overlay::report_outside(client);
+        holdfast_rt::spawn(shutdown.clone().run_until_cancelled_owned(report));
     }
 
     tracing::info!(node = %identity.node, "the agent is running");

@@ -33,7 +33,7 @@ pub fn extend(cli: fn() -> Command, mut line: Vec<OsString>) -> Result<Vec<OsStr
     command.build();
     let role = command.find_subcommand(role).expect("it was matched");
     for (key, value) in &read(path)? {
-        line.extend(flags(role, given, path, key, value)?);
+        line.extend(to_arguments(role, given, path, key, value)?);
     }
     Ok(line)
 }
@@ -86,8 +86,11 @@ fn options_in_file(role: &Command) -> impl Iterator<Item = &Arg> {
     role.get_arguments().filter(|arg| arg.get_long().is_some_and(|long| !COMMAND_LINE_ONLY.contains(&long)))
 }
 
-/// One key of the file as flags; none if the command line or the environment has the option.
-fn flags(
+/// Converts one `key` and `value` of the configuration file at `path` into command-line arguments for `role`.
+///
+/// Returns no arguments if the option is set already in `given`, because the command line and the environment take
+/// precedence over the file.
+fn to_arguments(
     role: &Command,
     given: &ArgMatches,
     path: &Path,

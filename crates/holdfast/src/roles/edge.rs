@@ -26,7 +26,7 @@ pub struct EdgeArgs {
     pub public: PublicArgs,
 }
 
-/// Runs an edge until it is stopped.
+/// Runs the edge role, which is the cluster's reverse proxy, until the process is told to stop.
 pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     installer::note_start("edge");
     let shutdown = process::shutdown_signal()?;
@@ -54,7 +54,8 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     let edge = Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(client.clone()))
         .map_err(|error| start_failure(&error))?;
 
-    // `up` and `join` keep the directories of a machine's roles side by side.
+    // If this edge loses contact with the servers, it can learn their addresses from the agent on the same machine. The
+    // agent's data directory is next to the edge's.
     let agent_dir = data_dir.with_file_name("agent");
     holdfast_rt::spawn(follow_agent(client.clone(), agent_dir, identity.node));
 

@@ -280,8 +280,10 @@ fn with_pin(server: String, pin: Fingerprint) -> String {
     }
 }
 
-/// Tries one server after the other until one answers: a server that starts at the same time may need a moment, and a
-/// request that was not sent can be repeated.
+/// Sends an enrolment request to the `servers` in turn until one of them answers.
+///
+/// A server may still be starting, so a request that could not be sent is retried for up to [`ENROL_WAIT`]. A request
+/// that may have reached a server is not retried.
 async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<Enrolled, Failure> {
     let deadline = Instant::now() + ENROL_WAIT.into();
     let mut is_logged = false;
@@ -300,6 +302,7 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
                 return Err(Failure::cannot_start(error_chain(&error), Some(next)));
             }
             Err(ClientError::Problem(problem)) => return Err((*problem).into()),
+            // The outcome is unknown. A request that brings its own credential can safely be sent again.
             Err(error) if request.credential.is_some() => {
                 return Err(Failure::cannot_start(error_chain(&error), Some("the same command")));
             }
@@ -310,6 +313,8 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
             }
         }
     }
+
+    // The loop ends only if `servers` is empty.
     Err(Failure::usage("--server names no server", "--server https://HOST:PORT"))
 }
 

@@ -71,9 +71,11 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
     }
     crate::output::init_logging(global.form(), process::LOG_FILTER);
 
-    // `up` starts its children as /proc/self/exe; this is the name that `ps` shows. It does no harm if it fails.
+    // `up` starts its children as /proc/self/exe, so `ps` would show them as `exe`. Set a proper name, if possible.
     let _ = std::fs::write("/proc/self/comm", "holdfast");
-    // Small roles would keep 2 MiB for each page that they touch (docs/decisions/0056-small-at-rest.md).
+
+    // With transparent huge pages, each page that a role touches would take up 2 MiB of memory. See
+    // docs/decisions/0056-small-at-rest.md.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 
     match role {
@@ -81,10 +83,11 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Join(args) => join::run(*args, &global, command_line),
         Role::Server(args) => {
             let runtime = process::runtime()?;
-            let ended = holdfast_rt::block_on(&runtime, server::run(args, join::passed_on(command_line)));
-            // Dropping it would wait for every blocking thread, also for that of a planner which hangs.
+            let result = holdfast_rt::block_on(&runtime, server::run(args, join::passed_on(command_line)));
+
+            // Dropping the runtime would wait for all blocking threads, even one that hangs. Limit that wait.
             runtime.shutdown_timeout(holdfast_types::limits::SERVER_DRAIN.into());
-            ended
+            result
         }
         Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
         Role::Edge(args) => holdfast_rt::block_on(&process::single_thread()?, edge::run(args, global)),

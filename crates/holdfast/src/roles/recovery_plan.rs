@@ -124,8 +124,9 @@ pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
     RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
 }
 
-/// Executes the plan, and returns the end of the recovered log. A step that is done already is skipped or repeated
-/// safely.
+/// Executes a recovery `plan`, and returns the last position of the recovered log.
+///
+/// This can be run again after a crash. Each step is either skipped if it is done already, or is safe to repeat.
 pub(crate) fn execute(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
@@ -153,15 +154,14 @@ pub(crate) fn execute(
         sync_dir(disk, data_dir)?;
     }
 
-    // The settings record the event of the recovery, because the log before it still lists the old cluster's servers.
-    // The old cluster's database is dropped from them, unless the plan keeps it.
+    // Record the event at which the recovery happened, because earlier events still list the old cluster's servers.
     let recovered_at = Some(log_end.tail.event.get());
     let postgres = if plan.keeps_database { settings.postgres.clone() } else { None };
     let new_settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
     new_settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
 
-    // The plan is moved out before the staging directory is deleted. After a crash in between, `finish` only deletes
-    // it.
+    // Moving the plan out of the staging directory marks the recovery as done. If a crash leaves the directory behind,
+    // the next start deletes it and does not repeat the recovery.
     fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
     sync_dir(disk, &stage)?;
     sync_dir(disk, data_dir)?;

@@ -41,12 +41,16 @@ pub struct ServerArgs {
     pub control: ControlPlaneArgs,
 }
 
-/// Runs a server until it is stopped. `passed_on` is the text of the options that it gives to servers that join.
+/// Runs the server role until the process is told to stop.
+///
+/// `passed_on` has the options of this server, as text, that are handed to other servers when they join the cluster.
 pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
     process::return_large_buffers();
     installer::note_start("server");
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.common.data_dir)?;
+
+    // Complete a recovery that was interrupted, if there is one.
     recovery_plan::finish(&data_dir)?;
 
     let control = args.control;
@@ -74,6 +78,7 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
 
     let server = match Server::start_unless(config, shutdown.clone()).await {
         Ok(server) => server,
+        // The shutdown signal arrived while the server was still repairing its log.
         Err(ServerError::Log { source: LogError::Stopped, .. }) => {
             tracing::info!("the server has stopped; the next start continues to repair its log");
             return Ok(());
@@ -89,6 +94,7 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
     }
     server.introduce(args.name.unwrap_or_else(crate::node_names::host_name), passed_on);
 
+    // A new cluster has a token for its first owner, which must reach the user who started the server.
     let url = server.url();
     if let Some(secret) = server.first_owner()
         && !args.leave_owner_token
@@ -106,7 +112,7 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The settings of scheduled backups, checked as far as possible before the server runs.
+/// Builds the settings for scheduled backups from the command-line arguments, and validates them.
 async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Settings, Failure> {
     let key = args.key();
     if args.backup_to.is_some() && !key.is_given() {

@@ -126,12 +126,15 @@ impl Up {
         holdfast_server::address_of(&self.machine.data_dir, self.args.listen)
     }
 
-    /// Starts and supervises all children. The server is always the first of them.
+    /// Starts the server and the node's roles as child processes, and supervises them. The server is `children[0]`.
     async fn run(&self, children: &mut Vec<Supervised>) -> Result<(), Failure> {
+        // `first_start` says whether a role that fails to start is retried, or ends this command with an error.
         let first_start = match Identity::load(&self.machine.identity())? {
+            // This machine has run before.
             Some(identity) => {
                 tracing::info!(node = %identity.node, "starting all roles; deployed apps need no server");
-                if self.args.memory.memory.or(self.args.memory.reserve_memory).is_some() {
+                let memory_args = &self.args.memory;
+                if memory_args.memory.is_some() || memory_args.reserve_memory.is_some() {
                     output::note(
                         "note: the memory for instances was set at this machine's first start. To change it, run: \
                          holdfast nodes set NODE --memory SIZE",
@@ -140,6 +143,7 @@ impl Up {
                 children.push(Supervised::start(self.server(), FirstStart::Retried)?);
                 FirstStart::Retried
             }
+            // This is the machine's first run, so create the cluster and enrol the machine in it.
             None => {
                 self.check_not_joined()?;
                 self.machine.check_programs()?;
@@ -204,10 +208,11 @@ impl Up {
             && client.with_timeout(READY_TIMEOUT).read(routes::HEALTH_READY, &[]).await.is_ok()
     }
 
-    /// Restarts children that exit. Once all of them run, it hands over the owner's token and prints the greeting.
+    /// Supervises the `children`, and restarts any that exit. When all of them are running for the first time, this
+    /// gives the owner's token to the user and prints the greeting.
     async fn watch(&self, children: &mut [Supervised]) -> Result<(), Failure> {
         let mut is_up = false;
-        let mut is_notified = false;
+        let mut has_notified_systemd = false;
         let mut child_exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child()).ok();
         let started = Instant::now();
 
@@ -216,8 +221,9 @@ impl Up {
                 child.poll()?;
             }
 
-            if !is_up && all_settled(children) && self.is_ready(&children[0]).await {
-                // The token is handed over only now, because that deletes the server's copy, which `enrol` uses.
+            let server = &children[0];
+            if !is_up && all_settled(children) && self.is_ready(server).await {
+                // Handing over the token deletes the server's copy, so it must not happen before `enrol` has used it.
                 if let Some(token) = self.owner_token() {
                     owner_token::hand_over(&self.url(), &token, &self.machine.data_dir);
                 }
@@ -225,17 +231,16 @@ impl Up {
                 is_up = true;
             }
 
-            // Deployed apps need no server, so the service counts as started without one.
-            if !is_notified && (is_up || started.elapsed() > NOTIFY_WAIT) {
+            // Deployed apps keep working without a server. If the server is slow to start, tell systemd that the
+            // service is ready anyway.
+            if !has_notified_systemd && (is_up || started.elapsed() > NOTIFY_WAIT) {
                 sd_notify::ready("running; apps keep running when this service stops");
-                is_notified = true;
+                has_notified_systemd = true;
             }
 
-            // While all children run, there is nothing to poll for until one of them exits.
-            if is_up
-                && all_settled(children)
-                && let Some(child_exits) = &mut child_exits
-            {
+            // While all children are running, sleep until one of them exits. Otherwise keep polling.
+            let are_all_running = is_up && all_settled(children);
+            if are_all_running && let Some(child_exits) = &mut child_exits {
                 child_exits.recv().await;
             } else {
                 tokio::time::sleep(limits::WAIT_POLL.into()).await;
@@ -279,15 +284,15 @@ impl Up {
         )
     }
 
-    /// Makes this machine a node.
+    /// Enrols this machine as a node of the server that has just been started on it.
     async fn enrol(&self, capacity: Capacity) -> Result<(), Failure> {
-        // The server's own token, if it is still there: the environment and the saved context may hold the token of
-        // another server.
+        // Prefer the owner's token that this server has created. A token from the environment or from the saved context
+        // may belong to another server.
         let client = match self.owner_token() {
             Some(token) => Client::new(&self.url(), Some(token)).map_err(Failure::of_read)?,
             None => {
-                let here = Global { server: Some(self.url()), ..self.global.clone() };
-                Context::new(&here)?.client
+                let local_flags = Global { server: Some(self.url()), ..self.global.clone() };
+                Context::new(&local_flags)?.client
             }
         };
 

@@ -89,17 +89,23 @@ pub(super) fn remove_working_files() {
     clear("/cache/tmp", Some("buildah-cache"));
 }
 
-/// Writes the settings, and makes room in the cache. It runs no program, because an earlier build could change the cache.
+/// Prepares the builder for a build: cleans up the cache, and writes Buildah's configuration files.
+///
+/// This must not run any program, because an earlier build may have tampered with the cache.
 pub(super) fn prepare(host: &HostSettings) -> io::Result<()> {
-    let folders = ["/cache/work", "/cache/tmp", "/cache/storage"];
-    let is_intact =
-        folders.iter().all(|folder| fs::symlink_metadata(folder).is_ok_and(|metadata| metadata.is_dir()));
-    if is_intact {
+    const FREE_PERCENT_MIN: u64 = 40;
+
+    let cache_folders = ["/cache/work", "/cache/tmp", "/cache/storage"];
+    let is_cache_intact = cache_folders.iter().all(|folder| is_real_directory(folder));
+    if is_cache_intact {
         remove_working_files();
     }
-    if !is_intact || free_percent() < 40 {
-        clear(CACHE_DIR, None);
-        for folder in folders {
+
+    // Start with an empty cache if it is damaged, or if its disk is still too full.
+    if !is_cache_intact || free_percent() < FREE_PERCENT_MIN {
+        let kept_prefix = None;
+        clear(CACHE_DIR, kept_prefix);
+        for folder in cache_folders {
             fs::create_dir(folder)?;
         }
         std::os::unix::fs::symlink("/run/build/containers", "/cache/storage/overlay-containers")?;
@@ -120,6 +126,11 @@ pub(super) fn prepare(host: &HostSettings) -> io::Result<()> {
         fs::write(Path::new("/etc/containers").join(name), text)?;
     }
     Ok(())
+}
+
+/// Returns whether `path` is a directory, and not a link to one.
+fn is_real_directory(path: &str) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
 /// Removes old results if there are many, or if the cache fills up.
@@ -220,7 +231,8 @@ impl Buildah {
         layers::send(target, Engine::BUILDAH, id.trim_start_matches("sha256:")).await
     }
 
-    /// Runs `buildah build`, and returns the id of the image. `scratch` gets the files that Buildah reads and writes.
+    /// Runs `buildah build` on `context`, and returns the id of the image. Each line of Buildah's output is passed to
+    /// `show`. `scratch` is a directory for the Dockerfile and for the file in which Buildah reports the id.
     async fn run(
         &self,
         recipe: &Recipe,
@@ -237,7 +249,8 @@ impl Buildah {
         let (reader, writer) = io::pipe()?;
         let mut child =
             command.arg(context).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
-        // The command holds the writing ends, and the output ends only when all of them are closed.
+        // `command` still holds the write ends of the pipe. Close them, or the loop below would never see the end of
+        // the output.
         drop(command);
 
         let mut reader = BufReader::new(tokio::net::unix::pipe::Receiver::from_owned_fd(reader.into())?);

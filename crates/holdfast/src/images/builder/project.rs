@@ -30,7 +30,10 @@ pub(super) struct Project {
     pub(super) consent: Rc<Consent>,
 }
 
-/// Reads the manifest of the fetched commit, or translates its Compose files, and sends the folders that it mounts.
+/// Reads the project in a checked-out commit, and prepares its builds and the request that deploys it.
+///
+/// The project is described by its manifest or, if it has none, by its Compose files or Dockerfile. The folders that it
+/// mounts are uploaded to `target`.
 pub(super) async fn read(
     target: &Target<'_>,
     job: &BuildJob,
@@ -38,7 +41,7 @@ pub(super) async fn read(
 ) -> Result<Project, Failure> {
     enter_folder(&checkout.source.dir)?;
 
-    // The project may read all of its repository, also outside its own folder.
+    // Allow the project to read its whole repository, including paths outside its own folder.
     let grants = Grants { typed: vec![FOLDER.to_owned()], store: None };
     let env = match checkout.pull {
         Some(_) => manifest::Target::Preview(job.env.as_str()),
@@ -47,7 +50,7 @@ pub(super) async fn read(
     let manifest_path = Path::new(manifest::HERE);
     let mut notes = Vec::new();
     let (loaded, secrets) = if manifest_path.symlink_metadata().is_ok() {
-        let consent = Rc::new(Consent::new(".".as_ref(), &grants));
+        let consent = Rc::new(Consent::new(Path::new("."), &grants));
         (manifest::read(manifest_path, env, &consent)?, BTreeMap::new())
     } else {
         translate(job, checkout, &grants, env, &mut notes)?
@@ -68,14 +71,15 @@ pub(super) async fn read(
         builds.insert(reference.to_owned(), inputs);
     }
 
-    // A builder cannot ask for consent, so anything outside the repository is refused before a folder is sent.
+    // A builder has no user to ask for consent. Refuse any path outside the repository before uploading anything.
     let folders = Layers::find(&manifest, &consent)?;
     if let Some(thing) = consent.missing().first() {
         return Err(failure(format!("the project reads {thing}, which is not in its repository")));
     }
     folders.send(target, &mut manifest, &consent).await?;
 
-    let project = if checkout.pull.is_none() { project_id::of(".".as_ref()) } else { None };
+    let is_pull_request = checkout.pull.is_some();
+    let project = if is_pull_request { None } else { project_id::of(Path::new(".")) };
     let request = ApplyRequest { secrets, project, ..ApplyRequest::new(job.env.clone(), manifest) };
     let build_secrets = manifest::build_secrets(&request.manifest, &declared_builds);
     Ok(Project { apply: CommitApply { request, notes, build_secrets }, builds, consent })
@@ -94,8 +98,10 @@ fn enter_folder(dir: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Translates Compose files, a Dockerfile or a recognised project into a manifest and the values of its secrets.
-/// The notes that the user must act on are added to `notes`.
+/// Translates the project in the current directory, which has no manifest of its own. Returns the resulting manifest
+/// and the values of its secrets.
+///
+/// All notes of the translation are printed. The notes that the user must act on are also added to `notes`.
 fn translate(
     job: &BuildJob,
     checkout: &Checkout,
@@ -103,7 +109,11 @@ fn translate(
     env: manifest::Target<'_>,
     notes: &mut Vec<String>,
 ) -> Result<(Loaded, BTreeMap<SecretKey, SecretText>), Failure> {
-    let project = compose::Project::open(&[], None, grants).map_err(|problem| no_project(&problem))?;
+    // Without named files or a folder, `open` searches the current directory.
+    let named_files = [];
+    let folder = None;
+    let project =
+        compose::Project::open(&named_files, folder, grants).map_err(|problem| no_project(&problem))?;
     if let Some(problem) = &project.problem {
         return Err(no_project(problem));
     }
@@ -122,7 +132,8 @@ fn translate(
     for note in &translation.notes {
         let text = with_connect_advice(note, &checkout.source.publish);
         output::note(&format!("note: {text}"));
-        if note.topic != Topic::Other {
+        let needs_action = note.topic != Topic::Other;
+        if needs_action {
             notes.push(text);
         }
     }

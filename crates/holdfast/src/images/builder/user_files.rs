@@ -19,9 +19,10 @@ fn path_in_store(digest: &Digest, mode: u32) -> PathBuf {
     Path::new(STORE).join(format!("{}-{mode:o}", digest.hex()))
 }
 
-/// Creates the folder `context` from the files that the user sends and those that the store has.
+/// Receives a build context from the `user`, recreates it in the folder `context`, and returns the build's recipe.
 ///
-/// The paths need no check, because this user can run any program in the builder anyway.
+/// Files from earlier builds are kept in a store, so only new content is transferred. The paths that the user sends are
+/// not validated, because this user can run any program in the builder anyway.
 pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<Recipe> {
     let Order { recipe, entries } = builds::receive(user, MESSAGE_BYTES_MAX).await?;
     fs::create_dir_all(STORE)?;
@@ -39,7 +40,7 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
     }
     builds::send(user, &Update::Wanted(wanted_indices)).await?;
 
-    let mut linked = BTreeSet::new();
+    let mut used_content = BTreeSet::new();
     for (name, entry) in &entries {
         let path = context.join(name);
         match entry {
@@ -50,8 +51,9 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
             }
             Entry::File { mode, size, digest } => {
                 let stored = path_in_store(digest, *mode);
-                let is_first_use = linked.insert(stored.clone());
-                if requested.remove(&stored) {
+                let is_first_use = used_content.insert(stored.clone());
+                let is_awaited = requested.remove(&stored);
+                if is_awaited {
                     download(user, *size, &path).await?;
                     if digest_of_file(&path)? != *digest {
                         let why = format!("{} changed while it was sent", name.display());
@@ -62,7 +64,8 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
                 } else if is_first_use {
                     fs::hard_link(stored, path)?;
                 } else {
-                    // Two files with one content must not become one file in the image.
+                    // The content is linked into the context already. With a second hard link, the two paths would be
+                    // the same file in the image.
                     fs::copy(stored, path)?;
                 }
             }

@@ -117,15 +117,16 @@ fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
     join.args.memory.capacity("reserve less, or join with --roles edge")
 }
 
-/// Waits until one of the servers answers, and compares its clock with this machine's.
+/// Waits up to `within` until one of the `servers` answers, and then checks that its clock agrees with this machine's.
 pub(super) async fn check_server(servers: &[String], within: std::time::Duration) -> Result<(), Failure> {
     let mut clients = Vec::new();
     for server in servers {
-        clients.push(Client::new(server, None).map_err(|error| invalid_servers(error.to_string()))?);
+        let no_token = None;
+        clients.push(Client::new(server, no_token).map_err(|error| invalid_servers(error.to_string()))?);
     }
 
     let deadline = Instant::now() + within;
-    for (attempt, client) in clients.iter().cycle().enumerate() {
+    for (attempt, client) in (1..).zip(clients.iter().cycle()) {
         let sent_at = holdfast_rt::SystemClock.now();
         let error = match client.read(routes::VERSION, &[]).await {
             Ok(version) => {
@@ -135,19 +136,24 @@ pub(super) async fn check_server(servers: &[String], within: std::time::Duration
             Err(error) => error,
         };
 
-        // Waiting does not help against a wrong fingerprint or clock. Each server is asked once, even after the
-        // deadline.
-        let is_permanent = error.is_fingerprint_mismatch() || error.is_clock_skew();
-        let has_tried_all = attempt + 1 >= clients.len();
-        if is_permanent || (Instant::now() >= deadline && has_tried_all) {
+        // Retrying does not help against a wrong fingerprint or a wrong clock.
+        if error.is_fingerprint_mismatch() || error.is_clock_skew() {
             return Err(unreachable(&error));
         }
 
-        if attempt == 0 {
+        // Give up at the deadline, but only after each server has been tried once.
+        let has_tried_all = attempt >= clients.len();
+        if Instant::now() >= deadline && has_tried_all {
+            return Err(unreachable(&error));
+        }
+
+        if attempt == 1 {
             tracing::info!("waiting for the server: {error}");
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
+
+    // The loop ends only if `servers` is empty.
     Err(invalid_servers("no server given".to_owned()))
 }
 

@@ -93,27 +93,31 @@ pub(super) fn peer_listen(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(listen.ip(), peer_port(listen))
 }
 
-/// Joins the cluster as a server, and prepares the data directory for it. The new server gets its vote later, when it
-/// has started and caught up with the log.
+/// Adds this machine to the cluster as a server, and prepares its data directory. The new server starts as a standby.
+/// It becomes a voter later, when it is running and has caught up with the log.
 pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Failure> {
     let args = &join.args;
     let dir = &join.machine.data_dir;
+
+    // Before the first join, check that the existing servers can be reached and that the clocks agree.
     if let Some(named) = join.named_servers()
         && !has_joined(dir)
     {
-        let (_, servers) = pinned_servers(&token.node_token(), named);
-        enrol::check_server(&servers, join.global.timeout.unwrap_or(ENROL_WAIT).into()).await?;
+        let (_secret, servers) = pinned_servers(&token.node_token(), named);
+        let timeout = join.global.timeout.unwrap_or(ENROL_WAIT);
+        enrol::check_server(&servers, timeout.into()).await?;
     }
 
     let ip = own_address(join, &token.peer)?;
-    let peers = peer_listen(args.listen);
+    let peer_address = peer_listen(args.listen);
+    let stored_database = None;
     let settings = Settings {
         name: args.name.clone().unwrap_or_else(host_name).to_string(),
         standby: true,
-        listen: Some(peers),
-        peer: SocketAddr::new(ip, peers.port()).to_string(),
+        listen: Some(peer_address),
+        peer: SocketAddr::new(ip, peer_address.port()).to_string(),
         api: format!("https://{}", SocketAddr::new(ip, args.listen.port())),
-        postgres: args.database.target(None)?,
+        postgres: args.database.target(stored_database)?,
         ..Settings::default()
     };
     let configured_key = args.control.master_key.source();
@@ -131,7 +135,8 @@ pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Fa
             warn_of_missing_options(join, &options, &options_file);
             Ok(())
         }
-        // A server that had joined with `cluster join` has no such file, and needs one to run under `join`.
+        // The file is missing if this server originally joined with `holdfast cluster join`. `holdfast join` needs the
+        // file to run the server, so create an empty one.
         Err(_) => files::replace_private(&options_file, "").map_err(|error| {
             Failure::local(format!("{} cannot be written: {error}", options_file.display()))
         }),

@@ -105,7 +105,10 @@ struct Join<'a> {
     stored_identity: Option<Identity>,
 }
 
-/// Joins, and with `--foreground` runs the roles until it is stopped.
+/// Runs `holdfast join`, which adds this machine to a cluster.
+///
+/// With `--foreground`, this process then runs the machine's roles until it is stopped. Otherwise a systemd service is
+/// started to run them.
 pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result<(), Failure> {
     let given = command_line.subcommand_matches("join").expect("it is this command").clone();
     let data_dir = if args.foreground {
@@ -116,13 +119,17 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     let data_dir = process::data_dir(&data_dir)?;
     let stored_identity = Identity::load(&data_dir.join(IDENTITY_FILE))?;
 
-    // A token for a server contains the token for its node.
+    // A token for joining as a server also contains a token for enrolling the machine as a node.
     let given_token = token(global)?;
     let server_token = given_token.as_deref().and_then(ServerToken::parse);
-    let token = server_token.as_ref().map(ServerToken::node_token).or(given_token);
+    let token = match &server_token {
+        Some(server_token) => Some(server_token.node_token()),
+        None => given_token,
+    };
     let has_server = has_server(&args.roles, server_token.as_ref(), &data_dir)?;
 
-    // A server runs without a node if `--roles` names nothing else, or if there is no token to enrol a node with.
+    // The machine is a node if it has enrolled before, if `--roles` names a node role, or by default if it has a token.
+    // A machine that is only a server has no node roles.
     let given_node_roles = node_roles(&args.roles);
     let wants_default_node = args.roles.is_empty() && token.is_some();
     let has_node = stored_identity.is_some() || !given_node_roles.is_empty() || wants_default_node;
@@ -194,15 +201,20 @@ impl Join<'_> {
         self.args.url.as_deref().or(self.global.server.as_deref())
     }
 
-    /// The stored identity with the servers that are named now, if this machine has joined before.
-    fn joined(&self) -> Result<Option<Identity>, Failure> {
+    /// Returns this machine's stored identity, or `None` if it has not joined before. If the command names servers,
+    /// they replace the servers in the returned identity.
+    ///
+    /// Fails if the join token is from a different cluster than the stored identity.
+    fn existing_identity(&self) -> Result<Option<Identity>, Failure> {
         let Some(mut identity) = self.stored_identity.clone() else { return Ok(None) };
 
         if let Some(token) = &self.token {
-            // A token ends with the fingerprint of the cluster that has issued it.
+            // The cluster's fingerprint follows the last `.` in a token, and the `#` in a server's URL.
             let token_pin = token.rsplit_once('.').map(|(_, pin)| pin);
-            let is_pinned = identity.server.contains('#');
-            if is_pinned && token_pin.is_some_and(|pin| !identity.server.contains(pin)) {
+            let has_stored_pin = identity.server.contains('#');
+            let is_other_cluster =
+                has_stored_pin && token_pin.is_some_and(|pin| !identity.server.contains(pin));
+            if is_other_cluster {
                 let old = &identity.server;
                 let file = self.machine.identity();
                 let what =
@@ -215,12 +227,15 @@ impl Join<'_> {
         }
 
         if let Some(named) = self.named_servers() {
-            // All servers of a cluster have the same fingerprint, so the named ones get the stored one.
-            // `pinned_servers` takes it from the end of a token.
+            // All servers of a cluster have the same fingerprint, so add the stored fingerprint to the named servers.
             let pinned_url = identity.server.split(',').find_map(|server| server.split_once('#'));
-            let stored_pin = pinned_url.map_or("", |(_, pin)| pin);
-            let (_, named) = pinned_servers(&format!(".{stored_pin}"), named);
-            identity.server = pinned(&named.join(","), &servers(&identity.server)).join(",");
+            let stored_pin = pinned_url.map_or("", |(_url, pin)| pin);
+
+            // `pinned_servers` reads the fingerprint from a token, so pass it a token with an empty secret.
+            let token_with_pin = format!(".{stored_pin}");
+            let (_secret, new_servers) = pinned_servers(&token_with_pin, named);
+            let stored_servers = servers(&identity.server);
+            identity.server = pinned(&new_servers.join(","), &stored_servers).join(",");
         }
         Ok(Some(identity))
     }
@@ -245,7 +260,7 @@ impl Join<'_> {
     /// Does what is missing of the join, and gives the identity of the node, if there is one. The server comes first:
     /// it has more reasons to be refused, and until it runs it harms nothing.
     async fn enrol(&self) -> Result<Option<Identity>, Failure> {
-        let identity = self.joined()?;
+        let identity = self.existing_identity()?;
         if self.is_new_node() {
             self.machine.check_programs()?;
         }

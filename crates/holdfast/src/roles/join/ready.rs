@@ -9,8 +9,11 @@ use tokio::time::Instant;
 /// How long it then waits for the links to other hosts, of which some may be down.
 const JOIN_LINKS_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 
-/// Waits until all roles of the node send heartbeats, and then for up to [`JOIN_LINKS_TIMEOUT`] until its links to other
-/// hosts are up. That second wait may run out without an error, so that a host that is down does not block a join.
+/// Waits up to `within` until the cluster receives heartbeats from all roles of this node, and returns the node's
+/// status.
+///
+/// This also waits up to [`JOIN_LINKS_TIMEOUT`] for the node's network links to other hosts. Links that stay down are
+/// not an error, so that one unreachable host does not block a join.
 pub(super) async fn wait(
     identity: &Identity,
     data_dir: &Path,
@@ -22,17 +25,17 @@ pub(super) async fn wait(
     }
 
     let deadline = Instant::now() + Duration::from(within);
-    // This is set when the node is first seen alive.
+    // The wait for the links starts when the node is first seen alive.
     let mut links_deadline = None;
-    let mut why = "it has no server".to_owned();
+    let mut last_problem = "it has no server".to_owned();
     for client in clients.iter().cycle() {
         match client.read(routes::NODE_STATUS, &[]).await {
             Ok(node) if node.silent_roles().next().is_some() => {
                 let silent: Vec<&str> = node.silent_roles().map(role_name).collect();
-                why = format!("no heartbeat of its {}", silent.join(" and "));
+                last_problem = format!("no heartbeat of its {}", silent.join(" and "));
             }
             Ok(node) if node.is_offline() || node.state == NodeState::Suspected => {
-                why = format!("it is {}", node.state);
+                last_problem = format!("it is {}", node.state);
             }
             Ok(node) => {
                 let stop_at =
@@ -48,7 +51,7 @@ pub(super) async fn wait(
             Err(error) if error.code() == Some(Code::Unauthenticated) => {
                 return Err(removed(identity, data_dir));
             }
-            Err(error) => why = error.to_string(),
+            Err(error) => last_problem = error.to_string(),
         }
 
         if Instant::now() >= deadline {
@@ -57,7 +60,7 @@ pub(super) async fn wait(
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
 
-    let what = format!("this machine has joined, but is not ready after {within}: {why}");
+    let what = format!("this machine has joined, but is not ready after {within}: {last_problem}");
     Err(Failure::new(Code::Unavailable, what, "journalctl -u holdfast-node -n 20"))
 }
 

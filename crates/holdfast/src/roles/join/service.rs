@@ -87,7 +87,8 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
         return Err(Failure::new(Code::Conflict, what, next));
     }
 
-    // The package starts a cluster of one machine. It is turned off below, but only if it was never used.
+    // Installing the package starts a single-machine cluster. That cluster is turned off below, so refuse to go on if
+    // it has ever been used.
     let runs_own_cluster = is_on(SINGLE);
     if runs_own_cluster && let Err(why) = check_unused().await {
         let what = format!("this machine runs a cluster of its own in {SINGLE}, and {why}");
@@ -96,8 +97,9 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
         return Err(Failure::new(Code::Conflict, what, next));
     }
 
-    // The ports can be checked only if no service of Holdfast holds them already.
-    if !runs_own_cluster && !is_on(UNIT) {
+    // If a Holdfast service is running, it holds the ports itself and the check would fail.
+    let is_holdfast_running = runs_own_cluster || is_on(UNIT);
+    if !is_holdfast_running {
         join.check_ports()?;
     }
 
@@ -141,16 +143,17 @@ fn is_on(unit: &str) -> bool {
     ["is-active", "is-enabled"].into_iter().any(|question| systemctl(&[question, "--quiet", unit]).is_ok())
 }
 
-/// Confirms that the cluster of this machine has nothing that a user has added, or says why not.
+/// Checks that the single-machine cluster on this machine has never been used. The error is a clause for the user that
+/// says what the cluster contains, or why it could not be checked.
 async fn check_unused() -> Result<(), String> {
     let settings = saved(SINGLE_CONFIG_FILE).map_err(|failure| cannot_check(&failure.problem.detail))?;
     let dir = Path::new(settings.get("data-dir").and_then(Value::as_str).unwrap_or("/.holdfast"));
 
-    // The image of the pool exists only while it holds a volume.
+    // The storage pool's image file exists only while the pool holds a volume.
     if dir.join("agent/pool/pool.img").exists() {
         return Err("that has volumes".to_owned());
     }
-    // Without a log, the server has never come up, as when a port was taken.
+    // If there is no event log, the server has never started, for example because its port was taken.
     if !dir.join("log").exists() {
         return Ok(());
     }
