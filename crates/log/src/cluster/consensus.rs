@@ -225,14 +225,16 @@ impl Start {
                 }
             }
 
-            let is_own_epoch_committed = |leader| {
-                attempted_for == Some(leader) && last_epoch.is_some_and(|epoch| epoch.id.leader_id == leader)
-            };
             match leadership {
                 None => self.set_authority(None),
                 // Another node may lead already, so nothing new is accepted until a majority answers again.
                 Some(leader) if attempted_for == Some(leader) && has_lost_quorum => self.set_authority(None),
-                Some(leader) if is_own_epoch_committed(leader) || skips_epoch_wait => {
+                // The epoch that this process has proposed is committed, so the node has the authority.
+                Some(leader)
+                    if skips_epoch_wait
+                        || attempted_for == Some(leader)
+                            && last_epoch.is_some_and(|epoch| epoch.id.leader_id == leader) =>
+                {
                     let epoch = self.log.head().epoch;
                     self.set_authority(Some((Authority { epoch, term: Term::new(leader.term) }, leader)));
                 }
@@ -418,16 +420,15 @@ impl Start {
 
         // The wait has a timeout, because the callback may never be called once this node has lost its leadership.
         let (_, election_timeout_max) = self.options.election;
-        let is_refused = true;
         let reply = match written {
             Ok(()) => tokio::time::timeout(election_timeout_max * 3, reply).await,
-            Err(_) => Ok(Ok(Err(is_refused))),
+            Err(_) => Ok(Ok(Err(true))),
         };
 
         match reply {
             Ok(Ok(Ok(()))) => Opening::Committed,
             // The entry has reached no log, so the reason is put back for the next attempt.
-            Ok(Ok(Err(is_refused))) if is_refused => {
+            Ok(Ok(Err(true))) => {
                 let mut slot = lock(&self.reason);
                 if slot.is_none() {
                     *slot = reason;
@@ -435,7 +436,7 @@ impl Start {
                 Opening::Refused
             }
             // Another entry has replaced this entry, or consensus has dropped the callback.
-            Ok(Ok(Err(_)) | Err(_)) => Opening::Refused,
+            Ok(Ok(Err(false)) | Err(_)) => Opening::Refused,
             Err(_timed_out) => Opening::Pending,
         }
     }

@@ -155,7 +155,8 @@ impl Monitor {
             self.checked.iter().map(|(id, checked)| (*id, current_reading(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
 
-        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before: &self.off });
+        let before = &self.off;
+        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before });
         self.off.clone_from(&clocks.off);
 
         if !voters.contains(&node) {

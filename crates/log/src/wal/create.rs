@@ -104,7 +104,7 @@ impl NewLog {
         for name in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
             // An abandoned earlier attempt leaves these two directories behind. They are allowed if they are empty.
             let is_empty_subdir =
-                [ARCHIVE, SNAPSHOTS].contains(&name.as_str()) && disk.list(&dir.join(&name))?.is_empty();
+                [ARCHIVE, SNAPSHOTS].contains(&&*name) && disk.list(&dir.join(&name))?.is_empty();
             if !is_empty_subdir {
                 return Err(NewLogError::NotEmpty { dir: dir.into(), found: name });
             }

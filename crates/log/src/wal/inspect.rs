@@ -408,12 +408,12 @@ pub fn scan(
         let stop = scan_records(source, &mut head, after, &mut each)?;
 
         // Only the last segment may end with an incomplete write. It is read again to tell that from damage.
-        let is_last = position + 1 == live.len();
+        let has_later_segment = position + 1 < live.len();
         match stop {
-            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if !is_last => {
+            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if has_later_segment => {
                 return Err(problem(&path, offset, why));
             }
-            _ if !is_last => {}
+            _ if has_later_segment => {}
             _ => {
                 let scanned = recover::scan_segment(&mut segment, Check::Full)?;
                 classify_live_tail(&segment, scanned.stop)?;

@@ -139,18 +139,22 @@ impl MemberLog {
                 .map_err(OpenError::Thread)?,
         };
 
+        let writer = Mutex::new(Some(handle));
+        let vote = vote.into();
+        let fence = fence.into();
+        let marker = marker.into();
         let log = Self {
             store,
             shared,
-            writer: Mutex::new(Some(handle)),
+            writer,
             durable,
             promised,
             node,
-            vote: vote.into(),
+            vote,
             short: is_short_of_space,
             incarnations,
-            fence: fence.into(),
-            marker: marker.into(),
+            fence,
+            marker,
         };
         Ok((log, recovered))
     }

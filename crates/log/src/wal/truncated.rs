@@ -154,9 +154,6 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
     });
     walked.map_err(TruncatedError::Read)?;
 
-    let written = match write_error {
-        Some(error) => Err(error),
-        None => flush(&mut buffer),
-    };
+    let written = write_error.map_or_else(|| flush(&mut buffer), Err);
     written.and_then(|()| file.sync_data()).map_err(TruncatedError::Disk)
 }

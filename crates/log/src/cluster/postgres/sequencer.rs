@@ -551,7 +551,7 @@ impl Sequencer<'_> {
         let contents = self.postgres.inspect(session, self.tail).await?;
         let has_moved = progress != (contents.beats, contents.end().index);
         let is_leader_alive = has_moved || positions.iter().any(|(_, position)| position.leads);
-        if is_leader_alive && !is_requested {
+        if !is_requested && is_leader_alive {
             self.quiet_since = Instant::now();
             return Ok(None);
         }
@@ -711,8 +711,11 @@ impl Sequencer<'_> {
 
             // Appends wait while a membership change is pending or a heartbeat is due.
             let is_beat_due = next_beat_at <= sent_at;
-            let next_proposal =
-                if !is_beat_due && change.is_none() { lock(gate).begin(gate, postgres) } else { None };
+            let next_proposal = if next_beat_at > sent_at && change.is_none() {
+                lock(gate).begin(gate, postgres)
+            } else {
+                None
+            };
 
             if let Some((proposal, answers)) = next_proposal {
                 self.append(session, proposal.payload, answers).await?;
