@@ -136,7 +136,7 @@ impl Ca {
         }
     }
 
-    /// Sends a request once and reads the whole answer. An answer that refuses the request is an error.
+    /// Sends a request to the CA once and reads the whole response. Returns an error if the CA refuses the request.
     async fn send_once(&self, request: &Request<Bytes>) -> Result<(Parts, Bytes), Error> {
         let url = Url::parse(&request.uri().to_string()).map_err(|error| self.unreachable(&error))?;
         let mut builder = self
@@ -165,7 +165,8 @@ impl Ca {
         head.status = answer.status();
         head.headers = std::mem::take(answer.headers_mut());
 
-        // A refused nonce is passed on as an answer, because the library signs again with the new nonce in it.
+        // `badNonce` is not returned as an error. The ACME library needs that response, because it contains the new
+        // nonce with which the request is signed again.
         if let Some(error) = refusal(&head, &body)
             && !error.is("badNonce")
         {

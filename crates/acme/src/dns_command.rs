@@ -31,9 +31,9 @@ pub(crate) enum Action {
 }
 
 /// Kills a program with its children, unless it has ended.
-struct Group(Option<Pid>);
+struct KillOnDrop(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             kill_process_group(group, Signal::KILL).ok();
@@ -64,10 +64,12 @@ pub(crate) async fn run(
     })
 }
 
-/// Runs a command in its own process group. The error says how it failed, with the end of its standard error.
-async fn run_to_end(mut command: Command, within: DurationMs) -> Result<(), String> {
+/// Runs a command until it exits, and kills its process group if it takes longer than `time_limit`.
+///
+/// The error says how the command failed, and quotes the end of its standard error.
+async fn run_to_end(mut command: Command, time_limit: DurationMs) -> Result<(), String> {
     let mut child = command.spawn().map_err(|error| format!("cannot be started: {error}"))?;
-    let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let mut kill_guard = KillOnDrop(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     let mut stderr = child.stderr.take().expect("it is piped");
 
     // Standard error is read while the program runs, so that a full pipe does not block it.
@@ -78,21 +80,21 @@ async fn run_to_end(mut command: Command, within: DurationMs) -> Result<(), Stri
             () = read_tail(&mut stderr, &mut stderr_tail) => child.wait().await,
         }
     };
-    let failure = match timeout(within.into(), exit).await {
+    let failure = match timeout(time_limit.into(), exit).await {
         Ok(Ok(status)) => {
-            // The program has ended, so its group is not killed.
-            group.0 = None;
+            // The program has exited by itself, so the guard must not kill its process group.
+            kill_guard.0 = None;
             if status.success() {
                 return Ok(());
             }
             format!("failed ({status})")
         }
         Ok(Err(error)) => format!("failed: {error}"),
-        Err(_) => format!("timed out after {within}"),
+        Err(_) => format!("timed out after {time_limit}"),
     };
 
-    // A program that still runs is killed before the rest of its output is read.
-    drop(group);
+    // Dropping the guard kills the program if it still runs. Then the rest of its output is read.
+    drop(kill_guard);
     timeout(STDERR_DRAIN_TIMEOUT, read_tail(&mut stderr, &mut stderr_tail)).await.ok();
 
     let stderr_text = String::from_utf8_lossy(&stderr_tail);

@@ -24,15 +24,18 @@ fn is_in_domain(name: &str, domain: &HostName) -> bool {
     labels.is_empty() || labels.ends_with('.')
 }
 
-/// Why the CA is not asked for this name, with advice.
+/// Checks whether the server is set up to order a certificate for a name. If it is not, returns a message that tells
+/// the user what is missing.
 pub(crate) fn lacks_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Option<String> {
     let name = &wanted.name;
-    let top = name.as_str().rsplit_once('.').map(|(_, top)| top);
+    let top_level_domain = name.as_str().rsplit_once('.').map(|(_, last_label)| last_label);
+    let is_private_name = top_level_domain.is_none_or(|domain| RESERVED.contains(&domain));
     let is_public_ca = config.directory.contains(".api.letsencrypt.org/");
     let is_wildcard = name.wildcard_parent().is_some();
+    let is_edge_listening = edges.http_port.is_some() || edges.tls_port.is_some();
 
-    if is_public_ca && top.is_none_or(|top| RESERVED.contains(&top)) {
-        // Uploaded certificates belong to orgs, so the console cannot use one.
+    if is_public_ca && is_private_name {
+        // A name without an owner is the console's. It cannot use an uploaded certificate, since those belong to orgs.
         let advice = if wanted.owner.is_some() {
             "upload a certificate for it"
         } else {
@@ -49,7 +52,7 @@ pub(crate) fn lacks_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Op
         ))
     } else if is_wildcard && !may_use_dns(config, wanted) {
         Some(format!("{name} is a wildcard, which a CA validates only by DNS; {NOT_APPROVED}"))
-    } else if !is_wildcard && edges.http_port.or(edges.tls_port).is_none() {
+    } else if !is_wildcard && !is_edge_listening {
         Some("no edge is listening, so the CA could not validate the name; start an edge".to_owned())
     } else {
         None

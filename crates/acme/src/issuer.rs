@@ -117,7 +117,7 @@ impl<H: Host> IssuerState<H> {
         let work = async {
             match job {
                 Job::Order => self.order(&wanted).await,
-                Job::Suggestion => self.suggestion(&wanted).await,
+                Job::Suggestion => self.refresh_suggestion(&wanted).await,
                 Job::Note(failure, retry_at) => {
                     let noted =
                         backoff::noted(&wanted.renewal, failure, &self.config.directory, self.host.now());
@@ -139,31 +139,38 @@ impl<H: Host> IssuerState<H> {
         wanted.name
     }
 
-    /// Tries to get a certificate for a name. After a failure it stores the reason, and when and how to try again.
+    /// Makes one attempt to get a certificate for a name. If the attempt fails, stores the reason and the time of the
+    /// next attempt.
     async fn order(&self, wanted: &Wanted) -> Result<(), Error> {
         let name = &wanted.name;
         let began = self.host.now();
         let mut attempt = Attempt::new(self, wanted);
-        let Err(error) = attempt.run().await else {
-            self.memory.lock().outage = None;
-            self.memory.lock().dns_failures.remove(name);
-            return Ok(());
+        let error = match attempt.run().await {
+            Ok(()) => {
+                self.memory.lock().outage = None;
+                self.memory.lock().dns_failures.remove(name);
+                return Ok(());
+            }
+            Err(error) => error,
         };
 
         let mut failure = error.failure();
         let now = self.host.now();
         tracing::warn!(%name, error = failure.message, "no certificate");
 
-        // A refusal or a failed validation shows that the CA works, and so ends an outage.
         let is_rejected = matches!(error.cause, Cause::Validation | Cause::Refused);
         if affects_all_names(&error, name) {
+            // Record an outage of the CA, and forget its directory so that it is fetched again.
             self.memory.lock().ca_failed(failure.clone(), began, now, random());
             *self.directory.lock() = None;
         } else if is_rejected {
+            // A CA that rejects an order is working, so any earlier outage is over.
             self.memory.lock().outage = None;
         }
 
-        if attempt.needs_dns && (is_rejected || error.cause == Cause::DnsCommand) {
+        let has_dns_validation_failed =
+            attempt.needs_dns && (is_rejected || error.cause == Cause::DnsCommand);
+        if has_dns_validation_failed {
             failure = self.memory.lock().dns_failed(wanted, &failure, now, random());
         }
 
@@ -173,9 +180,10 @@ impl<H: Host> IssuerState<H> {
             renewal.retry_at = renewal.retry_at.max(until);
         }
 
-        // The next try also waits until the limit of failed validations allows it. An earlier try would be stopped by
-        // that limit, and its error would hide the error from the CA.
-        let limit_end = Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1);
+        // Wait until the rate limit on failed validations allows another attempt. An earlier attempt would only fail
+        // at that limit, and this failure would replace the more useful error from the CA.
+        let attempts_needed = 1;
+        let limit_end = Limit::FailedValidations(name).room_at(&self.ledger.lock(), attempts_needed);
         renewal.retry_at = renewal.retry_at.max(limit_end);
 
         if let Some(failed_method) = attempt.failed_method {
@@ -185,8 +193,9 @@ impl<H: Host> IssuerState<H> {
         // The failure is not stored if the name is no longer wanted, or has got a new certificate meanwhile.
         let Some(stored) = self.unchanged(wanted) else { return Ok(()) };
 
-        // A user may have asked for another try during this one, perhaps after removing the cause of its failure.
-        if stored.renewal.requested && stored.renewal != wanted.renewal {
+        // If a user has requested a retry while this attempt ran, keep that request. The user may have fixed the cause.
+        let has_new_request = stored.renewal.requested && stored.renewal != wanted.renewal;
+        if has_new_request {
             renewal.request();
         }
         self.host.store_renewal(name, renewal).await?;
@@ -224,8 +233,9 @@ impl<H: Host> IssuerState<H> {
         }
     }
 
-    /// Asks the CA when to renew a certificate, stores its answer if that is new, and plans the next request.
-    async fn suggestion(&self, wanted: &Wanted) -> Result<(), Error> {
+    /// Asks the CA for the time window in which a certificate should be renewed. Stores the window if it has changed,
+    /// and schedules the next such request.
+    async fn refresh_suggestion(&self, wanted: &Wanted) -> Result<(), Error> {
         let Some(facts) = &wanted.certificate else { return Ok(()) };
         let Some(renewal_id) = &facts.renewal_id else { return Ok(()) };
 
@@ -233,13 +243,14 @@ impl<H: Host> IssuerState<H> {
         let now = self.host.now();
         let retry_after = match &answer {
             Ok(Some(window)) => window.retry_after,
-            // This CA offers no renewal information, so these requests pause for all certificates.
+            // This CA offers no renewal information, so stop asking for any certificate for as long as possible.
             Ok(None) => {
-                self.memory.lock().suggestions_from = now.plus(ACME_RENEWAL_INFO_INTERVALS[2]);
+                let [.., longest_interval] = ACME_RENEWAL_INFO_INTERVALS;
+                self.memory.lock().suggestions_from = now.plus(longest_interval);
                 None
             }
             Err(error) if error.cause == Cause::Refused => None,
-            // After a failure these requests pause too. Orders go on, because they do not depend on them.
+            // Any other failure pauses the requests for renewal information. Orders are not affected.
             Err(error) => {
                 let wait =
                     error.retry_after.unwrap_or_default().clamp(ACME_REISSUE_MIN_INTERVAL, ACME_RETRY_MAX);
@@ -248,6 +259,7 @@ impl<H: Host> IssuerState<H> {
             }
         };
 
+        // Store a new window, unless the certificate has been replaced while the CA was asked.
         let stored_span = wanted.renewal.suggestion.as_ref().and_then(|suggestion| suggestion.window);
         if let Ok(Some(window)) = answer
             && stored_span != Some(window.span)

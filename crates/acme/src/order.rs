@@ -81,7 +81,7 @@ impl<'a, H: Host> Attempt<'a, H> {
                     shared.count(Limit::FailedValidations(&wanted.name)).await?;
                 }
                 if !matches!(error.cause, Cause::Unavailable | Cause::RateLimit | Cause::Setup) {
-                    self.give_up().await?;
+                    self.discard_stored_order().await?;
                 }
                 return Err(error);
             }
@@ -95,33 +95,41 @@ impl<'a, H: Host> Attempt<'a, H> {
         shared.count(Limit::Duplicates(&wanted.name)).await
     }
 
-    /// Resumes the stored order, or else places a new one, and takes it to its certificate.
+    /// Gets a certificate from the CA. Resumes the order of an earlier attempt if possible, and otherwise places a new
+    /// order.
     async fn obtain(&mut self) -> Result<Certificate, Error> {
         let Self { shared, wanted, .. } = *self;
-        let text = shared.host.secret(&Secret::Order(wanted.name.clone())).await?;
-        self.stored = text.and_then(|text| serde_json::from_str(&text).ok());
+        let stored_json = shared.host.secret(&Secret::Order(wanted.name.clone())).await?;
+        self.stored = stored_json.and_then(|json| serde_json::from_str(&json).ok());
         if let Some(certificate) = self.resume().await? {
             return Ok(certificate);
         }
-        self.give_up().await?;
+        self.discard_stored_order().await?;
 
         let Ways { ways, doubt } = self.choose_ways().await?;
         let transport = shared.transport().await?;
         let mut account = shared.account(&transport, None).await?;
         let mut order = match self.create_order(&transport, &account).await {
+            // The CA no longer knows the account, so replace it and order again.
             Err(error) if account::is_gone(&error) => {
-                account = shared.account(&transport, Some(account.id())).await?;
+                let lost_account = Some(account.id());
+                account = shared.account(&transport, lost_account).await?;
                 self.create_order(&transport, &account).await?
             }
             result => result?,
         };
 
-        // The order is stored before it is worked on, so that a later try can resume it.
-        let key = KeyPair::generate().map_err(own_fault)?.serialize_pem();
-        let url = order.url().to_owned();
-        let account = account.id().to_owned();
-        let made_at = shared.host.now();
-        self.store(Stored { url, account, made_at, key, ways, doubt, record: None }).await?;
+        // Store the order before working on it, so that a later attempt can resume it.
+        let stored = Stored {
+            key: KeyPair::generate().map_err(own_fault)?.serialize_pem(),
+            url: order.url().to_owned(),
+            account: account.id().to_owned(),
+            made_at: shared.host.now(),
+            ways,
+            doubt,
+            record: None,
+        };
+        self.store(stored).await?;
         self.complete(&transport, &mut order).await
     }
 
@@ -179,8 +187,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
     }
 
-    /// Places a new order, and repeats the request after transient failures. Every request counts against the rate
-    /// limits, because the CA may have accepted it.
+    /// Places a new order at the CA, and repeats the request after transient failures.
     async fn create_order(&self, transport: &Transport, account: &Account) -> Result<Order, Error> {
         let Self { shared, wanted, .. } = *self;
         let identifiers = [Identifier::Dns(wanted.name.to_string())];
@@ -194,30 +201,36 @@ impl<'a, H: Host> Attempt<'a, H> {
                 new_order = new_order.replaces(certificate.clone());
             }
 
+            // Every request counts against the rate limits, because the CA may have accepted even one that seems to
+            // have failed. It counts for the whole cluster, and for the org and the environment that own the name.
             shared.take(Limit::Orders).await?;
-            for share in Limit::shares(wanted) {
-                shared.count(share).await?;
+            for owner_limit in Limit::shares(wanted) {
+                shared.count(owner_limit).await?;
             }
+
             let error = match with_nonces!(account.new_order(&new_order).await) {
                 Ok(order) => return Ok(order),
                 Err(error) => error,
             };
             attempts += 1;
 
-            // A CA may refuse to replace a certificate, for example if a lost order has replaced it already. CAs use
-            // different errors for that, so after any refusal the order is sent again without `replaces`.
-            if replaces.is_some() && error.cause == Cause::Refused && !account::is_gone(&error) {
+            // A CA may refuse to replace a certificate, for example because an earlier order has replaced it already.
+            // CAs report that in different ways, so after any refusal the order is sent again without `replaces`.
+            let is_order_refused = error.cause == Cause::Refused && !account::is_gone(&error);
+            if is_order_refused && replaces.is_some() {
                 replaces = None;
                 continue;
             }
 
-            let may_retry = attempts < ACME_REQUEST_ATTEMPTS_MAX
-                && began.elapsed() <= Duration::from(ACME_REQUEST_TIMEOUT);
-            if !may_retry || !is_transient(&error) {
+            let is_exhausted = attempts >= ACME_REQUEST_ATTEMPTS_MAX
+                || began.elapsed() > Duration::from(ACME_REQUEST_TIMEOUT);
+            if is_exhausted || !is_transient(&error) {
                 return Err(error);
             }
+
+            let retries_so_far = attempts - 1;
             let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
-            tokio::time::sleep(transport.ca.pause(attempts - 1).max(retry_after)).await;
+            tokio::time::sleep(transport.ca.pause(retries_so_far).max(retry_after)).await;
         }
     }
 
@@ -234,8 +247,8 @@ impl<'a, H: Host> Attempt<'a, H> {
         Some(CertificateIdentifier { authority_key_identifier: key.into(), serial: serial.into() })
     }
 
-    /// Takes an order from any state to its certificate: validates the name, finalizes the order, waits for the CA, and
-    /// downloads the certificate.
+    /// Runs the remaining steps of an order and returns its certificate. The steps are to validate the name, to
+    /// finalize the order, to wait for the CA, and to download the certificate.
     async fn complete(&mut self, transport: &Transport, order: &mut Order) -> Result<Certificate, Error> {
         // An invalid order goes through `validate` too, because its authorization says why the validation failed.
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
@@ -300,14 +313,14 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
     }
 
-    /// Has the CA validate the name, and waits until the order's authorization is valid. The CA may reuse an earlier
-    /// authorization, which is valid at once.
+    /// Asks the CA to validate the name, and waits until the order's authorization is valid. There is nothing to wait
+    /// for if the CA reuses an earlier authorization.
     async fn validate(&mut self, transport: &Transport, order: &mut Order) -> Result<(), Error> {
         let status =
             with_nonces!(authorization(&mut order.authorizations()).await.map(|state| state.status))?;
-        let mut refusal = None;
+        let mut challenge_refusal = None;
         if status == AuthorizationStatus::Pending {
-            refusal = self.answer_challenge(order).await?;
+            challenge_refusal = self.answer_challenge(order).await?;
         }
 
         let mut authorizations = order.authorizations();
@@ -317,11 +330,12 @@ impl<'a, H: Host> Attempt<'a, H> {
             poll.pause("validated the name").await?;
             with_nonces!(state.refresh().await.map(drop))?;
 
-            // A refusal of the answer counts only if the first poll shows that the CA has not begun to validate.
-            let is_untouched = state.status == AuthorizationStatus::Pending
+            // The CA may have refused our request to validate only because it was a duplicate. So the refusal is an
+            // error only if the first poll shows that the validation has not begun.
+            let is_not_begun = state.status == AuthorizationStatus::Pending
                 && state.challenges.iter().all(|challenge| challenge.status == ChallengeStatus::Pending);
-            if let Some(error) = refusal.take()
-                && is_untouched
+            if let Some(error) = challenge_refusal.take()
+                && is_not_begun
             {
                 return Err(error);
             }
@@ -356,26 +370,29 @@ impl<'a, H: Host> Attempt<'a, H> {
         error
     }
 
-    /// Puts the answer to a challenge in place, and tells the CA that it can validate.
+    /// Publishes the answer to a challenge, and tells the CA that it can validate the name.
     ///
-    /// If the CA refuses that request, the refusal is returned in `Ok`: the CA may have accepted an earlier copy of it.
+    /// Returns `Ok(Some(error))` if the CA refuses to start the validation. Such a refusal is not always a failure,
+    /// because the CA may have accepted an earlier copy of the same request.
     async fn answer_challenge(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
         let mut authorizations = order.authorizations();
         let mut authorization = authorization(&mut authorizations).await?;
 
-        // A challenge that an earlier try has begun is continued. Otherwise the best one that the CA offers is chosen.
-        let ways = &self.stored().ways;
-        let begun_method = ways.iter().copied().find(|method| has_begun(&authorization, *method));
+        // Continue a challenge that an earlier attempt has begun. Otherwise choose the best one that the CA offers.
+        let methods = &self.stored().ways;
+        let begun_method = methods.iter().copied().find(|method| has_begun(&authorization, *method));
         let offered_method =
-            ways.iter().copied().find(|method| challenge_status(&authorization, *method).is_some());
+            methods.iter().copied().find(|method| challenge_status(&authorization, *method).is_some());
         let method = begun_method.or(offered_method);
-        let Some(mut challenge) = method.and_then(|method| authorization.challenge(challenge_type(method)))
-        else {
-            let names: Vec<String> = ways.iter().map(Validation::to_string).collect();
+
+        let challenge = method.and_then(|method| authorization.challenge(challenge_type(method)));
+        let Some(mut challenge) = challenge else {
+            let names: Vec<String> = methods.iter().map(Validation::to_string).collect();
             return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", names.join(" or "))));
         };
 
-        // The edges serve the answer to an HTTP or TLS challenge. For a DNS challenge it goes into a record.
+        // The edges serve the answer to an HTTP or TLS challenge. The answer to a DNS challenge goes into a TXT record,
+        // which an earlier attempt has already set if it began the challenge.
         let answer = challenge.key_authorization();
         if method != Some(Validation::Dns)
             && let Some(host) = self.wanted.name.exact()
@@ -386,7 +403,7 @@ impl<'a, H: Host> Attempt<'a, H> {
             self.present_record(&answer.dns_value()).await?;
         }
 
-        // The CA already knows that a begun challenge is ready.
+        // An earlier attempt has already asked the CA to validate.
         if begun_method.is_some() {
             return Ok(None);
         }
@@ -420,7 +437,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         Ok(())
     }
 
-    async fn give_up(&mut self) -> Result<(), Error> {
+    async fn discard_stored_order(&mut self) -> Result<(), Error> {
         if self.stored.is_some() {
             self.withdraw().await?;
             self.shared.host.store_secret(&Secret::Order(self.wanted.name.clone()), None).await?;

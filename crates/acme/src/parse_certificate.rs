@@ -52,11 +52,11 @@ pub fn check_upload(chain: &str, key: &str, now: Timestamp) -> Result<Certificat
 
 /// Parses a certificate chain and its private key from PEM, and checks them. Expiry is not checked here.
 pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
-    // One text may hold both the chain and the key.
+    // The caller may pass one file with both the chain and the key, which then gets the larger limit.
     let key_limit = if key == chain { CHAIN_PEM_BYTES } else { limits::KEY_PEM_BYTES };
-    for (what, size, max) in [("chain", chain.len(), CHAIN_PEM_BYTES), ("key", key.len(), key_limit)] {
+    for (part, size, max) in [("chain", chain.len(), CHAIN_PEM_BYTES), ("key", key.len(), key_limit)] {
         if size > max {
-            return refuse(format!("the {what} is too large: {size} bytes (maximum {max})"));
+            return refuse(format!("the {part} is too large: {size} bytes (maximum {max})"));
         }
     }
 
@@ -78,10 +78,14 @@ pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
     };
     check_order(&parsed)?;
 
-    let facts = facts(leaf, &ders[0])?;
-    let key = read_key(key, &ders[0])?;
-    let chain = ders.iter().map(|der| pem("CERTIFICATE", der)).collect();
-    Ok(Certificate { pem: CertifiedKey { fingerprint: facts.fingerprint.clone(), chain, key }, facts })
+    let leaf_der = &ders[0];
+    let facts = read_facts(leaf, leaf_der)?;
+    let pem = CertifiedKey {
+        fingerprint: facts.fingerprint.clone(),
+        key: read_key(key, leaf_der)?,
+        chain: ders.iter().map(|der| pem("CERTIFICATE", der)).collect(),
+    };
+    Ok(Certificate { pem, facts })
 }
 
 /// Each certificate after the first must have issued an earlier one. That allows cross-signed alternatives.
@@ -100,7 +104,7 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), ReadError> {
 }
 
 /// Reads the names, the issuer and the validity of a server's certificate. Fails if it cannot serve any name.
-fn facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError> {
+fn read_facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError> {
     let mut names = Vec::<HostPattern>::new();
     let mut renewal_id = None;
     for extension in leaf.extensions() {

@@ -57,13 +57,16 @@ impl Ways {
     }
 }
 
-/// Checks that a name leads to the edges, and returns the ways in which they can answer a challenge for it.
+/// Checks that a host name resolves to the edges of this cluster, and returns the validation methods that the edges
+/// can serve, best first.
 pub(crate) async fn check<H: Host>(
     shared: &IssuerState<H>,
     host: &HostName,
     preferred: Option<Validation>,
 ) -> Result<Ways, Error> {
     let edges = shared.host.edges();
+
+    // `doubt` notes what this check could not confirm. It is shown to the user if the CA's validation fails later.
     let mut results = Vec::new();
     let doubt = match dns_lookup::addresses(host, shared.config.resolver).await {
         None => Some(format!("this server could not look up {host}")),
@@ -84,7 +87,7 @@ pub(crate) async fn check<H: Host>(
         return Err(Error::new(Cause::Setup, "the last edge has stopped listening"));
     }
 
-    // TLS comes first if it is preferred, or if there is no preference and an address has answered only by TLS.
+    // HTTP is first in the list so far. Without a preference, TLS goes first if an address answered only over TLS.
     let needs_tls = results.iter().any(|(_, result)| *result == ProbeResult::EdgeByTls);
     let is_tls_first = match preferred {
         Some(method) => method == Validation::TlsAlpn,
@@ -130,8 +133,10 @@ fn random_hex() -> String {
     format!("{:016x}{:016x}", crate::random(), crate::random())
 }
 
-/// Judges the results of the probes. Fails with a message for the user if they show that the name leads elsewhere.
-/// Otherwise it returns a note on the addresses that have not answered, if there are any.
+/// Decides from the probes of a host's addresses whether the CA could reach an edge under that name.
+///
+/// Fails with a message for the user if the name leads elsewhere. On success, returns a note about the addresses that
+/// did not answer, if there are any.
 pub(crate) fn evaluate(
     host: &HostName,
     results: &[(IpAddr, ProbeResult)],
@@ -153,6 +158,8 @@ pub(crate) fn evaluate(
     let reached = addresses_with(results, &[ProbeResult::Edge, ProbeResult::EdgeByTls]);
     let silent = addresses_with(results, &[ProbeResult::NoResponse]);
     let has_other_server = results.iter().any(|(_, result)| *result == ProbeResult::Other);
+
+    // An edge behind NAT may be silent to this server and still be reachable for the CA.
     let may_reach_edge =
         !reached.is_empty() || silent.iter().any(|address| may_be_nat(*address, &edge_addresses));
 

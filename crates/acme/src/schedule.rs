@@ -104,25 +104,27 @@ impl Timer {
 }
 
 impl<'a> View<'a> {
-    /// Decides which jobs to start now, and when to look again. Orders come before all other jobs.
+    /// Decides which jobs to start now, and when to plan again. Orders for certificates come before all other jobs.
     pub fn plan(&self) -> Plan<'a> {
         let mut timer = Timer { now: self.now, wake: self.now.plus(ACME_RETRY_MAX) };
         let outage_end = self.outage_end();
         let mut due_orders = Vec::new();
         let mut other_jobs = Vec::new();
 
-        // Renewal information is fetched for one name at a time. It is never urgent, and the first answer may show that
-        // the CA offers none.
+        // Only one suggestion (the CA's advice on when to renew) is fetched at a time. Suggestions are never urgent,
+        // and the first answer may show that the CA offers none.
         let mut is_fetching_suggestion = self.memory.running.values().any(|job| *job == Job::Suggestion);
 
         for wanted in self.wanted {
             let paused_until = self.memory.paused_until.get(&wanted.name).copied().unwrap_or_default();
-            if self.memory.running.contains_key(&wanted.name) || !timer.is_due(paused_until) {
+            let is_running = self.memory.running.contains_key(&wanted.name);
+            if is_running || !timer.is_due(paused_until) {
                 continue;
             }
 
-            // A certificate that is not due for renewal may still be due for new renewal information.
-            if !timer.is_due(self.due(wanted)) {
+            // A certificate that needs no renewal yet may still need a new suggestion.
+            let renewal_time = self.due(wanted);
+            if !timer.is_due(renewal_time) {
                 let suggestion_time = self.suggestion_due(wanted).max(outage_end);
                 if timer.is_due(suggestion_time) && !is_fetching_suggestion {
                     is_fetching_suggestion = true;
@@ -131,11 +133,12 @@ impl<'a> View<'a> {
                 continue;
             }
 
-            // An order that is blocked does not start. Its reason is stored instead, unless it is stored already.
             let Some((failure, blocked_until)) = self.blocker(wanted, outage_end) else {
                 due_orders.push(wanted);
                 continue;
             };
+
+            // The order is due but blocked. Store the reason for the user, unless it is stored already.
             timer.wake_by(blocked_until);
             if !is_reported(wanted, &failure) {
                 let retry_at = if blocked_until == NEVER { self.now } else { blocked_until };

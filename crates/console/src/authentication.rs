@@ -22,12 +22,13 @@ use std::sync::Mutex;
 impl FromRequestParts<Console> for PageContext {
     type Rejection = Response;
 
-    /// Finds the session of a request and reads its user. Without a valid session the response is the login page.
+    /// Finds the session of a request and reads its user. Without a valid session, redirects to the login page.
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
         let http = &console.http;
         let url = PageUrl::new(parts.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str));
 
-        // Requests that an open page sends by itself must not keep the session alive.
+        // An open page refreshes itself in the background. Such requests are marked as unattended, so that they do
+        // not keep the session alive.
         let mut headers = login::forwarded(&parts.headers);
         if url.path == events::LIVE || parts.headers.contains_key(UNATTENDED) {
             headers.insert(UNATTENDED, HeaderValue::from_static("true"));

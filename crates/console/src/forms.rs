@@ -161,48 +161,59 @@ impl Forms {
         }
     }
 
+    /// Renders the form of an action, followed by the command line that does the same.
     fn form(&self, page: &PageContext, action: &Action) -> Markup {
         let fields: Vec<_> = action.fields.iter().filter(|field| self.is_shown(field)).collect();
         let mut hidden = self.hidden_pairs(page);
 
         // The form shows its command with placeholders for the fields, as in `holdfast scale PROCESS=REPLICAS`.
         let placeholders = fields.iter().map(|field| (field.name.to_owned(), field.name.to_uppercase()));
-        let pattern = FormData(hidden.iter().cloned().chain(placeholders).collect());
+        let example_input = FormData(hidden.iter().cloned().chain(placeholders).collect());
 
-        // If the form is refused, these digests tell which of its fields the user has changed.
-        if hidden.iter().any(|(name, _)| name == IF_MATCH) {
-            hidden.extend(fields.iter().map(|field| (digest_field(field.name), digest(self.initial(field)))));
+        // A conditional write is refused if another user has changed the resource meanwhile. A digest of each initial
+        // value then tells which fields this user has edited.
+        let is_conditional = hidden.iter().any(|(name, _)| name == IF_MATCH);
+        if is_conditional {
+            for field in &fields {
+                hidden.push((digest_field(field.name), digest(self.initial(field))));
+            }
         }
 
         let entered = page.entered(action);
         let needs_login = action.operation.needs_reauthentication && !page.is_reauthenticated;
+
+        // While a new login is needed, the form is shown only if it holds input that the user would otherwise lose.
+        let shows_form = !needs_login || entered.is_some();
         html! {
             @if needs_login { (log_in_again(page, action)) }
-            @if !needs_login || entered.is_some() {
+            @if shows_form {
                 form method="post" action={ "/do/" (action.key) } {
                     (hidden_fields(page, &hidden))
                     div .fields { @for field in fields { (self.input(action.key, field, entered)) } }
                     p .note { (action.note) @if action.is_guarded() { " You will be asked to confirm." } }
                     button .primary { (action.title) }
-                    (components::command(&action.command_line(&pattern)))
+                    (components::command(&action.command_line(&example_input)))
                 }
             }
         }
     }
 
-    /// Renders a field with its label. `entered` is the user's input, if the form was refused.
+    /// Renders a form field with its label. If the form is shown again after a refusal, `entered` holds what the user
+    /// submitted.
     fn input(&self, action_key: &str, field: &Field, entered: Option<&FormData>) -> Markup {
         let name = field.name;
         let id = format!("{action_key}-{name}");
 
-        // A field that the user has not changed shows the present value, so that sending the form again does not
-        // revert a change by another user.
+        // Keep the user's input only in fields that they edited. Other fields show the current value, so that
+        // submitting the form again does not revert a change by another user.
         let value = match entered {
-            Some(form) if !is_untouched(form, name) => form.exact(name),
-            _ => self.initial(field),
+            Some(form) if is_untouched(form, name) => self.initial(field),
+            Some(form) => form.exact(name),
+            None => self.initial(field),
         };
 
-        // A secret is not shown again. Its field is then required, because an empty one would overwrite the value.
+        // Secret input is removed from `entered`, and the user must type it again. Such a field becomes required,
+        // because submitting it empty would overwrite the stored value.
         let is_withheld = entered.is_some_and(|form| !form.has(name));
 
         html! {
@@ -221,7 +232,7 @@ impl Forms {
 
                     Kind::Lines => {
                         textarea id=(id) name=(name) rows="4" required[is_withheld] autocomplete="off" spellcheck="false" {
-                            // Browsers drop the first line break after the tag, which must not be one of the value.
+                            // Browsers drop a line break right after the tag. This extra one protects the value.
                             "\n" (value)
                         }
                     }

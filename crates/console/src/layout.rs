@@ -120,6 +120,8 @@ impl PageContext {
     /// Renders the `body` element: the content between header and footer, with the attributes that the script reads.
     fn body(&self, refresh: Refresh, content: &Markup) -> Markup {
         let freshness = self.freshness();
+
+        // The script reloads the page on each message from `stream_url`, and also every `timer_s` seconds.
         let after = freshness.event.unwrap_or_default();
         let (stream_url, timer_s) = match refresh {
             Refresh::Never => (None, None),
@@ -129,8 +131,8 @@ impl PageContext {
             }
         };
 
-        // The answer to a form is loaded from the URL of the action, so the script needs the URL of the page.
-        let page_url = self.answer.is_some().then_some(&self.url);
+        // After a form is submitted, the browser's location is the form's target. The script then needs the page's URL.
+        let page_url = if self.answer.is_some() { Some(&self.url) } else { None };
 
         html! {
             body data-live=[stream_url] data-every=[timer_s] data-now=(self.now.as_ms()) data-url=[page_url] {

@@ -58,9 +58,9 @@ struct Console {
     value_renderers: holdfast_rt::SharedPool<String>,
 }
 
-/// All pages, over the API that they call.
+/// Builds the router of the web console. Its pages get their data by calling the router `api`.
 pub fn router(http: Http, api: Router) -> Router {
-    let console = Console {
+    let base_state = Console {
         http: http.clone(),
         api,
         pages: Router::new(),
@@ -68,8 +68,12 @@ pub fn router(http: Http, api: Router) -> Router {
         parsers: pages::new_app::parsers(),
         value_renderers: pages::config::value_renderers(),
     };
-    let pages = pages::router().with_state(console.clone());
-    let console = Router::new()
+
+    // A refused form is answered by rendering its page again. For that, the state holds a second router of the pages.
+    let pages = pages::router().with_state(base_state.clone());
+    let state = Console { pages, ..base_state };
+
+    let routes = Router::new()
         .route("/login", get(login::show).post(login::submit))
         .route("/login/{provider}", get(login::begin))
         .route("/login/{provider}/callback", get(login::finish))
@@ -85,6 +89,7 @@ pub fn router(http: Http, api: Router) -> Router {
         .merge(pages::router())
         .layer(DefaultBodyLimit::max(FORM_BODY))
         .layer(middleware::from_fn_with_state(http, audit_forms))
-        .with_state(Console { pages, ..console });
-    session_router::router(console.clone()).merge(console).route("/assets/{name}", get(assets::show))
+        .with_state(state);
+
+    session_router::router(routes.clone()).merge(routes).route("/assets/{name}", get(assets::show))
 }

@@ -128,7 +128,7 @@ fn password_fields() -> Markup {
     }
 }
 
-/// Renders the login page. Its forms carry the CSRF token of the request, so that a login replaces that session.
+/// Renders the login page, with a form each for a password and a token, and a button for each login provider.
 ///
 /// `to` is the page that opens after the login, and `why` tells the user why a login is needed.
 fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Option<&Problem>) -> Response {
@@ -168,6 +168,7 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
         }
     };
 
+    // The forms carry the CSRF token of the current session, if there is one, so that a login replaces that session.
     let page = layout::public_page("Log in", session_path::token(headers), &content);
     match problem {
         Some(problem) => layout::with_status(page, problem),
@@ -232,14 +233,14 @@ fn with_cookies(mut response: Response, cookies: impl IntoIterator<Item = Header
     response
 }
 
-/// Handles a login form that has a name and a password. Opens a session, or shows the page of the next step: the code
-/// of the second factor, or its enrolment.
+/// Handles a login with a name and a password. Opens a session, or shows the next step of the login, which is to enter
+/// the code of a second factor or to enrol one.
 async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -> Response {
     let auth = &console.http.auth;
     let to = local_page(&login.to);
 
-    // The first form has the password as the user typed it. It is then sealed, and the forms of later steps carry only
-    // the sealed password.
+    // Only the first form contains the password as the user typed it. The forms of later steps carry it sealed, so
+    // that it never appears in a page.
     let mut password = Password::new(&login.password);
     let mut sealed_password = login.sealed_password.clone();
     if sealed_password.is_empty() {
@@ -255,7 +256,8 @@ async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -
 
     let csrf = session_path::token(browser.headers);
     let pending = PendingLogin { csrf, name: &login.name, sealed_password, to };
-    if !login.enrol.is_empty() {
+    let wants_enrolment = !login.enrol.is_empty();
+    if wants_enrolment {
         return begin_enrolment(console, browser, &pending, password).await;
     }
 
@@ -276,8 +278,9 @@ async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -
         Some(LoginStep::Enrolment) => begin_enrolment(console, browser, &pending, request.password).await,
         // No code has been entered yet, so there is no error to show.
         Some(LoginStep::Code) if request.code.is_none() => pending.code_page(None),
+        // The code of an existing second factor was wrong.
         Some(LoginStep::Code) if request.enrolment.is_none() => pending.code_page(Some(&problem)),
-        // A wrong code during an enrolment shows the same secret again.
+        // The code was wrong during an enrolment, so the page shows the same secret again.
         Some(LoginStep::Code) => {
             let secret = Password::new(&login.secret);
             let enrolment = Enrolment { id: login.enrolment.clone(), secret, uri: Password::new(&login.uri) };

@@ -45,11 +45,11 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         return outcome.on(page.render(action.title, Refresh::Never, Err(problem)));
     }
 
-    // The first submit of a guarded action only asks for its explanation.
+    // A guarded action takes two submits. The first only asks the API to explain what the action would do.
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
 
-    // These three checks all run before the first error is returned. `keep_kind` must run in any case, because it adds
-    // the kind of a value to the form, which a refusal shows again.
+    // All three checks run even if the first one fails. `keep_kind` also adds the kind of the edited value to the form,
+    // and the page that shows a refusal needs it.
     let org_check = check_org(&page, &form);
     let kind_check = keep_kind(&page, action, &mut form).await;
     let base_check = new_app::check_base(&page, &form).await;

@@ -150,8 +150,8 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
         components::json_value("Result", value)
     };
 
-    // This message stays on the page while the content below it refreshes, so it cannot say how the work is going. A
-    // deploy needs no such remark, because the page below shows its progress.
+    // The result stays on the page unchanged, so it warns that it will not report the end of background work. A deploy
+    // needs no such warning, because the page below shows its progress.
     let is_deploy = receipt.as_ref().is_some_and(|receipt| receipt.result.deploy.is_some());
     let news = html! {
         @if is_started && !is_deploy {

@@ -7,7 +7,8 @@ use holdfast_server_core::Core;
 use holdfast_server_http::{Http, Result, Versioned};
 use holdfast_types::{EventId, Timestamp};
 
-/// Combines the backups that the log records with the leader's report. Returns `None` if neither knows of a backup.
+/// Builds the status of the cluster's backups from two sources: the records in the log, and the leader's entry in
+/// `reports`. Returns `None` if neither source knows of any backup or failure.
 pub(crate) fn status<'a>(
     core: &Core,
     mut reports: impl Iterator<Item = &'a MemberReport>,
@@ -16,8 +17,11 @@ pub(crate) fn status<'a>(
     let head = core.head().event;
     let now = core.now();
     let recorded = &state.backups;
+
+    // The member that sequences the log is the leader.
     let leader_report = reports.find(|report| report.sequences).and_then(|report| report.backup.clone());
-    if leader_report.is_none() && recorded.made.is_none() && recorded.failed.is_empty() {
+    let has_records = recorded.made.is_some() || !recorded.failed.is_empty();
+    if leader_report.is_none() && !has_records {
         return None;
     }
 
@@ -34,12 +38,17 @@ pub(crate) fn status<'a>(
         }
     }
 
-    // Failures that only the log knows of are listed too.
+    // Add the failures that are recorded in the log but missing from the leader's report.
     for (&step, failure) in &recorded.failed {
         let is_listed = failures.iter().any(|listed| listed.step == step);
         if !is_listed {
-            let goes_on = failure.over.is_none();
-            failures.push(BackupFailure { step, why: failure.why.clone(), at: failure.at, goes_on });
+            let is_ongoing = failure.over.is_none();
+            failures.push(BackupFailure {
+                step,
+                why: failure.why.clone(),
+                at: failure.at,
+                goes_on: is_ongoing,
+            });
         }
     }
 

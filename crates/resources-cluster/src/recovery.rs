@@ -18,7 +18,8 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
     Ok(status(&read).await)
 }
 
-/// Lists what would be lost together with a machine, and how to prevent that. Only the leader has the facts for it.
+/// Reports which data would be lost if a machine failed now, and how to prevent that. Must run on the leader, which has
+/// the reports about backups.
 pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let http = &read.http;
     let state = &*read.state;
@@ -65,12 +66,12 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     status
 }
 
-/// Adds what would be lost with the only server: changes since the last backup, secrets, and pushed images.
+/// Adds to `status` the data that would be lost with the cluster's only server: recent changes, secrets and images.
 fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let report = backups.and_then(|backups| backups.report());
 
-    // A backup counts only if it is in the place where backups go now.
+    // Ignore a backup that was written to an earlier destination.
     let mut last_backup = state.backups.made.as_ref();
     if let Some(report) = &report {
         last_backup = last_backup.filter(|backup| backup.place == report.place);
@@ -81,6 +82,7 @@ fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut Re
     let backed_up = last_backup.map(|backup| (backup.event, backup.at));
     let saved_until = archived.or(backed_up);
     match saved_until {
+        // Everything in the log is saved.
         Some((event, _)) if event >= state.head => {}
         Some((_, saved_at)) => {
             let span = rounded_duration(now.since(saved_at));
@@ -94,7 +96,8 @@ fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut Re
         }
     }
 
-    if status.store.is_none() && state.secrets.keys().next().is_some() {
+    let has_secrets = state.secrets.keys().next().is_some();
+    if has_secrets && status.store.is_none() {
         status.losses.push("all secrets, unless you keep a copy of the master key".to_owned());
     }
     match backups.map_or(0, |backups| backups.unsaved_images(state)) {

@@ -158,7 +158,7 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         return Err(refused(Code::Unavailable, "the command queue is full"));
     }
 
-    // The server is ready, but may still have a problem to report.
+    // The server is ready. `reason` carries any warnings, of which the one about the audit log is the least urgent.
     let mut warnings = Vec::from_iter(most_urgent_warning(&http));
     let key_error = http.core.key_error().await;
     let is_sealed = key_error.is_some();

@@ -25,7 +25,7 @@ use sha2::{Digest as _, Sha256};
 /// The most hosts that an explanation lists.
 const LISTED_HOSTS_MAX: usize = 50;
 
-/// `GET /v1/cluster/upgrade`
+/// `GET /v1/cluster/upgrade`: returns the version of each host, and the progress of the last upgrade.
 pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     let cluster = cluster(&read.http)?;
     let state = &read.state;
@@ -34,7 +34,8 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
 
     let mut rows = Vec::new();
     for host in &hosts {
-        // A server that does not answer has a row of its own, beside that of the node on its machine.
+        // A server that does not answer is listed separately from the node on the same machine. Both rows then have
+        // the same name, so the server's gets a suffix.
         let is_only_server = matches!(host.processes[..], [upgrades::Process::Server(_)]);
         let shares_name = hosts.iter().filter(|other| other.name == host.name).count() > 1;
         let name =
@@ -117,44 +118,49 @@ pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersi
         return Vec::new();
     }
     let versions: Vec<ProgramVersion> = survey.reports.values().map(|report| report.version).collect();
-    let Some(&running) = versions.iter().max() else { return Vec::new() };
+    let Some(&highest_installed) = versions.iter().max() else { return Vec::new() };
 
+    // The last upgrade was stopped before all hosts had its version.
     if let Some(Upgrade { end: Some(End::Stopped { why }), plan, .. }) = &state.upgrades.last
         && versions.iter().any(|version| *version != plan.to)
     {
         let mut faults = vec![VersionFault::UpgradeStopped(why.clone())];
         if let Some(newest) = newest
-            && newest > running.max(plan.to)
+            && newest > highest_installed.max(plan.to)
         {
             faults.push(VersionFault::NewRelease(newest));
         }
         return faults;
     }
 
-    if versions.iter().any(|version| *version != running) {
-        return vec![VersionFault::Mixed(running)];
+    if versions.iter().any(|version| *version != highest_installed) {
+        return vec![VersionFault::Mixed(highest_installed)];
     }
     if let Some(newest) = newest
-        && newest > running
+        && newest > highest_installed
     {
         return vec![VersionFault::NewRelease(newest)];
     }
 
-    let is_oldest_current = survey.oldest(state).is_none_or(|oldest| oldest >= running);
-    let is_finalised = is_oldest_current && state.format >= limits::EVENT_FORMAT;
-    if is_finalised { Vec::new() } else { vec![VersionFault::NotFinalised(running)] }
+    // An upgrade is final once older versions are ruled out and the log uses the current format.
+    let rules_out_older = survey.oldest(state).is_none_or(|oldest| oldest >= highest_installed);
+    let is_finalised = rules_out_older && state.format >= limits::EVENT_FORMAT;
+    if is_finalised { Vec::new() } else { vec![VersionFault::NotFinalised(highest_installed)] }
 }
 
-/// `POST /v1/cluster/upgrade`
+/// `POST /v1/cluster/upgrade`: plans an upgrade of all hosts, which starts once the user confirms it.
 pub(crate) async fn start(write: Write<UpgradeRequest>, (): ()) -> Result<GuardedAction> {
     let cluster = cluster(&write.http)?;
     let state = &write.state;
-    let url = write.body.release_url.clone().or_else(|| known_url(cluster, state)).ok_or_else(|| {
-        refused(Code::Conflict, "this cluster does not know where releases of Holdfast are published")
-            .with_hint("holdfast upgrade --release-url URL")
-    })?;
-    let url =
-        holdfast_api::upgrades::parse_release_url(&url).map_err(|why| refused(Code::InvalidRequest, why))?;
+    let Some(url_text) = write.body.release_url.clone().or_else(|| known_url(cluster, state)) else {
+        return Err(refused(
+            Code::Conflict,
+            "this cluster does not know where releases of Holdfast are published",
+        )
+        .with_hint("holdfast upgrade --release-url URL"));
+    };
+    let url = holdfast_api::upgrades::parse_release_url(&url_text)
+        .map_err(|why| refused(Code::InvalidRequest, why))?;
 
     let survey = cluster.survey(state).await;
     let to = target(&survey, &url, write.body.to).await?;
@@ -231,18 +237,19 @@ pub(crate) async fn stop(_: Write, (): ()) -> Result<Command> {
     Ok(Command::Upgrade(UpgradeCommand::Stop))
 }
 
-/// `POST /v1/cluster/upgrade/finalise`
+/// `POST /v1/cluster/upgrade/finalise`: makes the installed version final, so that the log may use its new formats.
 pub(crate) async fn finalise(write: Write<ActRequest>, (): ()) -> Result<GuardedAction> {
     let cluster = cluster(&write.http)?;
     let survey = survey_with_refused_nodes(&write.http, &write.state).await?;
     let version = survey.common_version(&write.state).map_err(|obstacle| refusal(&obstacle))?;
     let format = limits::EVENT_FORMAT;
-    if format > write.state.format && !cluster.log().all_read(format) {
+    let is_new_format = format > write.state.format;
+    if is_new_format && !cluster.log().all_read(format) {
         return Err(refused(Code::Conflict, "not every server has confirmed that it reads the new format")
             .with_hint("holdfast cluster status"));
     }
 
-    let is_final = survey.oldest(&write.state) == Some(version) && format <= write.state.format;
+    let is_final = survey.oldest(&write.state) == Some(version) && !is_new_format;
     let preview = if is_final {
         let will =
             vec![format!("Holdfast {version} is final already. This only dismisses the last upgrade.")];

@@ -111,12 +111,15 @@ pub(crate) async fn show(
     Query(query): Query<AuditQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    // `Last-Event-ID` is sent after a lost connection, and is newer than the cursor in the URL.
+    // A client that reconnects sends `Last-Event-ID`, which is newer than the cursor in its URL.
     let last_event_id = headers.get(routes::LAST_EVENT_ID).and_then(|value| value.to_str().ok());
-    let (cursor, last) = match last_event_id.or(query.cursor.as_deref()) {
-        Some(text) => (parse_cursor(text)?, None),
-        None => (Cursor::default(), query.last.map(|count| count.clamp(1, limits::PAGE_ROWS))),
-    };
+    let mut cursor = Cursor::default();
+    let mut last = None;
+    match last_event_id.or(query.cursor.as_deref()) {
+        Some(text) => cursor = parse_cursor(text)?,
+        // Only a request without a cursor can ask for the last rows of the audit log.
+        None => last = query.last.map(|count| count.clamp(1, limits::PAGE_ROWS)),
+    }
 
     let filter = Filter {
         actor: query.actor,
@@ -220,26 +223,27 @@ impl AuditReader {
         futures_util::future::join_all(reads).await
     }
 
-    /// Reads a page of one server's journal. If that fails, the page comes from the lines that were mirrored earlier.
+    /// Reads up to `limit` rows from one server's journal: its last rows if `last` is set, otherwise those after the
+    /// cursor. Returns the status of the journal together with the rows.
     async fn read_journal(
         &self,
         member: Member,
-        wanted: usize,
+        limit: usize,
         last: Option<usize>,
     ) -> (AuditJournal, Option<JournalPage>) {
         let node = member.node;
         let filter = self.filter.clone();
         let seq = self.cursor.lines.get(&node).copied().unwrap_or_default();
         let (request, after_line) = match last {
-            Some(_) => (JournalRequest::Last { limit: wanted, filter }, None),
-            None => (JournalRequest::After { seq, limit: wanted, filter }, Some(seq)),
+            Some(_) => (JournalRequest::Last { limit, filter }, None),
+            None => (JournalRequest::After { seq, limit, filter }, Some(seq)),
         };
         let response = query_journal(&self.http, &member, request, AUDIT_PAGE_TIMEOUT.into()).await;
 
         let now = self.http.core.now();
         let mut journal =
             AuditJournal { node, name: member.name, unread: None, as_of: None, last_line: None };
-        journal.unread = match response {
+        let failure = match response {
             Ok(JournalResponse::Piece(mut page)) => {
                 // Lines in the oldest format do not name their server.
                 for row in &mut page.rows {
@@ -250,10 +254,12 @@ impl AuditReader {
                 journal.last_line = Some(page.end);
                 return (journal, Some(page));
             }
-            Ok(JournalResponse::Failed(why)) | Err(why) => Some(why),
-            Ok(JournalResponse::Verified(_)) => Some("unexpected response".to_owned()),
+            Ok(JournalResponse::Failed(why)) | Err(why) => why,
+            Ok(JournalResponse::Verified(_)) => "unexpected response".to_owned(),
         };
+        journal.unread = Some(failure);
 
+        // The journal could not be read, so fall back to the lines that this server has mirrored from it earlier.
         let mirrored = node.and_then(|node| self.http.mirrors.after(node, after_line, &self.filter));
         let Some((page, last_line, read_at)) = mirrored else { return (journal, None) };
         journal.as_of = Some(read_at);
@@ -331,32 +337,33 @@ pub struct Merged {
     earlier: bool,
 }
 
-/// Merges the pages of all sources into at most `wanted` rows, and keeps the order within each source.
+/// Merges one page from each audit source into at most `limit` rows, and keeps the order within each source.
 ///
-/// With `is_last` it takes the last rows, otherwise the first ones. The cursor moves past the rows that were taken,
-/// and past the rows that the sources have searched without a match.
+/// Keeps the latest rows if `from_end` is set, and otherwise the earliest. Advances `cursor` past the returned rows,
+/// and past any rows that a source has searched without a match.
 pub fn merge(
     sources: Vec<(Source, JournalPage)>,
-    wanted: usize,
-    is_last: bool,
+    limit: usize,
+    from_end: bool,
     cursor: &mut Cursor,
 ) -> Merged {
     let mut start = cursor.clone();
-    let earlier = is_last && sources.iter().any(|(_, page)| page.cut);
+    let has_unsearched_rows = from_end && sources.iter().any(|(_, page)| page.cut);
 
     let mut queues = Vec::new();
     for (source, mut page) in sources {
-        // A page with the last rows ends where its source ends, so nothing follows it.
-        if is_last {
+        // A page that was read from the end of its source has no next page.
+        if from_end {
             page.more = false;
         }
         let rows = std::mem::take(&mut page.rows).into();
         queues.push(SourceQueue { source, page, rows });
     }
 
-    // Each step takes the earliest row of all sources. With `is_last`, only the latest `wanted` rows are kept.
+    // Repeatedly take the earliest row of all sources. When reading from the end, all rows are taken, and the earliest
+    // are dropped again to stay within the limit.
     let mut rows: VecDeque<Sourced> = VecDeque::new();
-    while is_last || rows.len() < wanted {
+    while from_end || rows.len() < limit {
         let unfinished = queues.iter_mut().filter(|queue| queue.has_more());
         let Some(queue) = unfinished.min_by_key(|queue| queue.next_position()) else { break };
 
@@ -364,15 +371,16 @@ pub fn merge(
         let Some(row) = queue.rows.pop_front() else { break };
 
         rows.push_back((queue.source, row));
-        if rows.len() > wanted {
+        if rows.len() > limit {
             rows.pop_front();
         }
     }
 
-    // For each source, `start` ends up before its first taken row, and `cursor` after its last one.
     for queue in &queues {
         let mut taken_rows = rows.iter().filter(|(source, _)| *source == queue.source).map(|(_, row)| row);
-        if is_last {
+
+        // When reading from the end, earlier rows were skipped. Move `start` to just before the first returned row.
+        if from_end {
             let line_before_first = match taken_rows.clone().next() {
                 Some(first_row) => first_row.seq - 1,
                 None => queue.page.reached,
@@ -380,6 +388,7 @@ pub fn merge(
             advance(&mut start, queue.source, line_before_first);
         }
 
+        // Move `cursor` to the end of the page if that is used up, and otherwise to the last returned row.
         if queue.rows.is_empty() {
             advance(cursor, queue.source, queue.page.reached);
         } else if let Some(last_row) = taken_rows.next_back() {
@@ -388,7 +397,7 @@ pub fn merge(
     }
 
     let more = queues.iter().any(SourceQueue::has_more);
-    Merged { rows: rows.into(), more, start, earlier }
+    Merged { rows: rows.into(), more, start, earlier: has_unsearched_rows }
 }
 
 /// The rows of one source that a merge has not taken yet.
@@ -441,7 +450,7 @@ struct Member {
     removed: Option<EventId>,
 }
 
-/// All servers with a journal, including removed ones, whose journals are on their disks.
+/// Lists all servers that have an audit journal. This includes removed servers, because their journals still exist.
 fn members(http: &Http) -> Vec<Member> {
     let mut members = Vec::new();
     if let Some(cluster) = &http.cluster {
@@ -528,8 +537,8 @@ struct AuditStream {
 }
 
 impl Producer for AuditStream {
-    /// Waits for the next message. Ends when the server stops, the credential becomes invalid, or the log cannot be
-    /// read.
+    /// Waits for the next message of the audit stream. Returns `None` when the server stops, the caller's credential
+    /// becomes invalid, or the log cannot be read.
     async fn next(&mut self) -> Option<Bytes> {
         let poll_interval = std::time::Duration::from(AUDIT_POLL_INTERVAL);
         let mut empty_polls = 0;
@@ -556,6 +565,7 @@ impl Producer for AuditStream {
                 continue;
             }
 
+            // There is nothing new. Poll again after a pause, and send a ping if the stream has been idle for long.
             empty_polls += 1;
             if poll_interval * empty_polls >= std::time::Duration::from(limits::STREAM_PING) {
                 return Some(streams::ping());
@@ -610,17 +620,22 @@ async fn verify_journal(http: &Http, member: Member) -> AuditVerified {
     }
 }
 
-/// The journal lines about a request, and the servers whose journals could not be read, or not far enough.
+/// Searches the journals of all servers for the audit rows about one request.
+///
+/// Returns the rows that the caller may see, and the names of the servers whose journals were not searched completely.
 pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (Vec<AuditRow>, Vec<String>) {
+    // A request id contains its time of creation, so much older lines need not be searched.
     let since = Some(id.time().minus(CONFIRMATION_TTL));
     let filter = Filter { request: Some(id), since, ..Filter::default() };
-    let answers = members(http).into_iter().map(|member| {
+
+    let mut answers = Vec::new();
+    for member in members(http) {
         let request = JournalRequest::Last { limit: AUDIT_REQUEST_LINES_MAX, filter: filter.clone() };
-        async move {
+        answers.push(async move {
             let answer = query_journal(http, &member, request, AUDIT_PAGE_TIMEOUT.into()).await;
             (member.name, answer)
-        }
-    });
+        });
+    }
 
     let mut rows = Vec::new();
     let mut unread = Vec::new();

@@ -78,7 +78,8 @@ pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<C
     };
     let channel = Channel { kind, target };
 
-    // The path often contains a password, so only the scheme and the host are stored in plain text.
+    // The path of the URL often contains a secret, so only the scheme and the host are stored in plain text. They end
+    // at the third slash, as in `https://host/path`.
     let scheme_and_host: Vec<&str> = url.splitn(4, '/').take(3).collect();
     let shown_url = format!("{}/…", scheme_and_host.join("/"));
     let alerts = alerts.into_iter().map(Into::into).collect();

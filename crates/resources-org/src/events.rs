@@ -97,7 +97,8 @@ pub(crate) fn unreadable(error: &(dyn std::error::Error + 'static)) -> ApiError 
     refused(Code::Internal, "the log cannot be read; see the server's log output")
 }
 
-/// Reads up to `limit` events. With `wait`, it waits for at least one, until the poll times out or the server stops.
+/// Reads up to `limit` events. If there are none and `wait` is set, waits until an event arrives, the poll times out,
+/// or the server stops.
 async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stopping) -> Result<EventPage> {
     let mut applied = reader.http.core.applied();
     let until = Instant::now() + Duration::from(limits::POLL_WAIT);
@@ -120,12 +121,12 @@ async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stop
             return Ok(EventPage { events, head });
         }
 
-        let is_over = tokio::select! {
+        let should_stop_waiting = tokio::select! {
             changed = applied.changed() => changed.is_err(),
             () = tokio::time::sleep_until(until) => true,
             () = stopping.stopped() => true,
         };
-        if is_over {
+        if should_stop_waiting {
             reader.caller.still(&reader.http)?;
             return Ok(EventPage { events, head });
         }
@@ -297,7 +298,8 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let subject = envelope.event.subject();
     let id = id_of(subject, &visible.state.cluster);
 
-    // The scope stored with these subjects only decides who may read the event. It is not their app or environment.
+    // The scope of an event usually names its app and environment. For these subjects it only controls who may read
+    // the event, so it is not shown.
     let scope = match subject {
         Subject::Request(_) | Subject::Change(_) | Subject::Org(_) => None,
         _ => envelope.scope.as_ref(),
@@ -310,6 +312,8 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
         _ => (None, None),
     };
 
+    // The verdict on a request may name users and tokens. A caller who may not see it does not get the actor's name
+    // either.
     let mut data = data(&envelope.event);
     let mut name = None;
     if visible.has_verdict(envelope) {
@@ -362,8 +366,7 @@ fn hide_encrypted_values(tagged: &mut Value) {
 
 /// Returns the fields of an event as readers may see them: without secrets, and with hashes as hex digits.
 pub(crate) fn data(event: &Event) -> Value {
-    // The fields of these events are seeds and the hashes of recovery codes. Kind and subject say all that readers
-    // need.
+    // Events about a second factor contain its seed or the hashes of recovery codes, so none of their fields are shown.
     if let Event::SecondFactor(_) = event {
         return serde_json::json!({});
     }
@@ -383,7 +386,7 @@ pub(crate) fn data(event: &Event) -> Value {
     if !matches!(event, Event::Config(_)) {
         fields.remove("hash");
     }
-    // `body` is the hash of a request, and so of any secret files in its manifest.
+    // `body` is the hash of the request, which would let a reader test guesses at secret files in a manifest.
     fields.remove("body");
 
     if let Some(Value::Array(edits)) = fields.get_mut("edits") {

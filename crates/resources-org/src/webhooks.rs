@@ -122,16 +122,16 @@ pub(crate) async fn delete(_: Write, webhook: WebhookId) -> Result<Command> {
     Ok(Command::Webhook(WebhookCommand::Delete { webhook }))
 }
 
-/// `GET …/webhooks/{webhook}/deliveries`: given up and waiting events, oldest first, and the last deliveries of this
-/// member.
+/// `GET …/webhooks/{webhook}/deliveries`: lists the deliveries of a webhook, oldest first. These are the abandoned
+/// deliveries, the waiting ones, and this server's recent attempts.
 pub(crate) async fn deliveries(read: Read, id: WebhookId) -> Result<Page<DeliveryRow>> {
     let webhook = &read.state.webhooks.all[&id];
-    let given_up = webhook.given_up.values().map(|gone| DeliveryRow {
-        event: gone.event,
+    let given_up = webhook.given_up.values().map(|delivery| DeliveryRow {
+        event: delivery.event,
         state: DeliveryState::GivenUp,
-        tries: gone.tries,
+        tries: delivery.tries,
         at: None,
-        why: Some(gone.why.to_string()),
+        why: Some(delivery.why.to_string()),
     });
     let waiting = webhook.waiting.iter().map(|event| DeliveryRow {
         event: *event,
@@ -140,12 +140,12 @@ pub(crate) async fn deliveries(read: Read, id: WebhookId) -> Result<Page<Deliver
         at: None,
         why: None,
     });
-    let sent = read.http.webhooks.recent(id).into_iter().map(|tried| DeliveryRow {
-        event: tried.event,
-        state: if tried.why.is_none() { DeliveryState::Arrived } else { DeliveryState::Failed },
-        tries: tried.tries,
-        at: Some(tried.at),
-        why: tried.why,
+    let sent = read.http.webhooks.recent(id).into_iter().map(|attempt| DeliveryRow {
+        event: attempt.event,
+        state: if attempt.why.is_none() { DeliveryState::Arrived } else { DeliveryState::Failed },
+        tries: attempt.tries,
+        at: Some(attempt.at),
+        why: attempt.why,
     });
 
     let mut rows: Vec<DeliveryRow> = given_up.chain(waiting).chain(sent).collect();

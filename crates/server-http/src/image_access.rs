@@ -75,9 +75,11 @@ pub(crate) async fn check_manifest(
 
 /// Checks that a deploy does not leak the files of a private image to developers through a volume.
 ///
-/// An image can copy its files into a volume that it mounts. A developer's image can then read them if it shares the
-/// volume, or if it gets the volume back after the deploy fails. In both cases developers must be allowed to pull the
-/// first image. `restricted` lists those of `images` that developers have chosen.
+/// An operator's image can copy its files into a volume. A developer's image can read those files if it shares the
+/// volume, or if it gets the volume back after the deploy fails. In both cases the deploy is allowed only if developers
+/// may pull the operator's image anyway.
+///
+/// `restricted` lists the images in `images` that developers have chosen. All others count as an operator's.
 pub(crate) async fn check_fallback(
     http: &Http,
     env_id: EnvId,
@@ -92,11 +94,11 @@ pub(crate) async fn check_fallback(
 
     for volume in &manifest.volumes {
         let name = names.present(&volume.name);
-        let (developer_images, operator_images): (Vec<_>, Vec<_>) = mounting(manifest, images, &volume.name)
-            .into_iter()
-            .partition(|image| restricted.contains(image));
+        let mounting_images = mounting(manifest, images, &volume.name);
+        let (developer_images, operator_images): (Vec<_>, Vec<_>) =
+            mounting_images.into_iter().partition(|image| restricted.contains(image));
 
-        // These images of developers get the volume back if the deploy fails.
+        // Find the developers' images in the current releases, which get the volume back if this deploy fails.
         let mut fallback_images = Vec::new();
         for deploy in [env.serving, env.rolling] {
             let Some(release) = state.release_of(deploy) else { continue };
@@ -123,6 +125,7 @@ pub(crate) async fn check_fallback(
                 continue;
             };
 
+            // Developers could read the files of this image. That is harmless only if they may pull the image.
             match image_pinning::resolve_for_developers(http, org, image).await {
                 Ok(()) => {}
                 Err(error) if error.problem.code == Code::ImageUnavailable => return Err(error),

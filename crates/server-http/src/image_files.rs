@@ -133,16 +133,17 @@ fn differing(removed: &[Vec<u8>], added: &[Vec<u8>], paths: Vec<String>) -> io::
     Ok(compared.filter(|(_, (before, after))| before != after).map(|(path, _)| path).collect())
 }
 
-/// Hashes each file and link that the layers have below one of `paths`, and returns one set of hashes for each path.
-/// A hash covers the name and the content, but not times or owners.
+/// Hashes every file and link that the image layers contain under `paths`. Returns one set of hashes for each path.
+///
+/// A hash covers the name and the content of a file, but not its times or its owner.
 fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
     let mut entries_by_path = vec![Entries::new(); paths.len()];
     let mut bytes_left = UNPACKED_BYTES_MAX;
     for layer in layers {
         let mut archive = tar::Archive::new(decompress(layer)?.take(bytes_left));
 
-        // In raw mode the archive does not load very long names into memory. An entry then has only the start of its
-        // name, which is enough to match a path.
+        // Raw mode keeps the tar reader from loading very long names into memory. Such names are then truncated, but
+        // their start is enough to match them against `paths`.
         for entry in archive.entries()?.raw(true) {
             let mut entry = entry?;
             let kind = entry.header().entry_type();
@@ -164,6 +165,7 @@ fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
             }
         }
 
+        // All layers share one limit on their unpacked size.
         bytes_left = archive.into_inner().limit();
         if bytes_left == 0 {
             return Err(io::ErrorKind::FileTooLarge.into());

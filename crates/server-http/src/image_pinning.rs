@@ -49,24 +49,29 @@ impl WantedImage {
     }
 }
 
-/// Pins the images of a manifest. `shown` gives the digest that a plan showed for one of [`Manifest::images`].
+/// Resolves every image of a manifest to a digest.
+///
+/// `planned_digest` takes the name of a process or task. It returns the digest that an earlier plan showed the user for
+/// that image, which is then used instead of the tag.
 pub fn pin<'a>(
     http: &'a Http,
     caller: &'a Caller,
     org: OrgId,
     manifest: &'a Manifest,
-    shown: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
+    planned_digest: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Pins>> {
     Box::pin(async move {
-        let wanted =
-            manifest.images().map(|(name, reference)| WantedImage::new(reference, shown(name))).collect();
+        let wanted = manifest
+            .images()
+            .map(|(name, reference)| WantedImage::new(reference, planned_digest(name)))
+            .collect();
         let resolved = match resolve_all(http, caller, org, wanted).await {
             Ok(resolved) => resolved,
             Err((failed_image, mut error)) => {
-                // The error names the first process or task that has this image.
-                let first_use = manifest
-                    .images()
-                    .find(|(name, reference)| WantedImage::new(reference, shown(*name)) == failed_image);
+                // Point the error at the first process or task that uses this image.
+                let first_use = manifest.images().find(|(name, reference)| {
+                    WantedImage::new(reference, planned_digest(*name)) == failed_image
+                });
                 if let Some((Some(name), _)) = first_use {
                     let path = manifest.image_path(Some(name));
                     error.problem.detail = format!("{path}: {}", error.problem.detail);
@@ -79,7 +84,7 @@ pub fn pin<'a>(
         check_layers(http, caller, org, manifest).await?;
 
         Ok(Pins::new(manifest, |name, reference| {
-            let image = WantedImage::new(reference, shown(name));
+            let image = WantedImage::new(reference, planned_digest(name));
             resolved[&image].clone()
         }))
     })
@@ -121,8 +126,8 @@ pub(crate) async fn resolve_all(
     queries.buffered(CONCURRENT_QUERIES).try_collect().await
 }
 
-/// Looks up an image reference for a caller, among the pushed images or in its registry. Takes at most
-/// [`limits::IMAGE_RESOLVE_TIMEOUT`].
+/// Resolves an image reference with the caller's rights. The image was either pushed to this cluster or is in an
+/// external registry. Takes at most [`limits::IMAGE_RESOLVE_TIMEOUT`].
 pub async fn resolve(
     http: &Http,
     caller: &Caller,
@@ -130,6 +135,7 @@ pub async fn resolve(
     reference: &str,
     pinned: Option<Digest>,
 ) -> Result<Arc<ResolvedImage>> {
+    // An image that was pushed to this cluster needs no external registry.
     if let Some((repository, name)) = Repository::of(reference) {
         // The role is checked before the lookup, so that the error does not reveal whether the image exists.
         if !caller.reaches_into(&http.core.state(), &repository.scope()) {
@@ -145,6 +151,7 @@ pub async fn resolve(
         return Ok(Arc::new(image));
     }
 
+    // A Git push may have been granted another user's rights for this image, and then pulls as that user.
     let caller = &caller.for_image(&http.core.state(), reference);
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
     let is_operator = caller.pulls_as_operator(&http.core.state());
@@ -154,8 +161,8 @@ pub async fn resolve(
     let query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
     let image = query_source(http, query).await?;
 
-    // A caller who deploys only previews may use an image of another environment only if it is public. A query without
-    // the login tests that.
+    // A caller who may deploy only previews can use another environment's image only if that image is public. To find
+    // out, query the registry again without the login.
     if has_login && is_closed_to_previews(http, caller, org, &image.pinned.digest) {
         let pinned = Some(image.pinned.digest.clone());
         let anonymous = ImageQuery { reference: reference.to_owned(), pinned, trust, login: Login::None };
@@ -230,6 +237,8 @@ async fn resolve_pushed(
         .map_err(|error| problem(&error))?;
 
     let mut image = resolved.with_defaults().await.map_err(|error| problem(&error))?;
+
+    // The image was resolved by digest, but keeps the reference that the user wrote.
     reference.clone_into(&mut image.pinned.reference);
     Ok(image)
 }

@@ -255,7 +255,8 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// Adds the environments in which a command runs the caller's code or reads data.
+    /// Collects the environments in which a command would run the caller's code or let the caller read data. The
+    /// caller's access to each of them is checked afterwards.
     fn add_command(&mut self, command: &'a Command) {
         match command {
             Command::Deploy(command) => self.add_deploy(command),
@@ -297,7 +298,7 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// Adds the environment of a deploy or a rollback, with the release that would run there.
+    /// Collects the environment that a deploy or a rollback targets, together with the release that would run there.
     fn add_deploy(&mut self, command: &'a DeployCommand) {
         let state = self.state;
         match command {
@@ -351,7 +352,7 @@ impl<'a> Targets<'a> {
         self.add(env, Through::Deploy(next));
     }
 
-    /// Adds the environment that a Git connection or one of its pushes deploys to.
+    /// Collects the environment that a Git connection, or one of its pushes, deploys to.
     fn add_git(&mut self, command: &'a GitCommand) {
         let (env, step) = match command {
             GitCommand::Connect { org, label, .. } => return self.add_inputs_by_name(*org, label),
@@ -361,13 +362,11 @@ impl<'a> Targets<'a> {
         match step {
             GitStep::Apply { apply, .. } => self.add_command(apply),
             GitStep::Build { push: number } | GitStep::Approve { push: number } => {
-                if let Some(connection) = self.state.git.get(&env)
-                    && let Some(push) = connection.pushes.get(number)
-                    && let Some(org) = self.state.org_of(env)
-                    && let Some(label) = self.state.push_target(env, push.pull)
-                {
-                    self.add_inputs_by_name(org, &label);
-                }
+                let Some(connection) = self.state.git.get(&env) else { return };
+                let Some(push) = connection.pushes.get(number) else { return };
+                let Some(org) = self.state.org_of(env) else { return };
+                let Some(label) = self.state.push_target(env, push.pull) else { return };
+                self.add_inputs_by_name(org, &label);
             }
 
             // These steps need no check here. Any deploy that follows them is checked against the connection's token.
@@ -428,7 +427,7 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// Adds the environment whose secrets a command changes or reveals.
+    /// Collects the environment whose secrets a command changes or reveals.
     fn add_secrets(&mut self, command: &'a SecretsCommand) {
         match command {
             SecretsCommand::Change { env, .. }
@@ -445,14 +444,15 @@ impl<'a> Targets<'a> {
                 if let Some(apply) = &preparation.apply {
                     self.add_deploy(apply);
                 }
-                // The new values can also reach the old release: they stay if the deploy fails, and a restart
-                // loads them.
+
+                // Even with a deploy, the old release can get the new secrets. They are kept if the deploy fails, and
+                // the next restart loads them.
                 self.add(preparation.env, Through::Inputs);
             }
 
             SecretsCommand::Reveal { env, name, .. } => {
                 // Revealing the login of a database needs the same access as running a command in that database.
-                // Other secrets are guarded by a scope, which is not checked here.
+                // Access to all other secrets is checked elsewhere.
                 let record = self.state.envs.get(env);
                 let deploy = record.and_then(|record| record.target().or(record.latest));
                 let release = self.state.release_of(deploy);

@@ -185,8 +185,9 @@ fn network(address: Option<IpAddr>) -> Option<IpAddr> {
 struct Failures(BTreeMap<Counter, (Instant, u32)>);
 
 impl Failures {
-    /// Adds a failure to each of the counters. If one of them is at its limit, counts nothing and returns how long the
-    /// client must wait.
+    /// Counts a failed login in each of the `counters`, and returns `None`.
+    ///
+    /// If any of the counters has reached its limit, counts nothing and returns how long the client must wait.
     fn count(&mut self, counters: &[Counter], now: Instant) -> Option<Duration> {
         let mut wait = Duration::ZERO;
         for counter in counters {

@@ -120,10 +120,12 @@ impl NodeBuild {
         let env_id = instance.env;
         let record = state.envs.get(&env_id)?.clone();
 
-        // The user or the Git connection that started the build may have lost its rights since then.
+        // The user who started the build may have lost the right to deploy since then.
         if !state.may_deploy(build.by, env_id) {
             return None;
         }
+
+        // If a Git push started the build, its connection must still have its rights too.
         if let Some((connected_env, _)) = build.push
             && state.lost_push_rights(connected_env, state.at).is_some()
         {

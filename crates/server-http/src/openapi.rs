@@ -20,12 +20,13 @@ pub async fn show() -> impl IntoResponse {
     Json(openapi())
 }
 
-/// The OpenAPI 3.1 document.
+/// Builds the OpenAPI 3.1 document that describes all routes of the API.
 pub fn openapi() -> Value {
     let mut settings = SchemaSettings::draft2020_12();
     settings.definitions_path = SCHEMAS_PATH.into();
     let mut types = settings.into_generator();
-    // No operation declares these types, because they travel in streams and in webhooks.
+
+    // These types are sent only in streams and webhooks. No operation refers to them, so they are added by hand.
     types.subschema_for::<LogLine>();
     types.subschema_for::<WebhookMessage>();
 
@@ -33,7 +34,9 @@ pub fn openapi() -> Value {
     for row in routes::ALL {
         paths[row.path][row.method.to_ascii_lowercase()] = operation(row, &mut types);
     }
-    let schemas = types.take_definitions(true);
+
+    let apply_transforms = true;
+    let schemas = types.take_definitions(apply_transforms);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -140,7 +143,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
         })),
 
         Answer::Stream(page, message, other_message) => {
-            // `schema` is called for its effect: it adds the type to the document, since the description names it.
+            // The description below names the message types, so `schema` is called to add them to the document.
             message.schema(types);
             let mut names = vec![message.name()];
             if let Some(other_message) = other_message {

@@ -97,7 +97,7 @@ async fn check_password(http: &Http, name: &str, password: &Password, parts: &Pa
     let hasher = auth.hashers.reserve(lane)?;
     let attempt = auth.logins.begin(&throttled_name, address, known_device)?;
 
-    // A user without a password is treated like an unknown one.
+    // A user without a password has an empty hash, and is treated like an unknown user.
     let hash = person.map(|person| person.hash.clone()).filter(|hash| !hash.is_empty());
     let is_correct = hasher.check(password, hash).await?;
     let verified = if is_correct { id.zip(person) } else { None };
@@ -109,7 +109,8 @@ async fn check_password(http: &Http, name: &str, password: &Password, parts: &Pa
 
     // Hashing takes a while, so the user is read again: the password or the second factor may have changed meanwhile.
     let state = http.core.state();
-    let Some(person) = state.people.get(&id).filter(|person| person.proves(verified_person.password)) else {
+    let current_person = state.people.get(&id);
+    let Some(person) = current_person.filter(|person| person.proves(verified_person.password)) else {
         return Err(sessions::session_ended());
     };
 

@@ -28,6 +28,8 @@ pub(crate) async fn receipt(
     secret: Option<String>,
 ) -> Versioned<Receipt> {
     let Executed { done, event, replayed, caused, .. } = executed;
+
+    // If the result came without its events, as for a repeated request, they are read from the log.
     let caused = if caused.is_empty() { read_back(http, request_id, event).await } else { caused };
     let state = http.core.state();
     let events: Vec<EventSummary> = caused.iter().map(|envelope| summary(envelope, &state.cluster)).collect();
@@ -60,6 +62,7 @@ pub(crate) async fn receipt(
     }
     result.secret = secret;
 
+    // The entity tag is the version of the environment that was written, or else that of the configuration.
     let tag = match done.env.and_then(|env| state.envs.get(&env)) {
         Some(env) => Some(env.changed),
         None => config_version,
@@ -175,8 +178,9 @@ fn add_volume(caused: &[Envelope], result: &mut ResultBody) {
     }
 }
 
-/// Returns the warnings that an event deserves, such as data that is split between instances or no longer kept, or a
-/// microVM requirement that is not met yet. They go into the receipt, because these commands show no plan first.
+/// Returns the warnings to show in the receipt for an event, or `None` if there are none to look for.
+///
+/// The commands behind these events show no plan first, so the receipt is the only place to warn the user.
 fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
     match event {
         Event::ScaleSet { env, process, replicas } => {
@@ -209,9 +213,10 @@ fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
         }
         Event::MicrovmsSet { org, env, required } => {
             let mut warnings = holdfast_domain::microvms::warnings(state, *org, env.as_ref());
-            if let Some(own_requirement) = *required {
-                let combined_requirement = env.clone().and_then(|env| state.required_microvm_in(*org, env));
-                let requirement = combined_requirement.unwrap_or(own_requirement);
+            if let Some(new_requirement) = *required {
+                // For an environment, check the requirement that is in effect there, which other settings affect too.
+                let effective_requirement = env.clone().and_then(|env| state.required_microvm_in(*org, env));
+                let requirement = effective_requirement.unwrap_or(new_requirement);
                 warnings.extend(unmet_requirement_warning(http, state, requirement));
             }
             Some(warnings)

@@ -111,9 +111,11 @@ pub fn serve_with(
                 }
             };
 
-            // If the pool is full, a new connection may always replace one that has sent nothing yet.
             let Some(client_address) = stream.address() else { continue };
-            let Some(permit) = slots.admit(client_address.into(), None, || true) else { continue };
+
+            // If the pool is full, a new connection may always replace one that has sent nothing yet.
+            let may_replace_silent = || true;
+            let Some(permit) = slots.admit(client_address.into(), None, may_replace_silent) else { continue };
 
             let connection = Connection {
                 transport: transport.clone(),
@@ -121,6 +123,8 @@ pub fn serve_with(
                 stopping: Stopping(shutdown.clone()),
                 usage: Arc::clone(permit.usage()),
             };
+
+            // The connection is served until it ends, the pool evicts it, or the shutdown forces it to close.
             let force_close = force_close.clone();
             drop(connections.spawn(async move {
                 tokio::select! {
@@ -138,7 +142,7 @@ pub fn serve_with(
             tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
         }
 
-        // Connections keep the log open, and the next server needs it. So none of them may outlive this server.
+        // Close the remaining connections. Each of them keeps the log open, which would block the next server.
         force_close.cancel();
         connections.wait().await;
     })
@@ -184,11 +188,11 @@ impl Connection {
         let _best_effort = stream.set_nodelay(true);
         let peer = stream.peer_addr().ok().map(|peer| Peer(peer.ip()));
 
-        let (tls, is_plain_served) = match &self.transport {
+        let tls = match &self.transport {
             Transport::Plain => return self.serve_http(stream, peer, None).await,
-            Transport::Either(certificates) => (certificates.clone(), true),
-            Transport::Tls(certificates) => (certificates.clone(), false),
+            Transport::Either(certificates) | Transport::Tls(certificates) => certificates.clone(),
         };
+        let allows_plain_http = matches!(self.transport, Transport::Either(_));
 
         let handshake = tokio::time::timeout(REQUEST_HEAD_WAIT.into(), negotiate(&tls, stream));
         let Some(outcome) = self.stopping.0.run_until_cancelled(handshake).await else { return };
@@ -201,7 +205,8 @@ impl Connection {
             Ok(Negotiated::Encrypted(stream, client)) => {
                 self.serve_http(stream, client.or(peer), Some(Encrypted)).await
             }
-            Ok(Negotiated::Plain(stream)) if is_plain_served => self.serve_http(stream, peer, None).await,
+            Ok(Negotiated::Plain(stream)) if allows_plain_http => self.serve_http(stream, peer, None).await,
+            // The client speaks plain HTTP where TLS is required. Each of its requests gets an error that says so.
             Ok(Negotiated::Plain(stream)) => {
                 let router = Router::new().fallback(tls_required);
                 Self { router, ..self }.serve_http(stream, peer, None).await;
@@ -219,7 +224,8 @@ impl Connection {
     ) {
         let stopping = self.stopping.clone();
         let usage = self.usage;
-        // Handlers read the facts about the connection from the extensions of each request.
+
+        // Each request gets the details of its connection as extensions, where handlers can read them.
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
             usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());
@@ -247,7 +253,7 @@ impl Connection {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(%error,"a connection ended early");
+            tracing::debug!(%error, "a connection ended early");
         }
     }
 }

@@ -103,7 +103,8 @@ impl Submission {
         }
     }
 
-    /// Has a command decided under this request, within [`VERDICT_WAIT`].
+    /// Submits a command to the log under this request's id, and waits for the result. The outcome is reported as
+    /// unknown if no result arrives within [`VERDICT_WAIT`].
     pub fn submit<'a>(&'a self, http: &'a Http, command: Command) -> BoxFuture<'a, Result<Executed>> {
         Box::pin(async move {
             Failpoint::WriteReceived.reached();
@@ -125,7 +126,8 @@ impl Submission {
                     let mut refused = with_wait(refusal(problem_code(&code), text, path, event), retry_after);
                     add_clock_hint(http, &mut refused.problem);
 
-                    // This copy did not run, but an earlier one may have.
+                    // The request is too old to run now. But it may be a retry of one that did run, and whose result
+                    // the log has forgotten since.
                     if refused.problem.code == Code::RequestExpired
                         && http.core.state().requests.may_have_forgotten(self.id)
                     {

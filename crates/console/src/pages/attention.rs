@@ -86,19 +86,20 @@ impl Item {
     }
 }
 
-/// The list. With `?attention=all` nothing is left out.
+/// Renders the list of problems that need attention, the most severe first.
 pub(super) fn section(overview: &Overview, url: &PageUrl) -> Markup {
     let mut items = items(overview);
     items.sort_by_key(|item| Reverse(item.tone));
     let count = items.len();
     let omitted = overview.problems.as_ref().map_or(0, |list| list.omitted);
 
-    let mut alike = BTreeMap::<&str, usize>::new();
+    // Only the first few items with the same next step are shown, unless the URL asks for all of them.
     if url.param("attention") != "all" {
+        let mut counts_by_step = BTreeMap::<&str, usize>::new();
         items.retain(|item| {
-            let count = alike.entry(item.step.label).or_default();
-            *count += 1;
-            *count <= ALIKE_MAX
+            let similar_count = counts_by_step.entry(item.step.label).or_default();
+            *similar_count += 1;
+            *similar_count <= ALIKE_MAX
         });
     }
 
@@ -133,7 +134,7 @@ fn items(overview: &Overview) -> Vec<Item> {
     }
 
     let problems = own_problems.iter().chain(listed_problems);
-    let mut items: Vec<Item> = problems.filter_map(|row| of_problem(row, forbidden)).collect();
+    let mut items: Vec<Item> = problems.filter_map(|row| problem_item(row, forbidden)).collect();
 
     if let Ok(changes) = &overview.changes {
         items.extend(changes.iter().map(of_change));
@@ -151,9 +152,10 @@ fn failure<T>(result: &ApiResult<T>) -> Option<&Problem> {
     result.as_ref().err().map(|error| &**error).filter(|error| error.code != Code::Forbidden)
 }
 
-/// Turns a problem into an item of the list, unless it is only advice. `forbidden` has the checks whose results the
-/// user may not see.
-fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
+/// Converts a problem into an item of the "Needs attention" list. Returns `None` for problems that are only advice.
+///
+/// `forbidden` lists the checks whose results the user may not see.
+fn problem_item(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
     let tone = match row.severity {
         Severity::Advice => return None,
         Severity::Waiting => Tone::Busy,
@@ -163,15 +165,19 @@ fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
 
     let FaultText { status, subject, reason, next: next_command, .. } = row.fault.text();
 
-    // A user who may not see hosts or servers gets no link to their pages.
-    let (step, hint) = match (&row.fault, row.affects.first()) {
-        (Fault::Infrastructure { .. }, Some(first_env)) if forbidden.contains(&Check::Nodes) => {
-            (Step::new("View app", url_of(first_env)), None)
-        }
-        _ if row.fault.check() == Check::Ready && forbidden.contains(&Check::Members) => {
-            (Step::new("Reload", "/"), next_command)
-        }
-        _ => (step(row), next_command),
+    // The next step usually links to the page of a host or a server. Users who may not see those pages get another
+    // link.
+    let hides_hosts = forbidden.contains(&Check::Nodes);
+    let hides_servers = forbidden.contains(&Check::Members);
+    let (step, hint) = if hides_hosts
+        && matches!(row.fault, Fault::Infrastructure { .. })
+        && let Some(first_env) = row.affects.first()
+    {
+        (Step::new("View app", url_of(first_env)), None)
+    } else if hides_servers && row.fault.check() == Check::Ready {
+        (Step::new("Reload", "/"), next_command)
+    } else {
+        (step(row), next_command)
     };
 
     let subject_url = match &row.fault {

@@ -148,11 +148,14 @@ const fn tone(kind: AuditType) -> Tone {
     }
 }
 
+/// Renders the form that filters the audit log, filled in with the filters of the current URL.
 fn filter_form(url: &PageUrl) -> Markup {
-    let types = AuditType::ALL.iter().map(|kind| (kind.as_str().to_owned(), kind.as_str()));
+    let type_options: Vec<_> =
+        AuditType::ALL.iter().map(|kind| (kind.as_str().to_owned(), kind.as_str())).collect();
     let outcomes = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown];
-    let outcomes = outcomes.iter().map(|outcome| (outcome.to_string(), components::outcome(*outcome)));
-    let choices = [("type", "Type", types.collect::<Vec<_>>()), ("outcome", "Outcome", outcomes.collect())];
+    let outcome_options: Vec<_> =
+        outcomes.iter().map(|outcome| (outcome.to_string(), components::outcome(*outcome))).collect();
+    let choices = [("type", "Type", type_options), ("outcome", "Outcome", outcome_options)];
 
     html! {
         form .choose.card method="get" action="/audit" role="search" aria-label="Audit log" {
@@ -161,8 +164,8 @@ fn filter_form(url: &PageUrl) -> Markup {
                     label for=(name) { (label) }
                     select id=(name) name=(name) {
                         option value="" { "all" }
-                        @for (value, label) in options {
-                            option value=(value) selected[url.param(name) == value] { (label) }
+                        @for (value, text) in options {
+                            option value=(value) selected[url.param(name) == value] { (text) }
                         }
                     }
                 }

@@ -141,7 +141,7 @@ fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
     }
 }
 
-/// Lists the leader, the quorum and the position of the log.
+/// Renders the details of the cluster: its leader, its quorum and the position of its log.
 fn facts(status: &ClusterStatus, now: Timestamp) -> Markup {
     let leader = match status.leader {
         Some(node) => member_name(status, node),

@@ -42,23 +42,24 @@ async fn collect(page: &PageContext, after: Option<u64>) -> ApiResult<(u64, Even
     Ok((after, events))
 }
 
-/// Renders the events that follow the event `after`, newest first.
+/// Renders a page of events, which begins after the event number `after`. The newest event normally comes first.
 ///
-/// `linked` is set if a link to one event has opened the page, and is the event before that one. The page then begins
-/// with the event of the link, and shows its details.
-fn render(events: &EventPage, after: u64, linked: Option<u64>, now: Timestamp) -> Markup {
+/// A link to a single event sets `before_linked` to the number of the event before it. The page is then sorted oldest
+/// first, so that the linked event is at the top, and shows the details of that event.
+fn render(events: &EventPage, after: u64, before_linked: Option<u64>, now: Timestamp) -> Markup {
     let last = events.events.last().map_or(after, |event| event.id.get());
+    let linked_event = before_linked.map(|number| EventId::new(number.saturating_add(1)));
+
     let mut rows: Vec<&EventRow> = events.events.iter().collect();
-    if linked.is_none() {
+    if linked_event.is_none() {
         rows.reverse();
     }
-    let caption = if linked.is_some() { "Events, oldest first" } else { "Events, newest first" };
+    let caption = if linked_event.is_some() { "Events, oldest first" } else { "Events, newest first" };
 
-    let unfolded_event = linked.map(|before| EventId::new(before.saturating_add(1)));
     let columns: [Column<'_, EventRow>; 7] = [
         ("Event", &|event| html! { (event.id) }),
         ("Time", &|event| components::exact_time(event.at, now)),
-        ("Type", &|event| type_cell(event, unfolded_event)),
+        ("Type", &|event| type_cell(event, linked_event)),
         ("Subject", &subject_cell),
         ("Actor", &|event| actor(&event.actor, event.actor_name.as_deref())),
         ("Request", &|event| link_or_dash(event.request_id.map(super::requests::link))),

@@ -61,7 +61,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/channels", channels::ACTIONS),
 ];
 
-/// The pages with forms.
+/// Builds the router of the pages that a logged-in user can open.
 pub(crate) fn router() -> Router<Console> {
     Router::new()
         .route("/", get(overview::show))

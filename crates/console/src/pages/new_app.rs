@@ -315,8 +315,17 @@ fn input_forms(input: &FormData, errors: &[Message]) -> Markup {
     }
 }
 
-/// A field of one line: its name, label and placeholder.
-fn line(form: &str, input: &FormData, [name, label, placeholder]: [&str; 3]) -> Markup {
+/// A form field with one line of text.
+#[derive(Clone, Copy)]
+struct LineField<'a> {
+    name: &'a str,
+    label: &'a str,
+    placeholder: &'a str,
+}
+
+/// Renders a field of the form with the id `form`, filled in with the user's `input`.
+fn line(form: &str, input: &FormData, field: LineField<'_>) -> Markup {
+    let LineField { name, label, placeholder } = field;
     let value = match input.get(name) {
         "" if name == "env" => Some("prod"),
         "" => None,
@@ -349,7 +358,10 @@ fn variables_field(form: &str, input: &FormData, label: &str) -> Markup {
 /// Renders the form for a pasted Compose file or manifest. It is also the editor of an existing manifest.
 fn text_form(input: &FormData, errors: &[Message]) -> Markup {
     let is_edit = input.has(EDIT);
-    let publish_field = line("paste", input, ["publish", "Ports to make public", "none, or 8080"]);
+    let app_field = LineField { name: "app", label: "App", placeholder: "as in the text" };
+    let env_field = LineField { name: "env", label: "Environment", placeholder: "" };
+    let publish_field =
+        LineField { name: "publish", label: "Ports to make public", placeholder: "none, or 8080" };
     let variables = variables_field("paste", input, "Variables of a Compose file");
 
     html! {
@@ -364,13 +376,13 @@ fn text_form(input: &FormData, errors: &[Message]) -> Markup {
 
             @if is_edit {
                 // The editor shows these fields only if they have values.
-                @if !input.get("publish").is_empty() { (publish_field) }
+                @if !input.get("publish").is_empty() { (line("paste", input, publish_field)) }
                 @if !input.get("variables").is_empty() { (variables) }
             } @else {
                 div .fields {
-                    (line("paste", input, ["app", "App", "as in the text"]))
-                    (line("paste", input, ["env", "Environment", ""]))
-                    (publish_field)
+                    (line("paste", input, app_field))
+                    (line("paste", input, env_field))
+                    (line("paste", input, publish_field))
                 }
                 (variables)
             }
@@ -428,15 +440,17 @@ fn image_form(input: &FormData) -> Markup {
     html! {
         form .card #image-form method="post" action="/new" {
             h2 { "From an image" }
-            div .fields { (line("image", input, ["image", "Image", "nginx:1.27"])) }
             div .fields {
-                (line("image", input, ["app", "App", "shop"]))
-                (line("image", input, ["env", "Environment", ""]))
-                (line("image", input, ["memory", "Memory", "512Mi"]))
+                (line("image", input, LineField { name: "image", label: "Image", placeholder: "nginx:1.27" }))
             }
             div .fields {
-                (line("image", input, ["port", "HTTP port", "none"]))
-                (line("image", input, ["host", "Host name", "none"]))
+                (line("image", input, LineField { name: "app", label: "App", placeholder: "shop" }))
+                (line("image", input, LineField { name: "env", label: "Environment", placeholder: "" }))
+                (line("image", input, LineField { name: "memory", label: "Memory", placeholder: "512Mi" }))
+            }
+            div .fields {
+                (line("image", input, LineField { name: "port", label: "HTTP port", placeholder: "none" }))
+                (line("image", input, LineField { name: "host", label: "Host name", placeholder: "none" }))
             }
             p .note { "Enter the port that the app listens on to make it public; its host name is generated unless you enter one. Leave both empty to keep it private." }
             (variables_field("image", input, "Variables"))

@@ -47,8 +47,9 @@ pub(super) fn instance_name(placed: &PlacedInstance, org: &str) -> (String, Opti
     }
 }
 
-/// Draws the memory of a host. Up to `limit` instances have their own block, the worst and largest first. All others
-/// share one block. The whole width stands for `scale` bytes.
+/// Draws the memory of a host as a treemap of its instances. The full width of the drawing stands for `scale` bytes.
+///
+/// At most `limit` instances get a block of their own. All other instances share one block.
 pub(super) fn memory(
     node: &NodeRow,
     instances: &[PlacedInstance],
@@ -59,6 +60,8 @@ pub(super) fn memory(
     let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
     // Sleeping instances share a pool of memory, so they get no blocks of their own.
     shown.retain(|placed| placed.instance.state != InstanceState::Asleep);
+
+    // Unhealthy instances come first, and then the largest.
     shown.sort_by_key(|placed| {
         let (tone, _) = instance_state(node, placed);
         Reverse((tone, placed.memory.bytes()))
@@ -68,9 +71,9 @@ pub(super) fn memory(
     let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();
     let used = node.used.memory.bytes();
     let instance_count = node.instances.values().sum::<u32>() as usize;
-    let others = instance_count.saturating_sub(shown.len());
+    let others_count = instance_count.saturating_sub(shown.len());
     let others_bytes = used.saturating_sub(sizes.iter().sum());
-    if others > 0 {
+    if others_count > 0 {
         sizes.push(others_bytes);
     }
 
@@ -87,8 +90,10 @@ pub(super) fn memory(
                     (block(*area, tone, &title, [placed.instance.app.as_str(), placed.instance.process.as_str()]))
                 }
             }
+
+            // The area after those of the shown instances is the shared block.
             @if let Some(area) = areas.get(shown.len()) {
-                @let title = format!("Other instances: {others}, {}", size(ByteSize::from_bytes(others_bytes)));
+                @let title = format!("Other instances: {others_count}, {}", size(ByteSize::from_bytes(others_bytes)));
                 a href={ "/nodes/" (node.name) } tabindex="-1" { (block(*area, Tone::Idle, &title, ["other", ""])) }
             }
         }
@@ -192,7 +197,7 @@ pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
         return html! {};
     }
 
-    // The worst links are drawn last, on top of the others.
+    // `links` has the worst links first. Drawing them in reverse puts those on top of the others.
     let mut lines = Vec::new();
     for (node, link) in links.iter().rev() {
         if let Some(from) = ring_position(nodes, node.name.as_str())
@@ -213,7 +218,7 @@ pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
                 @for node in nodes {
                     @let Point { x, y } = ring_position(nodes, node.name.as_str()).unwrap_or_default();
                     @let (tone, _) = super::nodes::state(node);
-                    // A name stands outside the ring.
+                    // The name goes below a host in the lower half and above any other, so it is outside the ring.
                     @let name_offset = if y > RING_CENTRE.y { 22.0 } else { -13.0 };
                     circle class=(tone.class()) cx=(x) cy=(y) r="7" {}
                     text .name x=(x) y=(y + name_offset) { (shortened(node.name.as_str())) }

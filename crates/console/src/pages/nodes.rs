@@ -66,6 +66,12 @@ pub(crate) static ACTIONS: &[Action] = &[
         .confirm("{node}"),
 ];
 
+// The positions of actions in `ACTIONS`.
+const ADD_HOST: usize = 0;
+const DRAIN: usize = 1;
+const ACTIVATE: usize = 2;
+const FIRST_GUARDED: usize = 3;
+
 /// `GET /nodes`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = map(&page).await;
@@ -79,21 +85,21 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
     let cluster = page.get(&routes::CLUSTER, &[], "").await;
     let links = node_diagram::links(&nodes.rows);
 
-    // Hosts with problems come first.
+    // Hosts with problems come first, because `false` sorts before `true`.
     let mut sorted: Vec<&NodeRow> = nodes.rows.iter().collect();
     sorted.sort_by_cached_key(|node| problems(node).is_empty());
 
-    // The fullest host fills its box, so blocks are as large as they can be, and comparable between hosts.
+    // All hosts are drawn to the same scale, at which the host with the most memory in use fills its box.
     let scale = sorted.iter().map(|node| node.used.memory.bytes()).max().unwrap_or_default();
 
     Ok(html! {
-        (components::head("Hosts", &Forms::default().folded(page, &ACTIONS[..1])))
+        (components::head("Hosts", &Forms::default().folded(page, [&ACTIONS[ADD_HOST]])))
         div #map data-renewed {
             @match &cluster {
                 Ok(status) => (cluster::servers(status)),
                 Err(problem) => (unreadable("the servers", problem)),
             }
-            (gaps(&nodes.rows, &placed))
+            (missing_data_notices(&nodes.rows, &placed))
 
             @if sorted.is_empty() {
                 p .card.none {
@@ -119,7 +125,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
 }
 
 /// Renders notices about what the page does not know.
-fn gaps(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Markup {
+fn missing_data_notices(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Markup {
     html! {
         @if let Some(why) = nodes.iter().find_map(|node| node.unknown.as_ref()) { p .notice.warn { "Note: " (why) } }
         @if let Err(problem) = placed { (unreadable("the states of instances", problem)) }
@@ -247,7 +253,7 @@ pub(crate) async fn one(page: PageContext, Path(name): Path<String>) -> Response
 
 /// The query for the row of one node. Lists are sorted by name, so its cursor is a text that sorts just before the
 /// name.
-fn only(name: &str) -> String {
+fn query_for_node(name: &str) -> String {
     let mut cursor = name.to_owned();
     let previous_char = cursor.pop().and_then(|last| char::from_u32(u32::from(last).checked_sub(1)?));
     cursor.extend(previous_char);
@@ -257,7 +263,7 @@ fn only(name: &str) -> String {
 
 /// Renders the page of one host: its load, instances, graphs, facts and forms.
 async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
-    let filter = only(name);
+    let filter = query_for_node(name);
     let nodes = page.get(&routes::NODES, &[], &filter).await?.rows;
     let Some(node) = nodes.iter().find(|node| node.name.as_str() == name) else {
         return Err(Problem::new(Code::NotFound, format!("host {name} does not exist")).into());
@@ -266,29 +272,29 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     let placed = page.get(&routes::INSTANCES_BY_NODE, &[], &filter).await;
     let graphs = graphs::section(page, Subject::Host(name)).await;
     let instances = instances_of(node, &placed);
-    let (tone, word) = state(node);
+    let (tone, state_label) = state(node);
     let forms = Forms::default().hidden("node", name);
 
-    // A host with missing heartbeats may be active or draining, so it gets both buttons.
+    // The state "offline" or "suspected" hides whether a host is active or draining, so such a host gets both buttons.
     let can_drain = !matches!(
         node.state,
         NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked
     );
     let can_activate = !matches!(node.state, NodeState::Active | NodeState::Revoked);
-    let drain = &ACTIONS[1];
-    let activate = &ACTIONS[2];
+    let drain = &ACTIONS[DRAIN];
+    let activate = &ACTIONS[ACTIVATE];
 
     Ok(html! {
         div #host data-renewed {
             div .head {
-                div { h1 { (name) } p .facts { (badge(tone, word)) " · " (summary(node)) } }
+                div { h1 { (name) } p .facts { (badge(tone, state_label)) " · " (summary(node)) } }
                 div .toolbar {
                     @if can_drain { (forms.button(page, drain, drain.title)) }
                     @if can_activate { (forms.button(page, activate, activate.title)) }
                 }
             }
 
-            (gaps(&nodes, &placed))
+            (missing_data_notices(&nodes, &placed))
             div .card {
                 (load(node, instances, page.org(), BLOCKS, node.used.memory.bytes()))
                 (node_diagram::legend())
@@ -301,7 +307,7 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
             (card("facts", "Details", &facts(node, page.now)))
             (card("links", "Network", &links_table(&node_diagram::links(&nodes), usize::MAX)))
         }
-        (forms.show(page, &ACTIONS[3..]))
+        (forms.show(page, &ACTIONS[FIRST_GUARDED..]))
     })
 }
 
@@ -376,7 +382,8 @@ mod tests {
     fn cursor_sorts_just_before_the_name() {
         let names = ["h", "h-1", "h0", "h1", "h10", "h19z", "h2", "ha"];
         for name in names {
-            let cursor = crate::page_context::PageUrl::new(&format!("/?{}", only(name))).param("cursor");
+            let cursor =
+                crate::page_context::PageUrl::new(&format!("/?{}", query_for_node(name))).param("cursor");
             assert_eq!(names.into_iter().find(|other| *other > cursor.as_str()), Some(name));
         }
     }

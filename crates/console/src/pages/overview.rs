@@ -118,11 +118,13 @@ async fn rows<T: DeserializeOwned>(page: &PageContext, list: &List<T>, filter: &
     page.all(list, &[], filter).await
 }
 
+/// Renders the start page: the number of apps in each state of health, the problems, and the table of apps.
 fn render(page: &PageContext, overview: &Overview) -> Markup {
     let mut counts = BTreeMap::<EnvHealth, usize>::new();
     for app in overview.apps.iter().flatten() {
         *counts.entry(app.health).or_default() += 1;
     }
+
     html! {
         div .head {
             div {
@@ -149,6 +151,7 @@ fn render(page: &PageContext, overview: &Overview) -> Markup {
     }
 }
 
+/// Renders the instructions for a user who sees no apps yet.
 fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
     let mut problems = overview.problems.iter().flat_map(|list| &list.problems);
     let lacks_host = problems.any(|row| matches!(row.fault, Fault::NoHosts { .. }));
@@ -179,18 +182,25 @@ fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
     }
 }
 
-/// `?sort=memory` sorts by a column, and `?sort=-memory` the other way. By default the worst apps are first.
+/// Renders the table of apps, with the least healthy first by default.
+///
+/// The query `?sort=memory` sorts by the column `memory`, and `?sort=-memory` reverses that order.
 fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
     let sort = page.url.param("sort");
-    let wanted = sort.trim_start_matches('-');
+    let requested_name = sort.trim_start_matches('-');
     let is_reversed = sort.starts_with('-');
-    let Column { name: sorted_by, largest_first, compare, .. } =
-        *COLUMNS.iter().find(|it| it.name == wanted).unwrap_or(&COLUMNS[1]);
-    let is_descending = largest_first != is_reversed;
+
+    let health_column = &COLUMNS[1];
+    let sort_column = COLUMNS.iter().find(|column| column.name == requested_name).unwrap_or(health_column);
+    let is_descending = if is_reversed { !sort_column.largest_first } else { sort_column.largest_first };
+    let direction = if is_descending { "descending" } else { "ascending" };
+
+    // The second sort is stable, so apps that compare equal stay sorted by name.
     let mut apps: Vec<&EnvSummary> = apps.iter().collect();
     apps.sort_by_key(|app| by_name(app));
+    let compare = sort_column.compare;
     apps.sort_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
-    let direction = if is_descending { "descending" } else { "ascending" };
+
     html! {
         div .card.list {
             div .scroll role="region" aria-label="Apps" tabindex="0" {
@@ -198,8 +208,10 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
                     caption { "Apps" }
                     thead { tr {
                         @for Column { name, heading, .. } in COLUMNS {
-                            @let sign = if name == sorted_by && !is_reversed { "-" } else { "" };
-                            th scope="col" aria-sort=[(name == sorted_by).then_some(direction)] {
+                            // A click on the column that is already sorted reverses the order.
+                            @let is_sorted = name == sort_column.name;
+                            @let sign = if is_sorted && !is_reversed { "-" } else { "" };
+                            th scope="col" aria-sort=[is_sorted.then_some(direction)] {
                                 a id={ "sort-" (name) } href={ "/?sort=" (sign) (name) "#apps" } { (heading) }
                             }
                         }

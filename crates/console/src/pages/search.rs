@@ -42,12 +42,12 @@ pub(crate) async fn show(page: PageContext) -> Response {
     page.render("Search", Refresh::Never, results.map(|results| render(&page, &text, results)))
 }
 
-/// Renders the results in groups by type. A search of all types also finds the pages of the console.
+/// Renders search results, grouped by type. A search without a type filter also finds the console's own pages.
 fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
     let is_one_type = !page.url.param("type").is_empty();
     let mut groups: Vec<Group> = results.groups.into_iter().map(|matches| group(page, matches)).collect();
 
-    // Pages come last, unless the text is exactly the name of one.
+    // The group of console pages comes last, unless the search text is exactly the title of a page.
     if !is_one_type {
         let hits = pages(page, text);
         let has_exact_hit = hits.iter().any(|hit| hit.name.eq_ignore_ascii_case(text));
@@ -152,7 +152,8 @@ fn heading(kind: ResourceKind) -> &'static str {
     }
 }
 
-/// Finds the pages whose title contains the text. If the text is a request id, finds the pages about that request.
+/// Finds the console pages whose title contains `text`. If `text` is a request id, returns the pages about that
+/// request.
 fn pages(page: &PageContext, text: &str) -> Vec<Hit> {
     if let Ok(id) = text.parse::<RequestId>() {
         let mut hits = vec![Hit::page(&format!("/requests?id={id}"), "Outcome of this request", "")];

@@ -39,8 +39,8 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|_| json!({ "required": false })),
 ];
 
-/// Renders the card that says whether the user has a second factor and whether the org requires one, with the forms
-/// that change either.
+/// Renders the card about two-factor login. It shows whether the user has a second factor and whether the org requires
+/// one, and has the forms to change both.
 pub(super) async fn render(page: &PageContext) -> ApiResult<Markup> {
     let mut own_factor = None;
     if page.user.member.is_some() {

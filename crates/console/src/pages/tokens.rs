@@ -41,13 +41,16 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("It stops working immediately, and open streams end. Deploys from Git that depend on it wait."),
 ];
 
+// The positions of actions in `ACTIONS`.
+pub(super) const REVOKE: usize = 1;
+
 /// `GET /tokens`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.list(&routes::TOKENS, &[]).await.map(|tokens| {
         let forms = Forms::default().choices("role", page.grantable_roles());
         html! {
             (head("Tokens", &forms.folded(&page, &ACTIONS[..1])))
-            (tokens_table(&page, "tokens", "Tokens", &tokens.rows, &ACTIONS[1]))
+            (tokens_table(&page, "tokens", "Tokens", &tokens.rows, &ACTIONS[REVOKE]))
             (next_page(&page, tokens.next.as_deref()))
         }
     });

@@ -91,19 +91,23 @@ pub(crate) static ACTIONS: &[Action] = &[
         .arguments(|form| [repeated("--scope", form.get("scopes")), scope_flags(form)].concat()),
 ];
 
+// The positions of actions in `ACTIONS`.
+const REVOKE_OWN_TOKEN: usize = 2;
+
 /// `GET /members`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = render(&page).await;
     page.render("Users", Refresh::OnEvents, content)
 }
 
-/// Renders the users and service accounts, as far as the user may list them, and then the user's own account.
+/// Renders the page of users: the users and service accounts that the viewer may list, and the viewer's own account.
 async fn render(page: &PageContext) -> ApiResult<Markup> {
     let mut users = None;
     if page.may(&routes::MEMBERS) {
         users = Some(page.list(&routes::MEMBERS, &[]).await?);
     }
 
+    // A service account is a token that is limited to scopes.
     let mut services = None;
     if page.may(&routes::TOKENS) {
         let mut tokens = page.all(&routes::TOKENS, &[], "").await?;
@@ -111,7 +115,7 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         services = Some(tokens);
     }
 
-    // A login with a token may belong to no user.
+    // A viewer who logged in with a token may not be a user, and then has no personal tokens.
     let mut own_tokens = None;
     let mut forms = Forms::default().choices("role", page.grantable_roles());
     if let Some(name) = &page.user.member {
@@ -127,23 +131,27 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         "own-token" => is_user && has_session,
         key => matches!(key, "add-member" | "service"),
     });
-    let (main, rare): (Vec<&Action>, Vec<&Action>) =
+
+    // The common actions are at the top of the page, and the rare ones at the bottom.
+    let (common_actions, rare_actions): (Vec<&Action>, Vec<&Action>) =
         actions.partition(|action| matches!(action.key, "own-token" | "add-member"));
 
     Ok(html! {
-        (head("Users", &forms.folded(page, main)))
+        (head("Users", &forms.folded(page, common_actions)))
         @match &users {
             Some(users) => { (users_table(page, &users.rows)) (next_page(page, users.next.as_deref())) }
             None => p .quiet { "Your role cannot list other users." },
         }
         @if let Some(services) = &services {
-            (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[1]))
+            (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[tokens::REVOKE]))
         }
 
         (card("account", "Your account", &account(page)))
         (second_factor)
-        @if let Some(own_tokens) = &own_tokens { (tokens_table(page, "own", "Your tokens", own_tokens, &ACTIONS[2])) }
-        (forms.show(page, rare))
+        @if let Some(own_tokens) = &own_tokens {
+            (tokens_table(page, "own", "Your tokens", own_tokens, &ACTIONS[REVOKE_OWN_TOKEN]))
+        }
+        (forms.show(page, rare_actions))
     })
 }
 

@@ -73,7 +73,7 @@ pub(crate) async fn all(page: PageContext) -> Response {
     page.render("Volumes", Refresh::OnEventsAndTimer, content)
 }
 
-/// Volumes, with links to their pages.
+/// Renders a table of volumes with links to their pages. The column "Environment" appears only with `shows_env`.
 pub(super) fn volumes_table(
     page: &PageContext,
     caption: &str,
@@ -88,7 +88,10 @@ pub(super) fn volumes_table(
         ("Environment", &|volume| env_link(volume.app.as_str(), volume.env.as_str())),
         ("Host", &|volume| host_link(page, &volume.node)),
         ("State", &|volume| {
-            html! { (badge(tone(volume), volume.state)) @for problem in &volume.problems { div .note { (problem.what) } } }
+            html! {
+                (badge(tone(volume), volume.state))
+                @for problem in &volume.problems { div .note { (problem.what) } }
+            }
         }),
         ("Used", &usage),
         ("Growth", &|volume| {
@@ -103,8 +106,11 @@ pub(super) fn volumes_table(
             None => badge(Tone::Warn, "none"),
         }),
     ];
+
     let mut columns = columns.to_vec();
-    columns.retain(|(heading, _)| shows_env || *heading != "Environment");
+    if !shows_env {
+        columns.retain(|(heading, _)| *heading != "Environment");
+    }
     table("", caption, "none yet. Declare one in the manifest of an app.", volumes, &columns)
 }
 

@@ -25,7 +25,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// Explains or executes the adoption of all nodes that hold a plan of another log.
+/// Handles `cluster adopt`, which takes over all nodes that still follow a plan from another log, for example after a
+/// restore from a backup. Without a confirmation, the request only gets a preview.
 pub(crate) async fn adopt(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -85,10 +86,15 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Plans the adoption of the nodes in `apart` by the log with the name `identity`.
     pub fn of(state: &State, identity: String, mut apart: Apart) -> Self {
-        // The first nodes are listed one by one, so those that stop instances, or have not reported them, come first.
-        apart.rows.sort_by_key(|row| row.stops.is_empty() && !apart.silent.contains(&row.node));
+        // The preview lists only the first nodes in detail, so the nodes that may stop instances are sorted first.
+        apart.rows.sort_by_key(|row| {
+            let may_stop_instances = !row.stops.is_empty() || apart.silent.contains(&row.node);
+            std::cmp::Reverse(may_stop_instances)
+        });
 
+        // For each adopted log, find the newest plan that any node holds.
         let mut taken: BTreeMap<String, AdoptedLog> = BTreeMap::new();
         for row in &apart.rows {
             // A plan without the name of a log was made by this log or an older copy of it.
@@ -103,6 +109,7 @@ impl Plan {
             }
         }
 
+        // Find the instances that this log considers ready, although their agents do not run them.
         let mut absent = Vec::new();
         for id in apart.rows.iter().flat_map(|row| &row.starts) {
             if let Some(instance) = state.instances.get(id)
@@ -120,7 +127,7 @@ impl Plan {
         self.taken.iter().map(|each| each.generation).max().unwrap_or_default()
     }
 
-    /// Builds the preview that the user confirms.
+    /// Builds the preview of the adoption, which the user must confirm.
     pub fn shown(&self, state: &State) -> ActionPreview {
         let Self { identity, taken, apart, .. } = self;
         let nodes = join_names(apart.rows.iter().map(node_label));
@@ -135,11 +142,13 @@ impl Plan {
             format!("From then on these nodes refuse plans of {adopted_logs}."),
         ];
 
-        let highest = self.highest();
+        let highest_generation = self.highest();
         let invariants = vec![
             proof(
                 "generation_never_falls",
-                format!("plan generations continue above {highest}, the highest on any of these nodes"),
+                format!(
+                    "plan generations continue above {highest_generation}, the highest on any of these nodes"
+                ),
             ),
             proof(
                 "partial_view_removes_nothing",
@@ -225,8 +234,8 @@ impl Plan {
         will
     }
 
-    /// Adds sentences about the instances that agents will stop, start and keep. The first agents are described one by
-    /// one, and the rest are summed up.
+    /// Adds sentences to `will` about the instances that agents will stop, start and keep. The first agents get their
+    /// own sentences, and one more sentence sums up the remaining agents.
     fn describe_agents(&self, state: &State, will: &mut Vec<String>) {
         let Apart { rows, silent, .. } = &self.apart;
         let agents: Vec<&ApartRow> = rows.iter().filter(|row| row.role == NodeRole::Agent).collect();

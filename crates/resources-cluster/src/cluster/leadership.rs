@@ -26,8 +26,8 @@ enum LeaderDisk {
 
 /// `POST /v1/cluster/handover`: makes another server the leader.
 ///
-/// Normally the current leader executes this request. If its disk hangs, it cannot write the confirmation to its
-/// journal. Another server then takes the confirmation, and asks the leader to step down.
+/// Normally the current leader executes this request. A leader whose disk hangs cannot record the user's confirmation,
+/// so in that case another server records it and then asks the leader to step down.
 pub(crate) async fn handover(
     State(http): State<Http>,
     caller: Caller,
@@ -37,11 +37,12 @@ pub(crate) async fn handover(
     let cluster = cluster(&http)?;
     let successor = named(cluster, &body)?;
 
-    // A leader whose disk hangs passes the request to its successor. Any other server keeps the request.
     let hanging_leader = cluster.hanging_leader();
     let executor = match &hanging_leader {
         None => Executor::Leader,
+        // This server is the leader and its own disk hangs, so the successor executes the request.
         Some(leader) if leader.node == cluster.node_id() => Executor::Member(successor),
+        // The leader is another server and its disk hangs, so this server executes the request.
         Some(_) => Executor::Member(cluster.node_id()),
     };
     if let Some(answer) = forward_to_executor(&http, cluster, &request, executor, RecordedIn::Journal).await?
@@ -53,6 +54,7 @@ pub(crate) async fn handover(
     let task_cluster = cluster.clone();
     let act = format!("cluster handover {name}");
 
+    // Ask a hanging leader over the network to hand over.
     if let Some(leader) = hanging_leader
         && leader.node != cluster.node_id()
     {
@@ -69,6 +71,7 @@ pub(crate) async fn handover(
         .await;
     }
 
+    // Otherwise this server is the leader, and hands over by itself.
     let preview = handover_preview(cluster, cluster.node_id(), successor, LeaderDisk::Answers);
     guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
         let timeout = LEADER_TRANSFER_TIMEOUT.into();
@@ -102,30 +105,30 @@ fn handover_failed(code: Code, why: String) -> Finished {
     Finished::failed(Ended::Failed, why, problem.into())
 }
 
-/// Describes a handover from `leader` to the server `to`, or refuses it if that server cannot take over.
+/// Builds the preview of a handover from `leader` to `successor`. Fails if the successor cannot take over.
 fn handover_preview(
     cluster: &Cluster,
     leader: NodeId,
-    to: NodeId,
+    successor: NodeId,
     disk: LeaderDisk,
 ) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let head = cluster.log().head();
     let from = name_of(cluster, leader);
-    let name = name_of(cluster, to);
+    let to = name_of(cluster, successor);
 
-    if to == leader {
+    if successor == leader {
         return Err(refused(Code::Conflict, format!("{from} is already the leader")));
     }
-    if !status.voters.contains(&to) {
-        return Err(refused(Code::Conflict, format!("{name} does not vote, so it cannot lead")));
+    if !status.voters.contains(&successor) {
+        return Err(refused(Code::Conflict, format!("{to} does not vote, so it cannot lead")));
     }
 
     let epoch = head.epoch;
     let will = if disk == LeaderDisk::Hangs {
         vec![
             format!("{from} steps down at once, since its disk does not answer."),
-            format!("{name} is elected and opens the epoch after {epoch}."),
+            format!("{to} is elected and opens the epoch after {epoch}."),
             format!(
                 "Clients that wait for a write at {from} get an unknown outcome. Completed writes are in the log."
             ),
@@ -133,19 +136,19 @@ fn handover_preview(
     } else {
         vec![
             format!(
-                "{from} stops accepting writes, finishes those in flight, and waits until {name} has caught up."
+                "{from} stops accepting writes, finishes those in flight, and waits until {to} has caught up."
             ),
-            format!("{name} is elected and opens the epoch after {epoch}. Until then writes wait."),
+            format!("{to} is elected and opens the epoch after {epoch}. Until then writes wait."),
             format!("If anything fails before the election, {from} continues as before."),
         ]
     };
-    let proven_by = if disk == LeaderDisk::Hangs {
-        format!("{name} has everything that {from} sent to the others before the election")
+    let durability_proof = if disk == LeaderDisk::Hangs {
+        format!("{to} has everything that {from} sent to the others before the election")
     } else {
-        format!("{name} has every entry before the election")
+        format!("{to} has every entry before the election")
     };
 
-    let lag = status.matched.get(&to).map(|matched| head.index.get().saturating_sub(matched.get()));
+    let lag = status.matched.get(&successor).map(|matched| head.index.get().saturating_sub(matched.get()));
     Ok(ActionPreview {
         will,
         touches: vec![
@@ -154,7 +157,7 @@ fn handover_preview(
         ],
         irreversible: vec!["The new epoch stays. Going back requires another handover.".to_owned()],
         invariants: vec![
-            proof("acked_is_durable", proven_by),
+            proof("acked_is_durable", durability_proof),
             proof("one_authority", format!("{from} accepts no writes once the election begins")),
         ],
         facts: json!({ "entries that it lacks now": lag, "epoch": head.epoch.get() }),
@@ -183,7 +186,7 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
         .await
 }
 
-/// Describes the fencing of this server, which keeps it from leading until another server has opened a new epoch.
+/// Builds the preview for fencing this server. A fenced server cannot lead until another server has opened a new epoch.
 fn fence_preview(cluster: &Cluster, is_leader: bool) -> ActionPreview {
     let head = cluster.log().head();
     let name = name_of(cluster, cluster.node_id());

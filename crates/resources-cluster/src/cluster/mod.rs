@@ -176,13 +176,15 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
     for (node, member) in &status.members {
         let member_time = clock_warnings::of(&clocks, *node);
         let mut row = member_row(*node, member, reports.remove(node), newest_event.get(), member_time);
+
+        // While the membership changes, only a member that votes both before and after is shown as a voter.
         row.votes = status.stable_voters.contains(node);
         row.clock_ahead_ms = clocks.members.get(node).copied();
 
         if *node == status.own {
             row.heard_ms = Some(0);
         } else {
-            // A member is heard from when it calls this server, and when it answers a call.
+            // Both a call from the member and its answer to one of our calls count as contact.
             let last_contact = contacts.get(node).map(|contact| contact.last_heard);
             let last_answer = health.get(node).and_then(|health| health.last_heard);
             let last_heard = Option::max(last_contact, last_answer);
@@ -202,6 +204,8 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
     let head = http.core.head();
     let refused = cluster.contacts().refused();
     let database = cluster.database();
+
+    // If the log is in a database, writes need only that database. Otherwise they need a majority of the voters.
     let has_quorum = match &database {
         Some(database) => database.error.is_none(),
         None => answering_voters > status.voters.len() / 2,
@@ -233,8 +237,9 @@ fn takes_part(report: Option<&std::result::Result<MemberReport, TransportError>>
 /// The name of a member without a name.
 const UNNAMED: &str = "unnamed";
 
-/// Builds the row of a member from its report, or from the error of asking for it. `now` is the time by the member's
-/// own clock.
+/// Builds the status row of a cluster member from its report. If the member did not answer, the row shows the error.
+///
+/// `now` must be the time on the member's own clock, because it is compared with times in the report.
 fn member_row(
     node: NodeId,
     member: &Member,

@@ -97,7 +97,8 @@ fn denial(denied: &Denied) -> ApiError {
     refused(Code::Denied, detail).with_hint(hint)
 }
 
-/// Describes the promotion of this server to leader. `validation` has the answers of the other voters.
+/// Builds the preview for promoting this server to leader. `validation` holds the other voters' answers to a trial
+/// vote.
 fn preview(cluster: &Cluster, validation: &Validation) -> ActionPreview {
     let own_id = cluster.node_id();
     let status = cluster.log().status();
@@ -144,6 +145,9 @@ fn preview(cluster: &Cluster, validation: &Validation) -> ActionPreview {
         losses,
     ];
 
+    // Raft numbers its entries from 0, but Holdfast shows them from 1.
+    let last_entry = validation.own.last.map(|id| id.index + 1);
+
     ActionPreview {
         will,
         touches: vec![
@@ -174,7 +178,7 @@ fn preview(cluster: &Cluster, validation: &Validation) -> ActionPreview {
         state: json!({
             "epoch": head.epoch.get(),
             "the node that sequences": previous_leader,
-            "this node's last entry": validation.own.last.map(|id| id.index + 1),
+            "this node's last entry": last_entry,
             "who promises": promising_voters,
         }),
         reason: Reason::Required,

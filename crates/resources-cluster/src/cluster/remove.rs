@@ -89,7 +89,8 @@ fn write_quorum(cluster: &Cluster, voters: usize) -> usize {
     if cluster.settings().postgres.is_some() { 1 } else { voters / 2 + 1 }
 }
 
-/// Describes the removal of a server. Refuses it if the other servers could not accept writes, or would lack an image.
+/// Builds the preview for removing a server. Fails if the remaining servers could not accept writes, or if this server
+/// has the only copy of an image.
 async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let name = name_of(cluster, node);
@@ -126,7 +127,7 @@ async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result
         will.push("It still knows the password of the database, so change that password.".to_owned());
     }
 
-    // Voters beyond the quorum are spare: they may fail without stopping writes.
+    // Count how many voters may fail without stopping writes, before and after the removal.
     let voters_now = status.voters.len();
     let spare_now = voters_now - write_quorum(cluster, voters_now);
     let spare_after = voters_after - needed;

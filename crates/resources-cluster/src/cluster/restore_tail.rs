@@ -12,7 +12,8 @@ use holdfast_server_http::{
 use holdfast_server_storage::audit::Ended;
 use serde_json::json;
 
-/// Appends the entries that the database has lost, from the copy of the log on the server that the request names.
+/// Restores the last log entries after the database has lost them. The entries come from the local copy of the log on
+/// the server that the request names.
 pub(crate) async fn restore_tail(
     State(http): State<Http>,
     caller: Caller,
@@ -53,12 +54,13 @@ pub(crate) async fn restore_tail(
 
 const DIVERGED: &str = "another server has written since; accept that state: holdfast cluster recover --data-dir DIR --log URL --reason TEXT";
 
-/// Describes the restore. Refuses it unless the database ends before this server's copy of the log.
+/// Builds the preview for restoring lost entries to the database. Fails if this server's copy of the log has no entries
+/// that the database lacks.
 fn preview(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
     let Some(status) = cluster.log().database() else {
         return Err(refused(Code::Conflict, "this cluster uses the embedded log"));
     };
-    let Some(DatabaseError::WentBack { database, own }) = status.error else {
+    let Some(DatabaseError::WentBack { database: database_end, own: copy_end }) = status.error else {
         let detail = format!("{name} knows of no entries that the database lacks");
         return Err(
             refused(Code::Conflict, detail).with_hint("holdfast cluster status shows which server does")
@@ -69,11 +71,11 @@ fn preview(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
         will: vec![
             format!(
                 "{name} checks that the database, which ends at event {}, is the start of its copy.",
-                database.event
+                database_end.event
             ),
             format!(
                 "It appends the entries after {} up to {}, which ends at event {}.",
-                database.index, own.index, own.event
+                database_end.index, copy_end.index, copy_end.event
             ),
             "The servers accept writes again once the database has the entries of all of them.".to_owned(),
         ],
@@ -90,10 +92,10 @@ fn preview(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
             proof("acked_is_durable", "a server's copy has only entries that the database had acknowledged"),
         ],
         facts: json!({
-            "last event in the database": database.event.get(),
-            "last event in the copy": own.event.get(),
+            "last event in the database": database_end.event.get(),
+            "last event in the copy": copy_end.event.get(),
         }),
-        state: json!({ "the database ends at": database.index.get(), "the copy ends at": own.index.get() }),
+        state: json!({ "the database ends at": database_end.index.get(), "the copy ends at": copy_end.index.get() }),
         reason: Reason::Required,
         ..ActionPreview::default()
     })

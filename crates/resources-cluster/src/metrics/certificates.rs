@@ -14,8 +14,8 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
 
     let mut host_states = Vec::new();
     for (org, host) in state.https_hosts() {
-        // The console's host belongs to no org. It counts only with ACME: otherwise it uses the server's own
-        // certificate.
+        // The console's host belongs to no org. It is counted only if ACME is on, because it otherwise uses the
+        // server's own certificate.
         let is_console = org == NO_ORG;
         if !is_console || http.acme.is_on() {
             host_states.push(state_of(stored.chosen(org, host), now));
@@ -42,6 +42,7 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
 
     let mut failing = 0_usize;
     for ((org, host), renewal) in &stored.renewals {
+        // A stored failure counts only while the host still gets its certificate by ACME.
         if renewal.failure().is_some() && http.acme.is_on() && state.needs_acme(*org, host) {
             failing += 1;
         }

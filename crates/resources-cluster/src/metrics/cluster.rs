@@ -32,12 +32,12 @@ pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times this process became the leader.", begun);
 
-    // Recent contact is enough for a quorum. Current reads are not required, because they stop while the leader's disk
-    // hangs, although a majority still answers.
+    // Either recent contact or recent data proves a quorum. Data alone would not do: it ages while the leader's disk
+    // hangs, although a majority of the servers still answers.
     let contact_age = status.as_ref().and_then(|status| status.last_contact);
     let has_recent_contact = contact_age.is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL));
     let has_quorum = match &http.cluster {
-        Some(cluster) => has_recent_contact || is_current(http, cluster),
+        Some(cluster) => has_recent_contact || has_recent_data(http, cluster),
         None => true,
     };
     page.gauge("quorum", "1 if a leader with a quorum was recently in contact.", u8::from(has_quorum));
@@ -54,7 +54,7 @@ pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     page.gauge("writable", help, u8::from(writable));
 }
 
-fn is_current(http: &ApiState, cluster: &Cluster) -> bool {
+fn has_recent_data(http: &ApiState, cluster: &Cluster) -> bool {
     cluster.age(&http.core).is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL))
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn disk(http: &ApiState, page: &mut Page) {
     let Some(cluster) = &http.cluster else { return };
     let dir = cluster.data_dir().join("log");
 
-    // The time of a snapshot is that of its file, so its age is measured by this machine's clock.
+    // The time of a snapshot comes from its file, so its age must be measured with this machine's own clock.
     let now = http.core.clocks().all.own;
     let report = cluster.report();
 

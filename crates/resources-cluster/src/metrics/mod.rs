@@ -65,7 +65,7 @@ fn seconds_since(time: Timestamp, now: Timestamp) -> f64 {
     now.since(time).as_ms() as f64 / 1000.0
 }
 
-/// Writes the metrics of the log and its writer: position, write times, commands, and remembered requests.
+/// Writes the metrics of the log: its position, the duration of writes, commands, and the deduplication of requests.
 fn log_figures(http: &ApiState, page: &mut Page) {
     let head = http.core.head();
     let state = http.core.state();
@@ -89,11 +89,11 @@ fn log_figures(http: &ApiState, page: &mut Page) {
     page.gauge("command_queue_limit", "Capacity of the command queue.", COMMAND_QUEUE);
 
     page.gauge("requests_remembered", "Request outcomes kept for deduplication.", state.requests.len());
-    let remembered = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL);
+    let deduplication_window = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL);
     page.gauge(
         "requests_remembered_seconds",
         "Maximum accepted age of a request id.",
-        remembered.as_ms() / 1000,
+        deduplication_window.as_ms() / 1000,
     );
     let has_snapshot_failed = http.core.snapshot_trouble().is_some();
     page.gauge("snapshot_failed", "1 if the last snapshot failed.", u8::from(has_snapshot_failed));
@@ -144,8 +144,7 @@ fn config_figures(http: &ApiState, page: &mut Page) {
     page.gauge("config_reviews_lowered_age_seconds", help, lowered_age);
 }
 
-/// Writes the metrics of backups. Every member knows the last backup and drill from the log. Only the leader, which
-/// makes the backups, reports the archive and the failures.
+/// Writes the metrics of the cluster's backups and restore drills.
 fn backup_figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let head = http.core.head().event;
@@ -160,6 +159,7 @@ fn backup_figures(http: &ApiState, page: &mut Page) {
         page.gauge("backup_drill_age_seconds", help, seconds_since(drill.at, now));
     }
 
+    // Only the leader makes backups, so only the leader has a report on the archive and on failures.
     let Some(backups) = http.cluster.as_ref().and_then(|cluster| cluster.backups()) else { return };
     let Some(report) = backups.report() else { return };
     let failures = backups.failures();

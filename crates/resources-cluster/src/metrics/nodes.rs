@@ -41,8 +41,8 @@ fn leases(http: &ApiState, page: &mut Page) {
                 NodeRole::Agent => ("agent", report.and_then(|report| report.agent.as_ref())),
                 NodeRole::Edge => ("edge", report.and_then(|report| report.edge.as_ref())),
             };
-            // Heartbeats are observed only since this server became leader, so silence counts from then at the
-            // earliest.
+            // This server receives heartbeats only since it became the leader. Time before that is not counted as
+            // silence.
             let silent_since = match status {
                 Some(status) => status.last.max(observed.since),
                 None => observed.since,
@@ -63,8 +63,8 @@ fn leases(http: &ApiState, page: &mut Page) {
         page.line("lease_age_seconds", &labels, lease.age_ms as f64 / 1000.0);
     }
 
-    let apart = observed.nodes.values().filter(|report| report.apart.is_some()).count();
-    page.gauge("nodes_apart", "Nodes that hold a plan from another log.", apart);
+    let with_foreign_plan = observed.nodes.values().filter(|report| report.apart.is_some()).count();
+    page.gauge("nodes_apart", "Nodes that hold a plan from another log.", with_foreign_plan);
 
     let agents = observed.nodes.values().filter_map(|report| report.agent.as_ref());
     let under_pressure = agents.filter(|agent| agent.pressure.is_some()).count();
@@ -133,6 +133,7 @@ fn states(http: &ApiState, page: &mut Page) {
     let help = "Deploys of this log, by state.";
     page.by("deploys", "gauge", help, "state", deploys);
 
+    // A deploy that may be waiting for old instances to finish their requests does not count as overdue.
     let now = http.core.now();
     let mut overdue_ms = 0;
     for deploy in state.deploys.values() {

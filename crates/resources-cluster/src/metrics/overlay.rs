@@ -52,7 +52,7 @@ impl NodeTunnel<'_> {
     }
 }
 
-/// Writes the metrics of the tunnels between nodes. Only the leader has their reports.
+/// Writes the metrics of the tunnels between nodes. Does nothing on a follower, since nodes report only to the leader.
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     if !http.core.leads() {
         return;

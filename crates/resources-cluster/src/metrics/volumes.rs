@@ -20,16 +20,16 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
 
     let (observed, now) = http.core.observed();
     let state = http.core.state();
-    let states: Vec<_> = state.volumes.all.values().map(|volume| state_of(&state, volume)).collect();
+    let volume_states: Vec<_> = state.volumes.all.values().map(|volume| state_of(&state, volume)).collect();
     let variants =
         [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting];
     let counts = variants.map(|variant| {
-        let count = states.iter().filter(|volume_state| **volume_state == variant).count();
+        let count = volume_states.iter().filter(|volume_state| **volume_state == variant).count();
         (variant.as_str().replace(' ', "_"), count)
     });
     page.by("volumes", "gauge", "Volumes, by their state.", "state", counts);
 
-    // The number of series is limited, so volumes with alerts come first.
+    // Only a limited number of volumes get their own series. Those with the most alerts are preferred.
     let mut current: Vec<_> = state.volumes.all.iter().filter(|(_, volume)| volume.is_current()).collect();
     current.sort_by_key(|(_, volume)| Reverse(volume.alerts.len()));
     let left_out = current.len().saturating_sub(METRICS_NODES);

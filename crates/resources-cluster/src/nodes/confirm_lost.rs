@@ -29,11 +29,11 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
     }
 
-    // Runs and instances with volumes are not replaced.
+    // Find the instances that will be replaced on other nodes. Runs and instances with volumes cannot move.
     let mut movable = Vec::new();
     for (instance_id, instance) in state.instances_on(id) {
-        let stays = instance.is_run || state.has_volumes(instance_id);
-        if !stays && instance.holds_memory() {
+        let is_tied_to_node = instance.is_run || state.has_volumes(instance_id);
+        if instance.holds_memory() && !is_tied_to_node {
             movable.push(instance);
         }
     }
@@ -41,10 +41,10 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
     let mut irreversible = Vec::new();
     for instance in movable.iter().filter(|instance| state.is_unique(instance)).take(LISTED_NAMES_MAX) {
         let label = state.env_label(instance.env);
+        let process = &instance.process;
         irreversible.push(format!(
-"{label}/{} must run only once, and starts on another host. If {name} is still on, it runs twice.",
-instance.process
-));
+            "{label}/{process} must run only once, and starts on another host. If {name} is still on, it runs twice."
+        ));
     }
 
     let live_count = movable.iter().filter(|instance| instance.is_live()).count();

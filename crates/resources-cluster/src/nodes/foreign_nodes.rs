@@ -66,8 +66,10 @@ fn running_instances(observed: &Observed, node: NodeId) -> Option<&BTreeSet<Inst
     Some(&observed.nodes.get(&node)?.agent.as_ref()?.running)
 }
 
-/// Builds the row of a node role that holds a plan of another log. If an agent has reported its `running` instances,
-/// the row lists those that an adoption would stop, start and keep.
+/// Builds the status row of an agent or edge that follows a plan from another log.
+///
+/// `running` holds the instances that an agent has reported. If it is given, the row also lists which instances an
+/// adoption by this log would stop, start and keep.
 fn row(
     log: LogRef<'_>,
     node: NodeId,
@@ -97,16 +99,16 @@ fn row(
         && let Some(running) = running
     {
         let plan = node_plans::node_plan(state, identity, node)?;
-        let mut wanted = BTreeSet::new();
+        let mut planned = BTreeSet::new();
         for (id, instance) in &plan.instances {
             if instance.desired == Desired::Running {
-                wanted.insert(*id);
+                planned.insert(*id);
             }
         }
 
-        row.stops = running.difference(&wanted).copied().collect();
-        row.starts = wanted.difference(running).copied().collect();
-        row.keeps = running.intersection(&wanted).copied().collect();
+        row.stops = running.difference(&planned).copied().collect();
+        row.starts = planned.difference(running).copied().collect();
+        row.keeps = running.intersection(&planned).copied().collect();
     }
     Some(row)
 }

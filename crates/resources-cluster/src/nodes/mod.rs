@@ -124,7 +124,8 @@ fn row(state: &State, id: NodeId, node: &Node, observed: &Observed, now: Timesta
     let edge = report.and_then(|report| report.edge.as_ref());
     let last_seen = Option::max(agent.map(|agent| agent.last), edge.map(|edge| edge.last));
 
-    // In a large cluster the next renewal is due only after half of the lease.
+    // In a large cluster a node renews its lease only when half of it has passed, so a heartbeat is not late before
+    // then.
     let overdue_ms = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
     let is_overdue = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue_ms);
     let node_state = match (node.health, node.state) {
@@ -235,7 +236,7 @@ pub(crate) async fn enrol(
         None => None,
     };
 
-    // A repeated request is recognised by the node's own credential, or else by its request id.
+    // The node may be repeating a request whose answer was lost. Recognise that by its credential or its request id.
     if let Some(credential) = &own_credential
         && let Some(earlier_answer) = enrolled_with(&http, credential)
     {
@@ -270,13 +271,15 @@ pub(crate) async fn enrol(
         return Err(enrolled_before(&submission, &executed));
     }
 
-    // If the wait times out, the lookup of the node fails below.
+    // Wait until the new node is in the state. A timeout needs no handling here, because the lookup below then fails.
     let _timed_out = http.core.wait_for(executed.event).await;
     let state = http.core.state();
-    let record = executed.done.node.and_then(|id| state.nodes.get(&id));
-    let (Some(node), Some(record)) = (executed.done.node, record) else {
+    let new_node = executed.done.node;
+    let record = new_node.and_then(|id| state.nodes.get(&id));
+    let (Some(node), Some(record)) = (new_node, record) else {
         return Err(refused(Code::Internal, "the node was enrolled and is not in the state"));
     };
+
     let enrolled = Enrolled {
         node,
         credential: credential.reveal().to_owned(),

@@ -21,8 +21,9 @@ use tokio::time::Instant;
 /// The error of a node whose announcement has to wait.
 const RATE_LIMITED: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";
 
-/// `GET /v1/node/overlay`: waits until the overlay plan differs from the one that the node has, and returns it. The
-/// node itself checks whether the returned plan is newer.
+/// `GET /v1/node/overlay`: long-polls for the node's plan of the overlay network.
+///
+/// Returns as soon as the server's plan differs from the node's. That plan may also be older, which the node checks.
 pub(crate) async fn poll(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -37,10 +38,12 @@ pub(crate) async fn poll(
     loop {
         caller.still(&http)?;
         let identity = http.core.cluster_id();
-        let has_other_plan =
+        let is_plan_different =
             overlay::generation(&http.core.state()) != query.after || identity != query.cluster;
-        if has_other_plan && http.core.foreign_plan_error(node).is_none() {
-            // Plans are built one at a time. The yield lets other requests run in between, even on a single thread.
+
+        // A node that still follows another log gets no plan until it has been adopted.
+        if is_plan_different && http.core.foreign_plan_error(node).is_none() {
+            // Only one plan is built at a time. Yielding lets other requests run in between, even on a single thread.
             let _turn = http.overlay_turn.lock().await;
             tokio::task::yield_now().await;
             caller.still(&http)?;
@@ -52,19 +55,20 @@ pub(crate) async fn poll(
             return Ok(Versioned::new(state.head, plan).into_response());
         }
 
-        let is_over = tokio::select! {
+        let should_stop_waiting = tokio::select! {
             changed = changes.changed() => changed.is_err(),
             () = tokio::time::sleep_until(deadline) => true,
             () = stopping.stopped() => true,
         };
-        if is_over {
+        if should_stop_waiting {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
     }
 }
 
-/// `POST /v1/node/overlay`: takes a node's report about its tunnel. The state of its links is kept in memory only. A
-/// new key or endpoint is written to the log.
+/// `POST /v1/node/overlay`: records a node's report about its tunnel.
+///
+/// A new public key or endpoint is written to the log. The state of the node's links is kept only in memory.
 pub(crate) async fn report(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -73,15 +77,16 @@ pub(crate) async fn report(
     let node = caller.node()?;
     let mut report: OverlayReport = request.json()?;
 
-    // Nothing is written to the log for a node that still holds a plan of another log.
-    let is_adopted = http.core.foreign_plan_error(node).is_none();
+    // Write the announced key and endpoint to the log if they are new, unless the node still follows another log.
+    let follows_this_log = http.core.foreign_plan_error(node).is_none();
     let mut result = Ok(StatusCode::NO_CONTENT);
     if let Some(announcement) = report.announcement.take()
-        && is_adopted
+        && follows_this_log
         && http.core.state().overlay.announced(node) != Some(&announcement)
     {
         let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
-        if !http.announcements.allows(node, http.core.steady()) {
+        let is_rate_limited = !http.announcements.allows(node, http.core.steady());
+        if is_rate_limited {
             // Nothing is lost, because the node repeats its announcement in the next report.
             report.error = Some(RATE_LIMITED.to_owned());
         } else if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
@@ -92,6 +97,7 @@ pub(crate) async fn report(
         }
     }
 
+    // The rest of the report is recorded even if the announcement has failed.
     report.links.truncate(limits::OVERLAY_LINKS);
     for link in &mut report.links {
         link.error = link.error.as_deref().map(sanitize_error);

@@ -50,7 +50,7 @@ pub(crate) async fn edge(
     answer(http, caller, stopping, query, NodeRole::Edge).await
 }
 
-/// Answers a node's request for the plans of one role: with a stream of plans, or with one plan if the node polls.
+/// Serves the plans for one role of a node. The response is a stream of plans, or a single plan if the node polls.
 async fn answer(
     http: Http,
     caller: Caller,
@@ -84,6 +84,8 @@ async fn answer(
     // Generations of different logs cannot be compared, so a node with a plan of another log starts from zero.
     let is_own_plan = origin == PlanOrigin::Own;
     let held_generation = if is_own_plan { held_plan.generation } else { Generation::ZERO };
+
+    // A newly adopted agent stops its old instances. The edges get until this deadline to drain them first.
     let mut adopt_deadline = None;
     if !is_own_plan && role == NodeRole::Agent {
         adopt_deadline = Some(Instant::now() + Duration::from(ADOPT_DRAIN_TIMEOUT));
@@ -229,7 +231,7 @@ impl PlanStream {
     }
 
     /// Waits for a report of a node while the agent has to wait for edges.
-    async fn wait_over(until: Option<Instant>, reported: &mut watch::Receiver<u64>) {
+    async fn wait_for_drain_report(until: Option<Instant>, reported: &mut watch::Receiver<u64>) {
         match until {
             None => std::future::pending().await,
             Some(until) => {
@@ -261,7 +263,7 @@ impl PlanStream {
             }
             let is_over = tokio::select! {
                 changed = self.changes.changed() => changed.is_err(),
-                () = Self::wait_over(self.adopt_deadline, &mut self.reported) => false,
+                () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.reported) => false,
                 () = tokio::time::sleep_until(until) => true,
                 () = self.stopping.stopped() => true,
             };
@@ -277,7 +279,7 @@ impl Producer for PlanStream {
     /// Waits for the next message of the stream: a plan, a request for logs, or a ping. Returns `None` when the server
     /// stops or the node's credential is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
-        // The time of the ping is rounded down to a whole second, so that the server wakes once for many streams.
+        // Round the time of the ping down to a whole second, so that one wake-up of the server serves many streams.
         let past_second = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
         let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - past_second);
 
@@ -289,6 +291,7 @@ impl Producer for PlanStream {
                 return Some(plan.message(self.held));
             }
 
+            // Nothing is due, so wait for the next event. A stream that relays no logs never gets a request for them.
             let log_request = async {
                 match &mut self.log_requests {
                     Some(log_requests) => log_requests.next().await,
@@ -297,9 +300,9 @@ impl Producer for PlanStream {
             };
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
-                () = Self::wait_over(self.adopt_deadline, &mut self.reported) => {}
+                () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.reported) => {}
                 log_request = log_request => {
-                    // None if a newer stream of the same node has replaced this one.
+                    // The requests end when a newer stream of the same node replaces this one.
                     let request = log_request?;
                     return Some(self.request_message(request));
                 }

@@ -73,11 +73,11 @@ fn find(state: &State, id: NodeId) -> Result<&Node> {
 /// Describes what disabling a node does to its instances, its edge and its connections.
 fn disable_preview(state: &State, id: NodeId, node: &Node, content: &Content) -> ActionPreview {
     let name = &node.name;
-    let mut local_counts = BTreeMap::<String, u32>::new();
+    let mut instances_by_process = BTreeMap::<String, u32>::new();
     for (_, instance) in state.instances_on(id).filter(|(_, instance)| instance.holds_memory()) {
-        *local_counts.entry(process_label(state, instance)).or_default() += 1;
+        *instances_by_process.entry(process_label(state, instance)).or_default() += 1;
     }
-    let count: u32 = local_counts.values().sum();
+    let count: u32 = instances_by_process.values().sum();
 
     let mut will = Vec::new();
     if node.roles.contains(&NodeRole::Agent) {
@@ -106,7 +106,7 @@ fn disable_preview(state: &State, id: NodeId, node: &Node, content: &Content) ->
 
     ActionPreview {
         will,
-        touches: affected_processes(state, id, &local_counts),
+        touches: affected_processes(state, id, &instances_by_process),
         irreversible,
         invariants: vec![proof(
             "route_is_never_crossed",
@@ -146,7 +146,7 @@ fn affected_processes(state: &State, id: NodeId, local_counts: &BTreeMap<String,
     touches
 }
 
-/// Describes the removal of a node. Refuses it unless the node is disabled and has no volumes.
+/// Builds the preview for removing a node. Fails if the node is not disabled, or if it still has volumes.
 fn removal_preview(
     state: &State,
     id: NodeId,

@@ -27,7 +27,8 @@ pub(crate) async fn lease(
 ) -> Result<Versioned<LeaseAnswer>> {
     let node = caller.node()?;
     let lease: Lease = request.json()?;
-    plans::validate_plan_id(lease.held.clone().unwrap_or(lease.generation.into()))?;
+    let held_plan = lease.held.clone().unwrap_or(lease.generation.into());
+    plans::validate_plan_id(held_plan)?;
     let state = http.core.state();
     node_roles::check_role(&state, node, lease.role)?;
 
@@ -38,12 +39,13 @@ pub(crate) async fn lease(
     let identity = http.core.cluster_id();
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
 
-    // Invalid measurements are ignored, so that the node keeps its lease.
+    // The same body also carries measurements. They are parsed separately, so that invalid ones do not cost the node
+    // its lease.
     let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
     if let Some(host) = measurements.host
         && host.memory_size_bytes > 0
     {
-        let memory_mib = host.memory_size_bytes >> 20;
+        let memory_mib = host.memory_size_bytes / (1024 * 1024);
         http.core.heartbeats().record_machine_memory(node, ByteSize::from_mib(memory_mib));
     }
     http.graphs.record(&http.core, &state, node, &lease, &measurements);
@@ -76,7 +78,8 @@ pub(crate) async fn lease(
         answer.server_names = Some(heartbeats.with_leases(|all| all.server_names.clone()));
         answer.console_host = state.certificates.console.as_ref().and_then(HostPattern::exact);
 
-        // The edge sends the digest of its list of sources. It gets the whole list only if that digest is outdated.
+        // The edge sends a digest of the source addresses that it knows for instances. The full list is sent back only
+        // if that digest is outdated.
         let sources = heartbeats.instance_sources(&state);
         answer.instance_sources_digest = Some(sources.digest(&lease.ports.addresses));
         if answer.instance_sources_digest != lease.instance_sources_digest {

@@ -26,7 +26,8 @@ struct ExposedItem {
     note: String,
 }
 
-/// `POST /v1/nodes/{node}/revoke`: ends the credential of a node. The preview lists the secrets that the node knew.
+/// `POST /v1/nodes/{node}/revoke`: revokes the credential of a node. The preview lists the secrets that the node had
+/// access to, so that the user can rotate them.
 pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
     let state = &write.state;
     let record = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
@@ -60,7 +61,7 @@ pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<Gua
                 "its processes with volumes wait for holdfast volumes restore NAME --to NODE",
             ),
         ],
-facts: json!(exposed),
+        facts: json!(exposed),
         state: json!({}),
         ..ActionPreview::default()
     };
@@ -75,6 +76,7 @@ fn item(state: &State, kind: &'static str, org: OrgId, name: &str, note: impl In
     ExposedItem { kind, name: format!("{org}/{name}"), note: note.into() }
 }
 
+/// Lists what a node could read because it ran an environment: images, secrets, configuration and registry logins.
 fn exposed_by_environment(state: &State, env: EnvId, exposure: &Exposure) -> Vec<ExposedItem> {
     let Exposure { org, label, .. } = exposure;
     let mut rows = vec![item(state, "environment", *org, label, "its images and variables")];
@@ -87,7 +89,10 @@ fn exposed_by_environment(state: &State, env: EnvId, exposure: &Exposure) -> Vec
             }
         }
         let note = format!("rotate those of versions up to {newest}: {}", Vec::from_iter(names).join(", "));
-        rows.push(item(state, "secrets", *org, label, note.trim_end_matches([':', ' '])));
+
+        // Without any names, the note would end in a dangling colon.
+        let note = note.trim_end_matches([':', ' ']);
+        rows.push(item(state, "secrets", *org, label, note));
     }
 
     for path in &exposure.namespaces {

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// Notes about refused connections that are listed for one host.
 const REFUSED_CONNECTIONS_MAX: usize = 32;
 
-/// Checks each host, and adds its faults and the passed checks to the list.
+/// Runs the health checks of all hosts, and adds both the faults and the passed checks to `list`.
 pub(super) fn add(read: &Read, list: &mut ProblemList) {
     let state = &read.state;
     let core = &read.http.core;

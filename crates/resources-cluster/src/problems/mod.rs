@@ -28,13 +28,14 @@ pub(crate) async fn of_cluster(read: Read, (): ()) -> Result<ProblemList> {
     Ok(finished(cluster_problems(&read).await))
 }
 
+/// Runs the health checks of the cluster. Checks that the caller may not see are listed as forbidden instead.
 async fn cluster_problems(read: &Read) -> ProblemList {
     let may_read = read.caller.may(&read.state, Permission::Read, &RoleScope::Cluster);
     let may_read_server = read.caller.may(&read.state, Permission::ReadServer, &RoleScope::Cluster);
     let mut list = ProblemList::default();
 
     if may_read {
-        // Both wait for the other servers.
+        // These two run concurrently, because each waits for answers from the other servers.
         let (status, versions) = tokio::join!(cluster::status_of(&read.http), version_faults(read));
         if may_read_server {
             list.problems.extend(versions.into_iter().map(Into::into));

@@ -43,6 +43,8 @@ fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Pag
     let filter = TopicFilter { state, query, org, org_scope, namespaces };
 
     let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
+
+    // The cursor is the last event of the previous page, so this page begins with the event before it.
     let newest_event = match query.cursor {
         Some(cursor) => EventId::new(cursor.get().saturating_sub(1)).min(state.head),
         None => state.head,

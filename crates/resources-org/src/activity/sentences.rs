@@ -80,7 +80,9 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("volume.store_set", "set the backup store of org {}"),
 ];
 
-/// Builds the row of an event, without its actor and subject. `next` is the following event in the log. Blocks.
+/// Builds the row of an event for the activity feed. The caller fills in the actor and the subject.
+///
+/// `next` is the event that follows in the log. This function may block to read the log.
 pub(super) fn row(
     core: &Core,
     catalog: &Catalog,
@@ -102,7 +104,7 @@ pub(super) fn row(
         Event::DeployFailed { failure, .. } => Some(failure.description()),
         Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
         Event::Config(ConfigEvent::Published { break_glass: None, .. }) => Some(name),
-        _ => DETAIL_FIELDS.iter().find_map(|wanted| field(&data, wanted)),
+        _ => DETAIL_FIELDS.iter().find_map(|field_name| field(&data, field_name)),
     };
     let detail = detail.filter(|detail| !detail.is_empty());
 
@@ -168,7 +170,7 @@ fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> O
         Event::Stop(event) => stop_sentence(event),
         Event::CapSet { process, cap, .. } => holdfast_domain::memory_caps::summary(process, cap.as_ref()),
 
-        // The previous number of replicas is only in the verdict, which follows the event.
+        // The outcome of the request is the next event. Its summary is better, as it has the old number of replicas.
         Event::ScaleSet { process, replicas, .. } => {
             if let Some(next) = next
                 && let Event::RequestDecided { verdict: Verdict::Executed(done), .. } = &next.event
@@ -283,7 +285,8 @@ fn plain_text(value: &Value) -> String {
     }
 }
 
-/// Words a release of configuration: it names the changed keys with their old and new values. Blocks.
+/// Builds the sentence for a release of configuration, which names the changed keys with their old and new values.
+/// This function may block to read the log.
 fn publication_sentence(
     core: &Core,
     catalog: &Catalog,
@@ -308,14 +311,17 @@ fn publication_sentence(
             .version_at(key, previous_release)
             .filter(|row| matches!(row.became, VersionEffect::Set { .. }));
         let new = namespace.version_at(key, release);
-        changes.push(match (old, new) {
-            _ if old.is_some_and(is_secret) || new.is_some_and(is_secret) => format!("{key} (secret)"),
+        let involves_secret = old.is_some_and(is_secret) || new.is_some_and(is_secret);
+
+        let change = match (old, new) {
+            _ if involves_secret => format!("{key} (secret)"),
             (Some(old), Some(new)) => {
                 format!("{key} {} → {}", value(core, key, old)?, value(core, key, new)?)
             }
             (None, Some(new)) => format!("{key} = {}", value(core, key, new)?),
             (_, None) => key.to_string(),
-        });
+        };
+        changes.push(change);
     }
     Ok(format!("{verb} {}", join_first(&changes, publication.touched.len())))
 }

@@ -124,7 +124,7 @@ impl Confirmations {
         Self { core, audit, issued: Mutex::default() }
     }
 
-    /// Explains an action and creates its token.
+    /// Returns the preview of a guarded action, together with a new token that the caller must send back to confirm it.
     pub(crate) fn explain(
         &self,
         caller: &Caller,
@@ -142,6 +142,7 @@ impl Confirmations {
             actor: caller.actor(),
             request: fingerprint(request)?,
             bound,
+            // `issue` assigns the number.
             number: 0,
             made: Instant::now(),
             at: self.core.now(),
@@ -278,8 +279,8 @@ impl Confirmations {
         })
     }
 
-    /// Checks the confirmation token of a request and uses it up. Both happen under one lock, so a token confirms only
-    /// one request.
+    /// Checks the confirmation token of a request and consumes it. Both happen under one lock, so that a token can
+    /// confirm only one request.
     fn redeem_token(
         &self,
         caller: &Caller,
@@ -295,14 +296,14 @@ impl Confirmations {
         let hash = hashed(token.to_str().unwrap_or_default());
         let kind = self.kind(caller, request, preview)?;
         let request_hash = fingerprint(request)?;
-        let bound = bound(preview)?;
+        let current_state = bound(preview)?;
         let now = self.core.now();
 
-        let mut all = self.lock();
-        all.tokens.retain(|_, token| token.lives(now));
+        let mut table = self.lock();
+        table.tokens.retain(|_, token| token.lives(now));
 
         // The token of another actor is treated as unknown, and stays valid for its owner.
-        let own_token = all.tokens.get(&hash).filter(|token| token.actor == caller.actor());
+        let own_token = table.tokens.get(&hash).filter(|token| token.actor == caller.actor());
         let Some(issued) = own_token.cloned() else {
             let detail = format!(
                 "unknown confirmation: it was used, is older than {CONFIRMATION_TTL}, was given to another user, or \
@@ -312,19 +313,21 @@ impl Confirmations {
         };
 
         if issued.request != request_hash {
-            self.use_up(&mut all, &hash);
+            self.use_up(&mut table, &hash);
             return Err(invalid(request, "the confirmation was given for another request".to_owned()));
         }
-        if issued.bound != bound {
-            self.use_up(&mut all, &hash);
-            let changes = describe_changes(&issued.bound, &bound);
+
+        // The confirmation is stale if the state has changed since the user saw the preview.
+        if issued.bound != current_state {
+            self.use_up(&mut table, &hash);
+            let changes = describe_changes(&issued.bound, &current_state);
             return Err(refused(Code::ConfirmationStale, format!("since it was explained, {changes}"))
                 .with_hint(explain_hint(request)));
         }
 
         // A wrong acknowledgement does not use up the token.
         check_acknowledgements(&fields, preview)?;
-        self.use_up(&mut all, &hash);
+        self.use_up(&mut table, &hash);
 
         Ok(Confirmed {
             actor: caller.actor(),

@@ -158,7 +158,8 @@ impl Watched {
         let (body, is_fully_read) = self.attempt.body();
         let is_whole = is_fully_read || !self.has_body();
 
-        // A raw body can be a secret. Wrapping it in a `value` field gets it removed below, even if it is valid JSON.
+        // A raw body may itself be a secret. It is wrapped in a field named `value`, because `audit::request` redacts
+        // such fields.
         let body = if is_raw(parts) {
             json!({ "value": String::from_utf8_lossy(&body) }).to_string().into()
         } else {

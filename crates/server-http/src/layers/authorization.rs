@@ -24,8 +24,9 @@ use holdfast_api::{
 };
 use holdfast_types::RequestId;
 
-/// Authenticates a request and runs its handler, or forwards it to the server that must answer it. The problem of a
-/// refused request gets its outcome here.
+/// Authenticates a request and runs its handler, or forwards the request to the server that must answer it.
+///
+/// Error responses are completed here with the outcome of the request, which tells the client whether it was executed.
 pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Request, next: Next) -> Response {
     // A request that matches no route goes to the fallback handler, which needs no authorization.
     let Some(route) = request.extensions().get::<MatchedPath>() else { return next.run(request).await };
@@ -53,12 +54,19 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         }
     };
 
+    // The age of this server's data is reported in a header. It must be sampled before the handler reads anything.
     let current_as_of = forwarding::current(http);
-    let (caller, admission) =
-        match authenticated(http, operation, request.uri(), request.headers(), request.extensions()) {
-            Ok(caller) => (caller, admit_node(http, operation, caller.as_ref(), request.headers())),
-            Err(refused) => (None, Err(refused)),
-        };
+
+    let authentication =
+        authenticated(http, operation, request.uri(), request.headers(), request.extensions());
+    let (caller, admission) = match authentication {
+        Ok(caller) => {
+            // Callers that are nodes must pass further checks.
+            let admission = admit_node(http, operation, caller.as_ref(), request.headers());
+            (caller, admission)
+        }
+        Err(refused) => (None, Err(refused)),
+    };
     let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
 
     let response = match admission {

@@ -80,15 +80,15 @@ impl Call {
     }
 }
 
-/// Awaits the response of a handler, writes the body of an error response, and updates the metrics. A panic of the
-/// handler becomes an internal error.
+/// Finishes a request: awaits the handler's response, gives an error response its body, and updates the metrics. If the
+/// handler panics, the response is an internal error.
 pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output = Response>) -> Response {
     let Call { ref method, path, operation, request_id, is_registry } = *call;
     let started = Instant::now();
 
     let outcome = AssertUnwindSafe(answer).catch_unwind().await;
     let mut response = outcome.unwrap_or_else(|_| {
-        tracing::error!(%method,path,"a handler panicked");
+        tracing::error!(%method, path, "a handler panicked");
         let text = "the server failed while handling the request; it may have been executed";
         let problem = Problem { request_id, ..Problem::new(Code::Internal, text) };
         ApiError::from(problem).into_response()
@@ -104,7 +104,7 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
         }
         set_cluster_date(http, &mut response);
     } else if is_error && !is_from_other_server {
-        // This error comes from the HTTP library, so it has no problem as its body yet.
+        // This error was produced by the HTTP library rather than by a handler, so it still needs a body in our format.
         let problem = from_status(response.status(), method, path);
         write_out(&mut response, problem);
     }

@@ -212,7 +212,7 @@ async fn read_source(http: &Http, cluster: &Cluster) -> Option<ReadSource> {
     }
 }
 
-/// Decides which server answers a read, from the freshness that the request asks for.
+/// Decides whether this server or the leader answers a read, depending on how fresh the client wants the data to be.
 async fn read(
     http: &Http,
     cluster: &Cluster,
@@ -222,7 +222,7 @@ async fn read(
     let mut freshness = freshness(&mut request)?;
     let is_forwarded = request.extensions().get::<Forwarded>().is_some();
 
-    // A read of recent data is answered here if this server is current. Otherwise it needs the leader.
+    // This server can answer with recent data if it is up to date. Otherwise the read is upgraded to a stricter level.
     if freshness == Freshness::Recent {
         freshness = match read_source(http, cluster).await {
             Some(ReadSource::Here) => return here(request),
@@ -234,6 +234,8 @@ async fn read(
 
     match freshness {
         Freshness::Stale | Freshness::Recent => here(request),
+
+        // A follower forwards the read to the leader, unless the read has been forwarded once already.
         Freshness::Leader | Freshness::Linearizable if !http.core.leads() && !is_forwarded => {
             let consistency = match freshness {
                 Freshness::Linearizable => "linearizable",
@@ -319,8 +321,8 @@ pub async fn to_leader(
         return here(request);
     }
 
-    // A lease request waits less the longer this server has been cut off. The node then has time to try another
-    // server before its lease expires.
+    // For the renewal of a lease, the time that this server has been cut off from the leader is taken off the wait.
+    // This leaves the node time to try another server before its lease expires.
     let mut leader_wait = Duration::from(LEADER_WAIT);
     if operation.path == at::LEASE.path()
         && let Some(age) = cluster.age(&http.core)
@@ -341,7 +343,7 @@ pub async fn to_leader(
             return here(Request::from_parts(parts, Body::from(body)));
         }
 
-        let is_late = Instant::now() > deadline;
+        let is_past_deadline = Instant::now() > deadline;
         match (cluster.leader(), forwarded) {
             (Some(leader), None) if wants_redirect => {
                 let redirection = redirect(&leader, &parts.uri)?;
@@ -352,7 +354,7 @@ pub async fn to_leader(
                 match cluster.forward(leader.node, &leader.member, rpc.clone(), wait).await {
                     Ok(answer) => return Ok(Dispatch::Answered(Box::new(response(answer)))),
                     // The request certainly did not arrive, and another server may lead soon.
-                    Err(TransportError::Unreachable(_)) if !is_late => {}
+                    Err(TransportError::Unreachable(_)) if !is_past_deadline => {}
                     Err(error) => {
                         let request_id =
                             if operation.has_verdict { extract::request_id(&parts.headers) } else { None };
@@ -361,15 +363,15 @@ pub async fn to_leader(
                 }
             }
 
-            // A request is never forwarded twice. It waits here in case this server becomes the leader.
-            (_, Some(forwarded)) if is_late && !http.core.leads() => {
+            // A request is never forwarded twice. It has waited here in vain for this server to become the leader.
+            (_, Some(forwarded)) if is_past_deadline && !http.core.leads() => {
                 let why = format!(
                     "member {} forwarded the request here, but this member is not the leader",
                     forwarded.by
                 );
                 return Err(no_leader(&why));
             }
-            _ if is_late => return Err(no_leader(&cluster.why_no_leader())),
+            _ if is_past_deadline => return Err(no_leader(&cluster.why_no_leader())),
             _ => {}
         }
 

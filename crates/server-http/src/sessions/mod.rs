@@ -242,9 +242,9 @@ struct Authenticated {
 
 /// Authenticates a request by its session cookie, and stores the user in the request. Does nothing if the request has
 /// a bearer token, which takes precedence.
-pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut Request) -> Result<()> {
-    // A server that forwards a request names the user in this header. Any client could send it too, so it is removed,
-    // and trusted only in a forwarded request.
+pub(crate) fn authenticate(auth: &Authenticator, operation: &Declared, request: &mut Request) -> Result<()> {
+    // When another server forwards a request, it names the user in this header. A client could forge the header, so it
+    // is always removed, and trusted only if the request really was forwarded.
     let forwarded_session = request.headers_mut().remove(FORWARDED_SESSION);
     if request.extensions().get::<Forwarded>().is_some() {
         if let Some(authenticated) = forwarded_session.as_ref().and_then(read_forwarded) {
@@ -254,7 +254,7 @@ pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut R
     }
 
     let headers = request.headers();
-    let Access::May(permission) = row.access else { return Ok(()) };
+    let Access::May(permission) = operation.access else { return Ok(()) };
     if headers.contains_key(header::AUTHORIZATION) || !has_session_cookie(headers, request.extensions()) {
         return Ok(());
     }
@@ -264,25 +264,25 @@ pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut R
             format!("the session has ended, or its CSRF token is not in the header {}", routes::CSRF);
         return Err(Problem::new(Code::Unauthenticated, detail).with_hint("log in again").into());
     };
-    if row.method != "GET" {
+    if operation.method != "GET" {
         check_origin(headers)?;
     }
 
-    if row.needs_reauthentication && !session.is_reauthenticated {
+    if operation.needs_reauthentication && !session.is_reauthenticated {
         Attempt::set_actor(request.extensions(), session.owner());
 
-        // A new login would not help a user who lacks the role, so that refusal comes first.
+        // Check the user's role first, because logging in again would not help a user who lacks it.
         let state = auth.core.state();
         let mut user = caller(&state, session.by, auth.core.now())?;
         user.permission = permission;
-        user.must_call(&state, row, request.uri().path())?;
+        user.must_call(&state, operation, request.uri().path())?;
 
         let problem = Problem::new(Code::LoginRequired, "this action needs a new login");
         let hint = format!("log in again, and repeat this within {REAUTHENTICATION_TTL}");
         return Err(problem.with_hint(hint).into());
     }
 
-    // In case the request is forwarded, a header that names the user replaces the cookie and the CSRF token.
+    // Replace the cookie and the CSRF token with a header that names the user, in case the request is forwarded later.
     request.headers_mut().insert(FORWARDED_SESSION, write_forwarded(session.by));
     request.headers_mut().remove(header::COOKIE);
     request.headers_mut().remove(routes::CSRF);

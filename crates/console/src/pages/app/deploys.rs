@@ -19,6 +19,9 @@ pub(crate) static ACTIONS: &[Action] = &[Action::new("rollback", "Roll back", &r
     .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Data in volumes stays as it is. So do secrets, except those that came with a failed deploy.")
     .fields(&[Field::new("release", "Release", Kind::Optional)])];
 
+// The positions of actions in `ACTIONS`.
+const ROLL_BACK: usize = 0;
+
 /// Deploys, and releases, that the tab shows at once.
 const ROWS: usize = 20;
 /// Lines of output that a failed deploy shows.
@@ -277,26 +280,28 @@ pub(crate) async fn rollback(app: AppPage) -> Response {
     app.render("Deploys", content)
 }
 
-/// Renders the question whether to roll back to a release, with the changes, the warnings, and the form that does it.
+/// Renders the confirmation of a rollback: what it would change, its warnings, and the form that starts it.
 fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
     let RollbackPlan { release, changes, changed_secrets, warnings } = plan;
     let number = release.number;
     let mut warnings = warnings.clone();
     for name in changed_secrets {
+        let holdfast_api::EnvStatus { app: app_name, env: env_name, .. } = &app.status;
         warnings.push(format!(
-"{name} has changed since this release served, and keeps its present value. To restore it too, run this \
-             instead: holdfast rollback {number} --with-secrets --app {} --env {}",
-app.status.app, app.status.env
-));
+            "{name} has changed since this release served, and keeps its present value. To restore it too, run this \
+             instead: holdfast rollback {number} --with-secrets --app {app_name} --env {env_name}"
+        ));
     }
 
+    // There is nothing to roll back if the release is current already, unless its deploy has failed.
     let has_failed = app.status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed);
     if release.current && !has_failed {
         return html! { h2 { "Release " (number) " is the current one" } p { "It serves, or is being deployed." } };
     }
 
     let is_serving = app.status.serving.as_ref().is_some_and(|serving| serving.release == number);
-    let forms = app.forms().hidden("release", number).then(app.url(""));
+    let summary_url = app.url("");
+    let forms = app.forms().hidden("release", number).then(summary_url);
     html! {
         h2 { "Roll back to release " (number) "?" }
         p .quiet { (release.references()) " · created by " (release.author) ", " (time(release.created, app.page.now)) }
@@ -306,7 +311,7 @@ app.status.app, app.status.env
         @if let Some(failure) = &release.failure { p .notice.bad { "A deploy of this release failed: " (failure) } }
         @for warning in &warnings { p .notice.warn { (warning) } }
         div #changes { (differences("", "What changes", changes)) }
-        div .card { (forms.open(&app.page, &ACTIONS[0])) }
+        div .card { (forms.open(&app.page, &ACTIONS[ROLL_BACK])) }
     }
 }
 

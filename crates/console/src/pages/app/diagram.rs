@@ -30,7 +30,9 @@ struct OuterBox {
     content: Markup,
 }
 
-/// Renders the picture of an app. `instances` has all of its instances, or none: then memory is not shown.
+/// Renders the diagram of an app in three columns: routes, processes and tasks, and volumes.
+///
+/// `instances` must list all instances of the app, or be empty. If it is empty, the diagram shows no memory usage.
 pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]) -> Markup {
     let status = &app.status;
 
@@ -181,7 +183,7 @@ fn route_box(app: &AppPage, route: &RouteRow) -> Markup {
     )
 }
 
-/// Renders the box of a process, with a block for each instance and the memory that they use.
+/// Renders the box of a process in the diagram, with a coloured block for each instance and their memory usage.
 fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) -> Markup {
     let &ProcessStatus { desired, ready, starting, draining, failing, .. } = process;
     let name = &process.process;
@@ -193,12 +195,13 @@ fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]
         (missing, Tone::Idle, "missing"),
     ];
 
+    // Instances that are not ready come first, so that they remain visible if there are too many blocks to show.
     let mut blocks = Vec::new();
     let mut figures = Vec::new();
-    for (count, tone, word) in unready_groups {
+    for (count, tone, label) in unready_groups {
         if count > 0 {
             blocks.extend(std::iter::repeat_n(tone, count as usize).take(BLOCKS_MAX));
-            figures.push(format!("{count} {word}"));
+            figures.push(format!("{count} {label}"));
         }
     }
     blocks.extend(std::iter::repeat_n(Tone::Ok, ready as usize).take(BLOCKS_MAX));
@@ -215,7 +218,8 @@ fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]
         "#instances".to_owned()
     };
     let readiness = format!("{ready}/{desired} ready");
-    link(&url, process_tone(process), (name.as_str(), &readiness), &facts, &needs(app, name))
+    let dependencies = needs(app, name);
+    link(&url, process_tone(process), (name.as_str(), &readiness), &facts, &dependencies)
 }
 
 fn process_tone(process: &ProcessStatus) -> Tone {

@@ -53,6 +53,15 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|form| json!({"action": "revoke", "grant": number(form.get("grant"))})),
 ];
 
+// The positions of actions in `ACTIONS`.
+const CONNECT: usize = 0;
+const DEPLOY_NOW: usize = 1;
+const PAUSE: usize = 2;
+const RESUME: usize = 3;
+const APPROVE: usize = 4;
+const DISCONNECT: usize = 5;
+const REVOKE: usize = 6;
+
 const SETTINGS: &[Field] = &[
     Field::new("url", "Repository URL, for HTTPS or SSH", Kind::Text),
     Field::new("branch", "Branch (optional)", Kind::Optional),
@@ -86,7 +95,7 @@ fn settings(form: &FormData) -> Value {
 
 /// The card of *New app*.
 pub(crate) fn new_app_card(page: &PageContext) -> Markup {
-    let form = Forms::default().omit(&["paths"]).then("/apps/{app}/{env}/git").open(page, &ACTIONS[0]);
+    let form = Forms::default().omit(&["paths"]).then("/apps/{app}/{env}/git").open(page, &ACTIONS[CONNECT]);
     components::card("from-git", "From a Git repository", &form)
 }
 
@@ -107,8 +116,8 @@ async fn content(app: &AppPage) -> ApiResult<Markup> {
     let webhook = page.get(&routes::GIT_WEBHOOK, &app.names(), "").await.ok();
 
     let forms = forms_with_settings(app, &status);
-    let connect = &ACTIONS[0];
-    let disconnect = &ACTIONS[5];
+    let connect = &ACTIONS[CONNECT];
+    let disconnect = &ACTIONS[DISCONNECT];
 
     Ok(html! {
         (facts(app, &status))
@@ -127,7 +136,7 @@ fn connect_card(app: &AppPage) -> Markup {
             p { "This is a preview. The environment that it belongs to lists its pushes." }
         } @else {
             p { "This environment follows no branch." }
-            (app.forms().open(&app.page, &ACTIONS[0]))
+            (app.forms().open(&app.page, &ACTIONS[CONNECT]))
         }
     };
     components::card("git", "Deploy each push", &content)
@@ -149,12 +158,12 @@ fn forms_with_settings(app: &AppPage, status: &GitStatus) -> Forms {
         .value("previews", source.previews)
 }
 
-/// Renders the card of a connection: its branch, its buttons, its problems and its facts.
+/// Renders the card of a Git connection, with its branch, its buttons, its problems and its details.
 fn facts(app: &AppPage, status: &GitStatus) -> Markup {
     let page = &app.page;
     let source = &status.source;
-    let deploy_now = &ACTIONS[1];
-    let pause_or_resume = if status.paused.is_some() { &ACTIONS[3] } else { &ACTIONS[2] };
+    let deploy_now = &ACTIONS[DEPLOY_NOW];
+    let pause_or_resume = if status.paused.is_some() { &ACTIONS[RESUME] } else { &ACTIONS[PAUSE] };
     let last_branch_push = status.pushes.iter().find(|push| push.pull_request.is_none());
 
     html! {
@@ -230,7 +239,7 @@ fn target_cell(app: &AppPage, push: &PushRow) -> Markup {
 fn details_cell(app: &AppPage, push: &PushRow) -> Markup {
     let env_url = env_url(app, push);
     let forms = app.forms().hidden("push", push.number).hidden("commit", &push.commit.id);
-    let approve = &ACTIONS[4];
+    let approve = &ACTIONS[APPROVE];
 
     html! {
         @if let Some(why) = &push.why { (why) " " }
@@ -260,7 +269,7 @@ fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {
         ("Given", &|grant| html! { "by " (grant.by) " " (time(grant.at, app.page.now)) }),
         ("State", &|grant| components::state(grant.state())),
         ("Action", &|grant| {
-            app.forms().hidden("grant", grant.number).button(&app.page, &ACTIONS[6], "Revoke")
+            app.forms().hidden("grant", grant.number).button(&app.page, &ACTIONS[REVOKE], "Revoke")
         }),
     ];
 

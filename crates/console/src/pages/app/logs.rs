@@ -97,7 +97,7 @@ fn no_instance(id: &str) -> Box<Problem> {
 async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
     let subject = Subject::Instance { env: app.names(), id };
 
-    // An open page reloads only its facts and graphs. Its log has a stream of its own.
+    // A background refresh needs only the facts and the graphs, because the log is updated by its own stream.
     if app.page.is_unattended() {
         let instances = Instances::without_removed(app, Some(id)).await?;
         let graphs = graphs::section(&app.page, subject).await;
@@ -157,7 +157,9 @@ fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
     }
 }
 
+/// Renders the state, the warnings and the resource usage of an instance that has not been removed.
 fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Markup {
+    const MILLICORES_PER_CORE: u64 = 1000;
     let page = &app.page;
     html! {
         div .head {
@@ -180,7 +182,7 @@ fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Markup {
             dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
             @if let Some(usage) = row.usage {
                 dt { "Memory" } dd { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }
-                dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, 1000)) " of a core" }
+                dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, MILLICORES_PER_CORE)) " of a core" }
             }
             dt { "Address" } dd { span .id { (row.address) } }
             dt { "ID" } dd { span .id { (id) } }
@@ -269,10 +271,12 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
             button #log-earlier name="at" value=(first_time.as_ms()) { "Earlier" }
             @if let Some(shown_time) = view.at {
                 @let last_time = batch.lines.last().map_or(shown_time, Line::at);
-                button #log-later name="at" value=(last_time.as_ms().saturating_add(1)) { "Later" }
+                @let after_last_line = last_time.as_ms().saturating_add(1);
+                button #log-later name="at" value=(after_last_line) { "Later" }
                 button .primary #log-live name="at" value="" { "Back to live" }
 
-                // The server uses the first `at` of the form, so a button above overrides this field.
+                // This field keeps the time when the filter changes. The buttons above override it, because the server
+                // uses the first `at` in the form.
                 input #log-at type="hidden" name="at" value=(shown_time.as_ms());
             }
 

@@ -154,19 +154,24 @@ impl AppPage {
         Forms::default().hidden("app", &self.status.app).hidden("env", &self.status.env)
     }
 
-    /// Renders content, or the problem that prevents it, below the header with this tab open. Its headings begin at `h2`.
-    pub(crate) fn render(&self, tab: &str, content: ApiResult<Markup>) -> Response {
+    /// Renders a page of an app: the header, the tabs with `open_tab` selected, and then `content` or its error.
+    ///
+    /// The header has the `h1`, so headings in `content` must begin at `h2`.
+    pub(crate) fn render(&self, open_tab: &str, content: ApiResult<Markup>) -> Response {
         let page = &self.page;
         let [app, env] = self.names();
-        let title = format!("{tab} · {app}/{env}");
+        let title = format!("{open_tab} · {app}/{env}");
 
-        let visible_tabs =
-            TABS.iter().filter(|(.., read)| holdfast_server_http::browser::may(&page.user.roles, read));
-        let tabs = components::tabs(
-            "App",
-            visible_tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)),
-        );
-        let whole = html! {
+        let mut tab_links = Vec::new();
+        for (path, label, required_operation) in &TABS {
+            if holdfast_server_http::browser::may(&page.user.roles, required_operation) {
+                let is_open = *label == open_tab;
+                tab_links.push((self.url(path), *label, is_open));
+            }
+        }
+        let tabs = components::tabs("App", tab_links);
+
+        let body = html! {
             (self.header())
             (tabs)
             @match &content {
@@ -175,9 +180,9 @@ impl AppPage {
             }
         };
 
-        // A page with a problem is not refreshed, because no part of an update would replace the problem.
+        // An error page is not refreshed, because a refresh only replaces parts that such a page does not have.
         let refresh = if content.is_ok() { Refresh::OnEventsAndTimer } else { Refresh::Never };
-        let response = page.render(&title, refresh, Ok(whole));
+        let response = page.render(&title, refresh, Ok(body));
         match content {
             Ok(_) => response,
             Err(problem) => layout::with_status(response, &problem),

@@ -52,6 +52,11 @@ pub(crate) static ACTIONS: &[Action] = &[
         .confirm("{app}/{env}"),
 ];
 
+// The positions of actions in `ACTIONS`.
+const SET_SECRET: usize = 0;
+const UNSET_SECRET: usize = 1;
+const DELETE_ENV: usize = 2;
+
 /// How long the page waits for DNS. A later refresh has the answer.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -89,10 +94,12 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
 
-    // Deleting an environment needs the role for guarded actions, unless the environment is a preview.
+    // Deleting an environment needs the same role as deleting a volume, unless the environment is a preview.
     let is_preview = app.status.expires.is_some();
     let may_delete = is_preview || page.may(&routes::VOLUME_DELETE);
-    let delete_form = if may_delete { app.forms().folded(page, &ACTIONS[2..]) } else { Markup::default() };
+    let delete_form =
+        if may_delete { app.forms().folded(page, [&ACTIONS[DELETE_ENV]]) } else { Markup::default() };
+    let has_delete_form = !delete_form.0.is_empty();
 
     let variables_part = manifest_part(&app, &manifest, "edit-variables", variables);
     let text_part = manifest_part(&app, &manifest, "edit-manifest", manifest_text);
@@ -109,7 +116,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
             (card("routes", "Routes", &routes_part))
             (card("volumes", "Volumes", &volume_list(&app)))
             (card("manifest", "Manifest", &text_part))
-            @if !delete_form.0.is_empty() { section .card.acts #danger { h2 { "Danger zone" } (delete_form) } }
+            @if has_delete_form { section .card.acts #danger { h2 { "Danger zone" } (delete_form) } }
         }
     };
     app.render("Settings", Ok(content))
@@ -234,8 +241,8 @@ fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
                     Err(problem) => { (unreadable("the secrets", problem)) }
                 }
             }
-            (forms.open(&app.page, &ACTIONS[0]))
-            (forms.folded(&app.page, &ACTIONS[1..2]))
+            (forms.open(&app.page, &ACTIONS[SET_SECRET]))
+            (forms.folded(&app.page, [&ACTIONS[UNSET_SECRET]]))
         }
     }
 }

@@ -25,6 +25,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let instances = page.get(&routes::INSTANCES, &names, &query(&[("cursor", &cursor)])).await;
     let tasks = page.get(&routes::TASKS, &names, "").await;
 
+    // The latest deploy is shown while it runs, and for a while after it has ended.
     let mut rollout_card = Markup::default();
     if let Some(deploy) = &app.status.deploy
         && deploy.ended.is_none_or(|ended| page.now < ended.plus(DEPLOY_SHOWN))
@@ -38,7 +39,8 @@ pub(crate) async fn show(app: AppPage) -> Response {
         Err(_) => &[],
     };
 
-    // The picture adds up the memory of the instances. A partial list would give wrong sums, so it then gets none.
+    // The diagram sums up the memory of the instances. It gets them only if the list is complete, since one page of a
+    // longer list would give wrong sums.
     let is_whole_list = cursor.is_empty() && instances.as_ref().is_ok_and(|list| list.next.is_none());
     let picture_instances = if is_whole_list { listed_instances } else { &[] };
 
@@ -86,7 +88,7 @@ fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
     }
 }
 
-/// The page that tells more about a reason, with the title of its link.
+/// Returns the URL and the title of a link to the page that tells more about a fault, if there is such a page.
 fn next_step(
     app: &AppPage,
     line: &ExplanationLine,
@@ -94,16 +96,19 @@ fn next_step(
 ) -> Option<(String, &'static str)> {
     let fault = line.fault.as_ref()?;
     match fault {
-        EnvFault::Deploy { .. } => app.status.deploy.as_ref().map(|deploy| {
+        EnvFault::Deploy { .. } => {
+            let deploy = app.status.deploy.as_ref()?;
             let title =
                 if deploy.state == DeployState::Failed { "Show why it failed" } else { "Show the deploy" };
-            (deploys::url(app, deploy.id), title)
-        }),
+            Some((deploys::url(app, deploy.id), title))
+        }
         EnvFault::Secrets { .. } => Some((app.url("/settings#secrets"), "Show the secrets")),
         EnvFault::Process { process, .. } => {
             let failing = instances
                 .iter()
                 .filter(|row| row.process == *process && (row.reason.is_some() || row.restarts > 0));
+
+            // Prefer an instance that is failing now to one that has only restarted, and then the latest to change.
             let worst = failing.max_by_key(|row| (row.reason.is_some(), row.since))?;
             Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }

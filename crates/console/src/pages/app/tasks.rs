@@ -40,6 +40,13 @@ pub(crate) static ACTIONS: &[Action] = &[
         .fields(&[Field::new("task", "Task", Kind::Text)]),
 ];
 
+// The positions of actions in `ACTIONS`.
+const RUN_NOW: usize = 0;
+const STOP_RUN: usize = 1;
+const CONFIRM_RUN: usize = 2;
+const PAUSE_SCHEDULE: usize = 3;
+const RESUME_SCHEDULE: usize = 4;
+
 const EXAMPLE: &str =
     "[tasks.report]\ncommand = [\"bin/report\"]\nmemory = \"128Mi\"\nschedule = \"30 2 * * *\"";
 
@@ -116,7 +123,7 @@ fn last_result(app: &AppPage, task: &TaskRow) -> Markup {
 }
 
 fn task_buttons(app: &AppPage, task: &TaskRow) -> Markup {
-    let run_button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[0], "Run now");
+    let run_button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[RUN_NOW], "Run now");
     html! { div id={ "task-" (task.name) } { (run_button) " " (schedule_button(app, task)) } }
 }
 
@@ -125,7 +132,7 @@ fn schedule_button(app: &AppPage, task: &TaskRow) -> Markup {
     if !matches!(task.trigger, TaskTrigger::Schedule { .. }) {
         return Markup::default();
     }
-    let action = if task.paused { &ACTIONS[4] } else { &ACTIONS[3] };
+    let action = if task.paused { &ACTIONS[RESUME_SCHEDULE] } else { &ACTIONS[PAUSE_SCHEDULE] };
     app.forms().hidden("task", &task.name).button(&app.page, action, action.title)
 }
 
@@ -182,12 +189,12 @@ async fn run_content(app: &AppPage, id: &str) -> ApiResult<Markup> {
     })
 }
 
-/// Renders the card with the facts of a run, and the forms that stop it or confirm its result.
+/// Renders the card with the details of a task's run, and the forms to stop the run or to confirm its result.
 fn facts(app: &AppPage, run: &RunRow) -> Markup {
     let page = &app.page;
     let forms = app.forms().hidden("run", run.id);
-    let stop_action = &ACTIONS[1];
-    let confirm_action = &ACTIONS[2];
+    let stop_action = &ACTIONS[STOP_RUN];
+    let confirm_action = &ACTIONS[CONFIRM_RUN];
     let is_unknown = run.state == RunState::Unknown;
     let may_still_run = is_unknown || !run.state.has_ended();
     let detail = run.detail.as_deref().unwrap_or_default();

@@ -110,6 +110,7 @@ fn phase_text(phase: &TimelinePhase) -> String {
     format!("{} {}", phase.name, span(phase.to.since(phase.from).as_ms()))
 }
 
+/// Renders one instance in the timeline of a deploy: its name, and a bar with a segment for each of its phases.
 fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
     let last_phase_start = bar.phases.last().map_or(axis.from, |phase| phase.from);
     let logs_url = app.url(format!("/logs?process={}&at={}", bar.process, last_phase_start.as_ms()));

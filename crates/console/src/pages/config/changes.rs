@@ -158,7 +158,7 @@ fn render_with_forms(page: &PageContext, view: &ChangeView) -> Markup {
     }
 }
 
-/// Renders a change: its state, the proposed values, the apps that they reach, and its history.
+/// Renders a configuration change: its state, the proposed values, the apps that it affects, and its history.
 fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> Markup {
     let change = &view.change;
     let is_open = !matches!(change.stage, ChangeStage::Published | ChangeStage::Withdrawn);

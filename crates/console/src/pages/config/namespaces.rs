@@ -206,27 +206,33 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     })
 }
 
+/// Renders the page of a configuration namespace: its open changes, its values, its settings and its releases.
 fn render(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
     let namespace = &data.namespace;
     let path = namespace_url(&namespace.path);
+    let allows_direct_writes = namespace.effective.direct == Some(true);
+
+    let rollout_summary = html! {
+        @match &data.rollout.rollout {
+            Some(row) => { "release " (row.release) " is in stage " (row.stage) " of " (row.stages.len()) }
+            None if data.rollout.stages.is_empty() => "to all clients at once",
+            None => { "in stages: " (data.rollout.stages) }
+        }
+    };
     let about = html! {
         dl {
             dt { "Inherits from" }
-            dd { @match &namespace.inherits { Some(path) => (namespace_link(path)), None => "nothing" } }
+            dd { @match &namespace.inherits { Some(parent) => (namespace_link(parent)), None => "nothing" } }
             dt { "Values are written" } dd { (namespace.effective.written()) }
             dt { "Writers" } dd { (names(namespace.effective.writers.as_ref())) }
-            @if namespace.effective.direct != Some(true) { dt { "Reviewers" } dd { (reviewers(namespace)) } }
-            dt { "Rollout" }
-            dd { a href={ (path) "/rollout" } { @match &data.rollout.rollout {
-                Some(row) => { "release " (row.release) " is in stage " (row.stage) " of " (row.stages.len()) }
-                None if data.rollout.stages.is_empty() => "to all clients at once",
-                None => { "in stages: " (data.rollout.stages) }
-            } } }
+            @if !allows_direct_writes { dt { "Reviewers" } dd { (reviewers(namespace)) } }
+            dt { "Rollout" } dd { a href={ (path) "/rollout" } { (rollout_summary) } }
             dt { "Schema" }
-            dd { @match &namespace.schema_of { Some(path) => { "of " (namespace_link(path)) }, None => "none" } }
+            dd { @match &namespace.schema_of { Some(owner) => { "of " (namespace_link(owner)) }, None => "none" } }
             dt { "Rules" } dd { a href={ (path) "/rules" } { "all rules and their origin" } }
         }
     };
+
     html! {
         @if !namespace.description.is_empty() { p .quiet { (namespace.description) } }
         (changes_if_any("open", "Open changes", &data.changes.rows, now))

@@ -134,6 +134,7 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     })
 }
 
+/// Renders the rollout of a namespace's configuration, and the release that each of its clients has.
 fn render(data: &PageData) -> Markup {
     let stages = &data.answer.stages;
     let totals = ClientRow::totals(&data.clients.rows);
@@ -155,7 +156,10 @@ fn render(data: &PageData) -> Markup {
             ("Release", &|row| html! { "release " (row.release) }),
             ("Expected", &|row| html! { "release " (row.wanted) }),
             ("Health", &|row| html! {
-                @match &row.trouble { Some(why) => { (badge(Tone::Bad, "unhealthy")) " " (why) }, None => (badge(Tone::Ok, "healthy")) }
+                @match &row.trouble {
+                    Some(why) => { (badge(Tone::Bad, "unhealthy")) " " (why) },
+                    None => (badge(Tone::Ok, "healthy")),
+                }
             }),
             ("Last report", &|row| html! { (components::span(row.age_ms)) " ago" }),
         ]))

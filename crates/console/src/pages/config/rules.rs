@@ -212,7 +212,7 @@ fn pretty(answer: &SchemaAnswer) -> String {
     serde_json::to_string_pretty(&answer.schema).expect("JSON can be written")
 }
 
-/// Renders the table of the rules in effect, each with the nearest namespace that sets it.
+/// Renders the table of the rules that apply to a namespace. Each row names the namespace in which the rule is set.
 fn rules_table(data: &PageData) -> Markup {
     let namespace = &data.namespace;
     let rules = &data.namespace.effective;
@@ -220,33 +220,46 @@ fn rules_table(data: &PageData) -> Markup {
     let written = if rules.direct == Some(true) { "directly or as changes" } else { "only as changes" };
     let authors_approve = if rules.four_eyes == Some(true) { "no" } else { "yes" };
     let entries = format!("{}; in use: {}", rules.entries.unwrap_or_default(), namespace.values);
-    let limit = components::size(rules.bytes.unwrap_or_default());
-    let used = components::size(ByteSize::from_bytes(namespace.bytes));
+    let size_limit = components::size(rules.bytes.unwrap_or_default());
+    let size_used = components::size(ByteSize::from_bytes(namespace.bytes));
 
+    // `is_set` tests whether the settings of one namespace, this one or an ancestor, are the origin of the rule.
     let rows = [
         Rule {
             name: "Values are written",
             value: written.to_owned(),
-            // Required reviews also forbid direct writes, unless a nearer namespace allows them.
-            is_set: &|own| own.direct.is_some() || (is_reviewed && needs_review(own)),
+            // A namespace can also set this rule indirectly, because requiring reviews forbids direct writes.
+            is_set: &|settings| settings.direct.is_some() || (is_reviewed && needs_review(settings)),
         },
-        Rule { name: "Writers", value: names(rules.writers.as_ref()), is_set: &|own| own.writers.is_some() },
+        Rule {
+            name: "Writers",
+            value: names(rules.writers.as_ref()),
+            is_set: &|settings| settings.writers.is_some(),
+        },
         Rule {
             name: "Approvals of a change",
             value: rules.approvals.unwrap_or_default().to_string(),
-            is_set: &|own| own.approvals.is_some(),
+            is_set: &|settings| settings.approvals.is_some(),
         },
         Rule {
             name: "Authors can approve",
             value: authors_approve.to_owned(),
-            is_set: &|own| own.four_eyes.is_some(),
+            is_set: &|settings| settings.four_eyes.is_some(),
         },
-        Rule { name: "Reviewers", value: reviewers(namespace), is_set: &|own| own.reviewers.is_some() },
-        Rule { name: "Maximum number of values", value: entries, is_set: &|own| own.entries.is_some() },
+        Rule {
+            name: "Reviewers",
+            value: reviewers(namespace),
+            is_set: &|settings| settings.reviewers.is_some(),
+        },
+        Rule {
+            name: "Maximum number of values",
+            value: entries,
+            is_set: &|settings| settings.entries.is_some(),
+        },
         Rule {
             name: "Maximum size",
-            value: format!("{limit}; in use: {used}"),
-            is_set: &|own| own.bytes.is_some(),
+            value: format!("{size_limit}; in use: {size_used}"),
+            is_set: &|settings| settings.bytes.is_some(),
         },
     ];
 

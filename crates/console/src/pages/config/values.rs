@@ -465,8 +465,8 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
     let to = page.url.param("to").parse::<u32>().ok();
     let default_from = to.map(|release| release.saturating_sub(1));
     let from = page.url.param("from").parse::<u32>().ok().or(default_from);
-    let before = release_title(from, "Previous release");
-    let after = release_title(to, "Newest release");
+    let old_title = release_title(from, "Previous release");
+    let new_title = release_title(to, "Newest release");
 
     let mut command = format!("holdfast config diff {path}");
     if let Some(from) = from {
@@ -477,7 +477,7 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
     }
 
     html! {
-        h1 { (namespace_link(path)) ": " (before) " and " (after) }
+        h1 { (namespace_link(path)) ": " (old_title) " and " (new_title) }
         form .choose method="get" action={ (namespace_url(path)) "/compare" } role="search" aria-label="Releases" {
             @for (name, label, value) in [("from", "From release", from), ("to", "To release", to)] {
                 p {
@@ -490,8 +490,8 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
 
         (table("", "Differences", "none", &rows.rows, &[
             ("Key", &|row: &ComparedRow| key_link(path, row.key.as_str())),
-            (&before, &|row| html! { div .diff-old { (value(row.before.as_ref().map(Side::from))) } }),
-            (&after, &new_value_cell),
+            (&old_title, &|row| html! { div .diff-old { (value(row.before.as_ref().map(Side::from))) } }),
+            (&new_title, &new_value_cell),
         ]))
         (next_page(page, rows.next.as_deref()))
         (components::command(&command))

@@ -135,6 +135,7 @@ impl Client {
         }
     }
 
+    /// Fetches the provider's OpenID configuration and its signing keys, checks them, and caches the result.
     async fn discover(&self, now: Timestamp) -> Result<Arc<Metadata>> {
         let issuer = &self.settings.issuer;
         let discovery_url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
@@ -151,6 +152,7 @@ impl Client {
         let keys = Keys::read(&keys_json)
             .map_err(|error| self.unavailable(format_args!("its key set is invalid: {error}")))?;
 
+        // The client secret is sent in a header, unless the provider accepts it only in the form.
         let auth_methods = &document.token_endpoint_auth_methods_supported;
         let supports_form = auth_methods.iter().any(|method| method == "client_secret_post");
         let supports_header = auth_methods.iter().any(|method| method == "client_secret_basic");

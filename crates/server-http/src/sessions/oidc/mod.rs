@@ -138,6 +138,8 @@ impl ProviderLogin<'_> {
         redirect
     }
 
+    /// Begins a login at the provider `name`. Returns the redirect to the provider, and a cookie that holds the pending
+    /// login. `to` is the page that opens after the login.
     async fn redirect(&self, name: &str, to: String) -> Result<Redirect> {
         check_fetch_site(self.headers)?;
         let auth = self.auth;
@@ -154,6 +156,7 @@ impl ProviderLogin<'_> {
             }
         };
 
+        // These are the three random values of an OpenID Connect login with PKCE.
         let random = auth.core.random();
         let state = Secret::make(random).reveal().to_owned();
         let nonce = Secret::make(random).reveal().to_owned();
@@ -164,7 +167,8 @@ impl ProviderLogin<'_> {
 
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
-        let cookie = auth.providers.cookie(&auth.providers.pending.seal(random, &state, &login));
+        let sealed_login = auth.providers.pending.seal(random, &state, &login);
+        let cookie = auth.providers.cookie(&sealed_login);
         Ok(Redirect { location, cookie })
     }
 
@@ -190,7 +194,8 @@ impl ProviderLogin<'_> {
 
     /// Completes a login at the provider `name`, and opens a session for the user who is linked to the identity.
     ///
-    /// `verified_identity` is set once the provider has confirmed it, even if no user is linked to it.
+    /// Once the provider has confirmed the identity, it is stored in `verified_identity`. The caller thus learns it
+    /// even if the login then fails because no user is linked to it.
     async fn open(
         &self,
         name: &str,
@@ -218,7 +223,8 @@ impl ProviderLogin<'_> {
             return Err(client.refused(why.trim()));
         }
 
-        // Redeeming the code sends a request to the provider, so failures count against the login limits from here on.
+        // Redeeming the code costs a request to the provider, so it is rate-limited. The attempt is counted as a
+        // failure first, and forgiven if it succeeds.
         let attempt = auth.logins.begin_from(self.address(), login.device)?;
         let subject = client.subject(auth, &callback.code, &login, self.address()).await?;
         auth.logins.forgive(&attempt);

@@ -372,10 +372,10 @@ impl Reader<'_> {
         Batch { lines: lines.into_lines(), problems, left_out: selection.left_out, is_live }
     }
 
-    /// Sends the lines of the view, and then new lines as they come. Each round begins with a batch, even an empty one,
-    /// which serves as a heartbeat. Returns when the receiver is gone or the instances cannot be listed.
+    /// Sends the log lines of the view to `batches`, and then keeps sending new lines. Returns when the receiver is
+    /// gone or the instances cannot be listed.
     ///
-    /// `is_changed` is set by events about instances, and makes the next round list them again.
+    /// The caller sets `is_changed` when instances have changed. They are then listed again in the next round.
     async fn run(&self, is_changed: &AtomicBool, batches: &mpsc::Sender<Batch>) {
         let Ok(instances) = Instances::all(self.app, self.view.instance).await else { return };
         let mut selection = instances.select(self.view, self.now());
@@ -387,16 +387,18 @@ impl Reader<'_> {
         flush.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         for round in 1_u32.. {
+            // Each round sends a batch even if it is empty, as a heartbeat. A view of the past needs only one batch.
             let is_receiver_gone = batches.send(self.take(&selection)).await.is_err();
             let shows_past = self.view.at.is_some();
             if is_receiver_gone || shows_past {
                 return;
             }
 
-            // Live logs are followed as far as the limits allow. The other logs are polled in this round.
+            // Follow the logs of live instances as streams, up to the limits. Poll all other logs once in this round.
             let mut polled = Vec::new();
             for source in &selection.sources {
-                if followed_hosts.contains_key(&source.id) || self.cursor(source.id).is_complete {
+                let is_followed = followed_hosts.contains_key(&source.id);
+                if is_followed || self.cursor(source.id).is_complete {
                     continue;
                 }
                 let follows_on_host = followed_hosts.values().filter(|host| **host == source.host).count();
@@ -409,11 +411,11 @@ impl Reader<'_> {
                 }
             }
 
-            // Followed lines are sent while the poll runs.
+            // While the poll runs, keep sending the lines that arrive from the followed logs.
             let mut poll = std::pin::pin!(self.poll(polled, round, is_changed));
-            let new_list = loop {
+            let relisted_instances = loop {
                 tokio::select! {
-                    new_list = &mut poll => break new_list,
+                    relisted_instances = &mut poll => break relisted_instances,
                     Some(ended_id) = follow_tasks.next() => {
                         followed_hosts.remove(&ended_id);
                     }
@@ -426,7 +428,7 @@ impl Reader<'_> {
                 }
             };
 
-            match new_list {
+            match relisted_instances {
                 Some(Ok(instances)) => selection = instances.select(self.view, self.now()),
                 Some(Err(_)) => return,
                 None => {}
@@ -494,18 +496,17 @@ impl Reader<'_> {
         self.state().problems.insert(source.id, error.to_string());
     }
 
-    /// Reads a part of one log, and keeps the lines that are new and match the filter.
+    /// Reads a part of one instance's log, and keeps the lines that are new and match the filter.
     async fn read(&self, source: &Source, part: Part) -> Result<(), ReadError> {
         let mut cursor = self.cursor(source.id);
-        let depth = self.view.depth();
+        let scan_limit = self.view.depth();
         let mut lines = self.open(source, part, cursor).await.map_err(ReadError::NotOpened)?;
         self.state().problems.remove(&source.id);
 
         let mut match_count = 0;
-        // The number of new lines, where a long line counts as several.
-        let mut weight = 0;
-        let mut window_start = Instant::now();
-        let mut last_ns = 0;
+        let mut scanned_lines = 0;
+        let mut round_start = Instant::now();
+        let mut previous_line_ns = 0;
 
         while let Some(line) = lines.next().await {
             let line = line.map_err(|error| ReadError::Interrupted { host: source.host.clone(), error })?;
@@ -514,22 +515,28 @@ impl Reader<'_> {
             }
 
             match part {
-                Part::After(_) if match_count >= self.view.lines / 2 || weight >= depth => break,
-                Part::Follow if window_start.elapsed() > ROUND => {
-                    weight = 0;
-                    window_start = Instant::now();
+                // The lines after the chosen time fill at most half of the view.
+                Part::After(_) if match_count >= self.view.lines / 2 || scanned_lines >= scan_limit => break,
+
+                // While following, the limit applies to each round separately.
+                Part::Follow if round_start.elapsed() > ROUND => {
+                    scanned_lines = 0;
+                    round_start = Instant::now();
                 }
-                // The instance writes faster than the page can show, so the next round skips to the end of its log.
-                // Reading must not stop between lines with the same time, because the cursor counts those lines.
-                Part::Follow if weight > 2 * depth && line.at != last_ns => break,
+
+                // The instance writes faster than the page can show, so stop and let the next round skip to the end.
+                // Stop only where the timestamp changes, because the cursor counts the lines that share a timestamp.
+                Part::Follow if scanned_lines > 2 * scan_limit && line.at != previous_line_ns => break,
                 _ => {}
             }
 
             if cursor.skips(line.at) {
                 continue;
             }
-            weight += 1 + line.text.len() / LINE_BYTES;
-            last_ns = line.at;
+
+            // A long line counts as several lines.
+            scanned_lines += 1 + line.text.len() / LINE_BYTES;
+            previous_line_ns = line.at;
             if self.add(source, &line) {
                 match_count += 1;
             }
@@ -537,16 +544,26 @@ impl Reader<'_> {
         Ok(())
     }
 
+    /// Requests a part of one instance's log from the API. `cursor` says how far that log has been read.
     async fn open(&self, source: &Source, part: Part, cursor: Cursor) -> ApiResult<Lines> {
         let page = &self.app.page;
         let depth = self.view.depth();
-        let last = timestamp(cursor.at_ns);
-        let (tail, since, until) = match part {
+        let last_line_time = timestamp(cursor.at_ns);
+
+        let tail = match part {
+            Part::After(_) => u32::MAX as usize,
+            Part::Last | Part::Follow | Part::Before(_) => depth,
+        };
+        let since = match part {
             // An agent skips files that are older than `since`, so polling an idle log costs little.
-            Part::Last => (depth, last.max(cursor.polled.minus(POLL_OVERLAP)), None),
-            Part::Follow => (depth, last, None),
-            Part::Before(at) => (depth, Timestamp::ZERO, Some(at.as_ms())),
-            Part::After(at) => (u32::MAX as usize, at, None),
+            Part::Last => last_line_time.max(cursor.polled.minus(POLL_OVERLAP)),
+            Part::Follow => last_line_time,
+            Part::Before(_) => Timestamp::ZERO,
+            Part::After(time) => time,
+        };
+        let until = match part {
+            Part::Before(time) => Some(time.as_ms()),
+            Part::Last | Part::Follow | Part::After(_) => None,
         };
 
         let params = query(&[
@@ -593,36 +610,46 @@ impl Reader<'_> {
     }
 }
 
-/// A line of bounded length, without escape sequences (ECMA-48), control characters and changes of writing direction.
+/// Makes a log line safe to show. Truncates it, and removes escape sequences, control characters and changes of writing
+/// direction.
 fn printable(line: &str) -> String {
     let end = line.floor_char_boundary(LINE_BYTES);
     let mut text = String::new();
     let mut chars = line[..end].chars().peekable();
     while let Some(next) = chars.next() {
         match next {
-            '\x1b' => match chars.next() {
-                Some('[') => {
-                    while chars.next_if(|it| (' '..='?').contains(it)).is_some() {}
-                    chars.next();
-                }
-                // A title or a link. It ends with a bell or another sequence.
-                Some(']') => while chars.next_if(|it| !matches!(it, '\x07' | '\x1b')).is_some() {},
-                Some('(' | ')') => {
-                    chars.next();
-                }
-                _ => {}
-            },
+            '\x1b' => skip_escape_sequence(&mut chars),
             '\t' => text.push('\t'),
             '\r' if chars.peek().is_some() => text.push(' '),
+            // These are Unicode's line separators and its controls of the writing direction.
             '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {}
             other if other.is_control() => {}
             other => text.push(other),
         }
     }
+
     if end < line.len() {
         text.push_str(&format!(" [{} more bytes]", line.len() - end));
     }
     text
+}
+
+/// Consumes the rest of a terminal escape sequence (ECMA-48), whose escape character has just been read.
+fn skip_escape_sequence(chars: &mut std::iter::Peekable<std::str::Chars<'_>>) {
+    match chars.next() {
+        // A control sequence has parameters and then one final character.
+        Some('[') => {
+            while chars.next_if(|next| (' '..='?').contains(next)).is_some() {}
+            chars.next();
+        }
+        // A title or a link ends with a bell or with another escape sequence.
+        Some(']') => while chars.next_if(|next| !matches!(next, '\x07' | '\x1b')).is_some() {},
+        // The choice of a character set has one more character.
+        Some('(' | ')') => {
+            chars.next();
+        }
+        _ => {}
+    }
 }
 
 #[cfg(test)]

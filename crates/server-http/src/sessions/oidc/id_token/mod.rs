@@ -146,10 +146,10 @@ pub(crate) struct Expected<'a> {
 }
 
 impl Expected<'_> {
-    /// Verifies a token and returns its subject.
+    /// Verifies the signature and the claims of an ID token, and returns its subject.
     ///
     /// # Errors
-    /// Why it is invalid.
+    /// Fails if the token is malformed, badly signed or expired, or if it was issued for another login.
     pub(crate) fn subject(&self, token: &str, keys: &Keys) -> Result<String, InvalidToken> {
         let payload = verified_payload(token, keys)?;
         let claims: Claims = serde_json::from_slice(&payload)
@@ -158,14 +158,15 @@ impl Expected<'_> {
             return Err(InvalidToken::Claim("is from another provider"));
         }
 
-        // A token for several clients could be replayed by each of them.
+        // This client must be the only audience. Any other client in the audience could replay the token here.
         let is_for_this_client = match &claims.aud {
             Audience::One(client) => client == self.client,
             Audience::Many(clients) => {
                 !clients.is_empty() && clients.iter().all(|client| client == self.client)
             }
         };
-        if !is_for_this_client || claims.azp.is_some_and(|party| party != self.client) {
+        let names_other_party = claims.azp.is_some_and(|party| party != self.client);
+        if !is_for_this_client || names_other_party {
             return Err(InvalidToken::Claim("is for another client"));
         }
 
