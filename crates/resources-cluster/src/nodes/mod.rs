@@ -252,7 +252,10 @@ pub(crate) async fn enrol(
     if body.roles.is_empty() {
         return Err(refused(Code::InvalidRequest, "a node needs at least one role: agent or edge"));
     }
-    if body.host_networks.as_ref().is_some_and(|networks| networks.len() > limits::HOST_NETWORKS + 1) {
+
+    // Besides the networks of its host, a node may report its own range of instance addresses.
+    let networks_max = limits::HOST_NETWORKS + 1;
+    if body.host_networks.as_ref().is_some_and(|networks| networks.len() > networks_max) {
         return Err(refused(Code::InvalidRequest, "too many host networks"));
     }
 
