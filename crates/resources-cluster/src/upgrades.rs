@@ -37,9 +37,9 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
         // A server that does not answer is listed separately from the node on the same machine. Both rows then have
         // the same name, so the server's gets a suffix.
         let is_only_server = matches!(host.processes[..], [upgrades::Process::Server(_)]);
-        let shares_name = hosts.iter().filter(|other| other.name == host.name).count() > 1;
-        let name =
-            if is_only_server && shares_name { format!("{} (server)", host.name) } else { host.name.clone() };
+        let is_second_row =
+            is_only_server && hosts.iter().filter(|other| other.name == host.name).count() > 1;
+        let name = if is_second_row { format!("{} (server)", host.name) } else { host.name.clone() };
         rows.push(HostVersion {
             leads: survey.leads(host),
             is_installing: survey.is_installing(host),

@@ -242,22 +242,23 @@ pub fn rank(words: &[&str], name: &str) -> Option<Rank> {
     let name = name.as_bytes();
     let mut worst = Fit::Exact;
     for word in words {
-        let mut fits = Vec::new();
-        for (start, part) in name.windows(word.len()).enumerate() {
-            if part.eq_ignore_ascii_case(word.as_bytes()) {
-                fits.push(match start {
-                    0 if word.len() == name.len() => Fit::Exact,
-                    0 => Fit::Prefix,
-                    _ if name[start - 1].is_ascii_alphanumeric() => Fit::Inside,
-                    _ => Fit::WordPrefix,
-                });
-            }
-        }
-
-        let best_fit = fits.into_iter().min()?;
-        worst = worst.max(best_fit);
+        let fit = best_fit(word.as_bytes(), name)?;
+        worst = worst.max(fit);
     }
     Some(Rank { fit: worst, tie_break: name.len() as isize })
+}
+
+/// How well the best occurrence of a word fits a name; none if the name does not contain it.
+fn best_fit(word: &[u8], name: &[u8]) -> Option<Fit> {
+    let occurrences =
+        name.windows(word.len()).enumerate().filter(|(_, part)| part.eq_ignore_ascii_case(word));
+    let fits = occurrences.map(|(start, _)| match start {
+        0 if word.len() == name.len() => Fit::Exact,
+        0 => Fit::Prefix,
+        _ if name[start - 1].is_ascii_alphanumeric() => Fit::Inside,
+        _ => Fit::WordPrefix,
+    });
+    fits.min()
 }
 
 pub fn as_url(text: &str) -> Option<(HostName, &str)> {
