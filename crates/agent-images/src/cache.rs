@@ -292,7 +292,7 @@ impl State {
         Some(cached.image.clone())
     }
 
-    /// The sizes of the cache and of its images, for a report.
+    /// Returns the disk usage of the whole cache and of its largest images.
     pub fn stored(&self) -> StoredImages {
         let mut users_by_layer = BTreeMap::<&Path, usize>::new();
         for layer in self.images.values().flat_map(|cached| &cached.image.pinned_layers) {
@@ -344,7 +344,7 @@ fn bytes_of<'a>(layers: impl Iterator<Item = &'a Arc<Layer>>) -> u64 {
 }
 
 impl State {
-    /// Adds an image whose layers are all unpacked. If the cache has it already, only adds the record's origins.
+    /// Adds an image whose layers are all unpacked. If the image is already cached, only its origins are extended.
     pub fn add(
         &mut self,
         dir: &Path,
@@ -365,10 +365,13 @@ impl State {
 
         let origins = Origins::default();
         origins.add(new_origins);
+
+        // An image needs at least one directory to mount, even if it has no files.
         let mut layers = layer::visible(&pinned_layers);
         if layers.is_empty() {
             layers.push(dir.join("empty"));
         }
+
         let image = Arc::new(UnpackedImage {
             digest: digest.clone(),
             reference,
@@ -410,7 +413,7 @@ pub fn open(dir: &Path, registries: Registries) -> io::Result<Cache> {
         fs::create_dir_all(dir.join(subdirectory))?;
     }
 
-    let store = Cache {
+    let cache = Cache {
         blobs: Blobs::new(blobs, tmp),
         dir,
         registries,
@@ -422,8 +425,8 @@ pub fn open(dir: &Path, registries: Registries) -> io::Result<Cache> {
         started: AtomicU64::new(0),
         failed: AtomicU64::new(0),
     };
-    store.read()?;
-    Ok(store)
+    cache.read()?;
+    Ok(cache)
 }
 
 /// Deletes a file or directory if it exists. Does not follow links.

@@ -179,17 +179,17 @@ fn digest_of(pieces: &Receiver<Bytes>) -> Digest {
     Digest::from_sha256(hash.finalize().into())
 }
 
-/// Decompresses a layer until it ends or the receivers have stopped.
+/// Decompresses a layer, and sends each piece to both channels. Returns when the layer ends or a receiver is gone.
 fn decompress(
     packed: impl Read,
     to_files: &SyncSender<Result<Bytes, PullError>>,
     to_hash: &SyncSender<Bytes>,
 ) -> Result<(), PullError> {
     let mut packed = BufReader::with_capacity(BUFFER, packed);
-    let start = packed.fill_buf()?;
-    let mut from: Box<dyn Read> = if start.starts_with(&GZIP) {
+    let magic = packed.fill_buf()?;
+    let mut decoder: Box<dyn Read> = if magic.starts_with(&GZIP) {
         Box::new(flate2::bufread::MultiGzDecoder::new(packed))
-    } else if start.starts_with(&ZSTD) {
+    } else if magic.starts_with(&ZSTD) {
         Box::new(zstd::stream::read::Decoder::with_buffer(packed)?)
     } else {
         Box::new(packed)
@@ -199,19 +199,23 @@ fn decompress(
         let mut piece = vec![0; BUFFER];
         let mut filled = 0;
         while filled < BUFFER {
-            match from.read(&mut piece[filled..]) {
+            match decoder.read(&mut piece[filled..]) {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Errors of the kernel come from the disk, others from the decompressor.
+                // An OS error comes from the disk. Any other error comes from the decoder.
                 Err(error) if error.raw_os_error().is_some() => return Err(error.into()),
                 Err(error) => return Err(PullError::Image(format!("it cannot be decompressed: {error}"))),
             }
         }
 
+        if filled == 0 {
+            return Ok(());
+        }
+
         piece.truncate(filled);
         let piece = Bytes::from(piece);
-        if filled == 0 || to_hash.send(piece.clone()).is_err() || to_files.send(Ok(piece)).is_err() {
+        if to_hash.send(piece.clone()).is_err() || to_files.send(Ok(piece)).is_err() {
             return Ok(());
         }
     }

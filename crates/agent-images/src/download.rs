@@ -182,7 +182,7 @@ fn is_at(file: &File, path: &Path) -> bool {
     open.dev() == named.dev() && open.ino() == named.ino()
 }
 
-/// Downloads a blob into the file at `path`, after the bytes that an earlier attempt has left there.
+/// Downloads a blob into the file at `path`. If an earlier attempt left a partial file, the download resumes there.
 async fn fetch(
     source: &Source,
     blob: &Descriptor,
@@ -196,7 +196,7 @@ async fn fetch(
         resumed_bytes = 0;
     }
 
-    // Readers get the file at once, so that they can unpack what it already has.
+    // Share the file with the readers now, so that they can unpack the first bytes while the rest is downloading.
     let mut appender = file.try_clone()?;
     appender.seek(SeekFrom::End(0))?;
     {

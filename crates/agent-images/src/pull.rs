@@ -42,7 +42,7 @@ pub async fn pull(
     login: Option<Credential>,
     room: Option<&Arc<Room>>,
 ) -> Result<(Record, Vec<Arc<Layer>>), PullError> {
-    // The server has checked the address of the registry. Redirects are checked here.
+    // The server has already checked the registry's address. `Source` checks the addresses that it redirects to.
     let source =
         Arc::new(Source::new(&image.reference, &store.registries, access.trust(image), access.login(login))?);
     let manifest = manifest(store, &source, &image.digest).await?;
@@ -54,14 +54,14 @@ pub async fn pull(
         chains.push(layer::chain_id(chains.last(), diff_id));
     }
 
-    // Cached layers are used up to the first one that is missing.
+    // Take the layers from the cache, lowest first, and stop at the first missing layer.
     let mut layers = Vec::new();
     for (chain, blob) in chains.iter().zip(&manifest.layers) {
         let Some(layer) = usable_layer(store, &access.for_layer(&blob.digest), chain) else { break };
         layers.push(layer);
     }
 
-    // Free space is checked before the download, which would be wasted. The unpacked layers need even more.
+    // Fail early if even the compressed layers do not fit on the disk, or in the app's share of it.
     let download_bytes: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
     if store.free().is_ok_and(|free| free.bytes() < download_bytes) {
         return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(download_bytes));
@@ -72,6 +72,7 @@ pub async fn pull(
         room.download(download_bytes)?;
     }
 
+    // Start the downloads of all missing layers. The semaphore limits how many run at once.
     let slots = Arc::new(Semaphore::new(IMAGE_DOWNLOADS));
     let mut missing = Vec::new();
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
@@ -83,6 +84,7 @@ pub async fn pull(
     let downloads = missing.iter().map(|layer| (&*layer.download, layer.blob.size));
     store.track_pull(&image.digest, PullProgress::of(downloads));
 
+    // Unpack the layers in order, because each layer is unpacked on top of those below it.
     for layer in &missing {
         let layer_access = access.for_layer(&layer.blob.digest);
         match unpack_layer(store, &layer_access, layer, &layers).await {
@@ -144,8 +146,8 @@ async fn config(
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.
 ///
-/// A layer that the cache has only for other users is unpacked again, and not just hashed. The chain id of an upper
-/// layer is the hash of a public text, and a blob with that text must not pass as a lowest layer with the same id.
+/// If the layer is cached but `access` may not use it, the layer is downloaded and unpacked again. Comparing hashes
+/// would not be safe: a chain id is the hash of a public text, so anyone can make a blob that hashes to that id.
 async fn unpack_layer(
     store: &Arc<Cache>,
     access: &Access,
@@ -167,17 +169,21 @@ async fn unpack_layer(
     let diff_id = missing.diff_id.clone();
     let room = missing.room.clone();
     let unpack_result = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
+
+    // The layer no longer counts as being unpacked.
     if let Some(room) = &missing.room {
         room.unpack(0);
     }
 
-    // A failed download also makes unpacking fail, so the error of the download comes first.
-    let download_result =
-        if unpack_result.is_ok() { missing.download.finish().await } else { missing.download.failed() };
-    let marker = download_result.and(unpack_result);
+    // A failed download also makes unpacking fail, so a download error takes precedence.
+    let download_result = match &unpack_result {
+        Ok(_) => missing.download.finish().await,
+        Err(_) => missing.download.failed(),
+    };
+    let result = download_result.and(unpack_result);
 
     let store = store.clone();
-    let layer = blocking(move || install_or_delete(&store, &dir, marker)).await?;
+    let layer = blocking(move || install_or_delete(&store, &dir, result)).await?;
     layer.origins.add(access.origin());
     missing.download.delete_on_drop();
     Ok(layer)

@@ -40,8 +40,9 @@ pub fn view(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<View> {
     Ok(View { root: format!("/proc/self/fd/{}", dir.as_raw_fd()).into(), _dir: dir })
 }
 
-/// Mounts the root file system with its scratch layer. `layers`: those of the image, lowest first. With a namespace
-/// this leaves a mount in [`InstancePaths::staged_mounts`], which is no longer needed.
+/// Mounts an instance's root file system: the image's `layers`, lowest first, with a writable scratch layer on top.
+///
+/// With a `namespace`, this leaves a mount in [`InstancePaths::staged_mounts`] that the caller may remove.
 pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserNamespace>) -> io::Result<()> {
     unmount(&paths.root)?;
     let scratch = &paths.scratch;
@@ -52,8 +53,7 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserN
         create_empty_dir(scratch)?;
     }
 
-    // The scratch layer provides the merged root directory, so it gets the mode and owner of the image's uppermost
-    // layer.
+    // overlayfs takes the mode and owner of `/` from the scratch layer, so copy them from the image's uppermost layer.
     let uppermost = layers.last().ok_or_else(|| io::Error::other("the image has no layer"))?;
     let metadata = fs::metadata(uppermost)?;
     fs::set_permissions(scratch, fs::Permissions::from_mode(metadata.permissions().mode() & 0o7777))?;
@@ -65,6 +65,7 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserN
     };
     overlayfs::attach(&layers, Upper { dir: scratch, work }, &paths.root)?;
 
+    // Create `/tmp` if the image has none.
     let tmp = paths.root.join("tmp");
     match fs::create_dir(&tmp) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),

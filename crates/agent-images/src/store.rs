@@ -185,8 +185,9 @@ impl ImageStore {
         self.cache.state.lock().stored()
     }
 
-    /// Evicts images that are neither in `keep` nor referenced, the least recently used first, and their layers unless
-    /// other images share them. Blocks on the disk.
+    /// Evicts unused images, the least recently used first, and returns the freed space. Blocks on the disk.
+    ///
+    /// An image is unused if it is not in `keep` and nothing refers to it. Layers that other images share are kept.
     ///
     /// # Errors
     /// The disk failed. Some images may be evicted already.
@@ -208,7 +209,8 @@ impl ImageStore {
         loop {
             freed += store.remove_unused_layers()?;
 
-            // While space is short, a cutoff in the future makes every unused image old enough.
+            // Normally an image must have been unused for the whole TTL. While space is short, the cutoff lies in
+            // the future, so that any unused image qualifies.
             let ttl = Duration::from(IMAGE_UNUSED_TTL);
             let cutoff = if self.has_enough_space(extent) { now - ttl } else { now + ttl };
             let Some(oldest) = store.state.lock().take_oldest(keep, cutoff) else { break };
@@ -219,7 +221,7 @@ impl ImageStore {
             tracing::info!(digest = %oldest.digest, "evicted an unused image");
         }
 
-        // The previous agent may have ended before it synced new layers.
+        // Make all layers durable. The previous agent may have exited before it synced its newest layers.
         store.sync();
         Ok(ByteSize::from_bytes(freed))
     }

@@ -196,7 +196,7 @@ impl<'a> Members<'a> {
         Ok(bytes)
     }
 
-    /// Combines a header with the extended headers before it, whose values take precedence.
+    /// Builds a member from its tar header. Values from the `extended` headers take precedence.
     fn member(&mut self, header: &Header, extended: Extended) -> Result<Member, PullError> {
         let path = extended.path.unwrap_or_else(|| header.path_bytes().into_owned());
         let kind = match header.entry_type() {
@@ -216,8 +216,9 @@ impl<'a> Members<'a> {
             }
         };
 
-        // Like other readers, this one ignores the size of members that are not files.
-        let size = if kind == Kind::File { extended.size.unwrap_or(self.left) } else { 0 };
+        // Only files have content. Like other tar readers, we ignore the size in the header of any other member.
+        let size_in_header = self.left;
+        let size = if kind == Kind::File { extended.size.unwrap_or(size_in_header) } else { 0 };
         self.begin(size);
 
         let link = extended.link.or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned));

@@ -293,10 +293,11 @@ impl Tree {
         Ok(dir)
     }
 
-    /// Opens a directory, resolves links within the root, and returns the directory with its depth.
+    /// Opens the directory whose path has the components `dirs`, and returns it with its depth below the root.
+    /// Symbolic links are followed, but never out of the root.
     ///
-    /// With a budget, missing directories are created, also those that a link points to, as other unpackers do. Without
-    /// one, a missing directory gives `None`.
+    /// With a `budget`, missing directories are created, even the target of a dangling link. Without a budget, a
+    /// missing directory gives `None`.
     fn walk(
         &self,
         dirs: &[&[u8]],
@@ -320,9 +321,11 @@ impl Tree {
 
             let current = stack.last().expect("the root is never removed");
             let name = c_name(&part);
+            let may_create = budget.is_some();
             let in_lower_layers = match current.enter(&name)? {
-                // A directory that only lower layers have must be created in this layer too.
-                Lookup::Dir(next) if next.own.is_none() && budget.is_some() => next.below,
+                // Only lower layers have this directory, so it is created in this layer too.
+                Lookup::Dir(Dir { own: None, below }) if may_create => below,
+                // No layer has this directory.
                 Lookup::Nothing => None,
                 Lookup::Dir(next) => {
                     stack.push(next);
@@ -333,6 +336,8 @@ impl Tree {
                     if followed_links > LINKS || remaining.len() > IMAGE_PATH {
                         return Err(not_a_directory(&part));
                     }
+
+                    // Continue with the components of the link's target. An absolute target starts at the root.
                     if target.starts_with(b"/") {
                         stack.truncate(1);
                     }
@@ -344,7 +349,7 @@ impl Tree {
                 Lookup::Other => return Err(not_a_directory(&part)),
             };
 
-            // This layer lacks the directory.
+            // This layer lacks the directory, so create it.
             let Some(budget) = budget.as_deref_mut() else { return Ok(None) };
             check_depth(stack.len())?;
             budget.file()?;
@@ -391,6 +396,7 @@ impl Dir {
             });
         }
 
+        // This layer has no such entry, so the lower layers decide.
         let (Some(below), Some(type_below)) = (&self.below, type_below) else { return Ok(Lookup::Nothing) };
         Ok(match type_below {
             FileType::Directory => Lookup::Dir(Dir { own: None, below: Some(open_dir(below, name)?) }),

@@ -40,15 +40,15 @@ pub fn layer(
     tree.finish()
 }
 
-/// Applies one member of the archive to the tree: either as a whiteout, or by creating it.
+/// Applies one member of a layer's archive to the tree. A whiteout hides entries, and any other member is created.
 fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(), PullError> {
     let parts = tree::parts(&member.path)?;
-    let dirs = &parts[..parts.len().saturating_sub(1)];
+    let parent = &parts[..parts.len().saturating_sub(1)];
     match whiteout::read(&parts)? {
         Whiteout::No => {}
         Whiteout::Ignored => return Ok(()),
-        Whiteout::Opaque => return tree.hide(dirs, members.budget()),
-        Whiteout::Name(name) => return tree.remove(dirs, name, members.budget()),
+        Whiteout::Opaque => return tree.hide(parent, members.budget()),
+        Whiteout::Name(name) => return tree.remove(parent, name, members.budget()),
     }
 
     // An empty path names the root directory.
@@ -63,6 +63,7 @@ fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(),
         Kind::Directory => {
             let entry = tree.entry(&parts, members.budget())?;
             tree.directory(&entry)?;
+            // Sizes are rounded up, so this counts one disk block.
             members.budget().stored(1);
             set_dir(&entry.dir, &entry.name, member)
         }

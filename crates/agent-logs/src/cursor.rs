@@ -101,7 +101,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// Opens all files from a position on, except those that were last written before `since`.
+    /// Opens a cursor at the position `from`. Files that were last written before `since` are skipped.
     ///
     /// # Errors
     /// The files cannot be listed or opened.
@@ -125,7 +125,8 @@ impl Cursor {
             Some(first) if first.number == from.file => {
                 first.seek(from.offset)?;
             }
-            // The file of the start position is gone or was skipped, so reading begins with the next one.
+            // The requested file is gone or was skipped, so reading begins with the next file. That is a gap, unless
+            // the caller asked for the start of the log.
             Some(first) => {
                 cursor.has_gap = from.file > 0;
                 cursor.at = Position { file: first.number, offset: 0 };
@@ -195,7 +196,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Reads more, and calls `each` for each complete record, with the position after it.
+    /// Reads the next chunk of the log. Calls `each` with every complete record and the position after that record.
     pub fn step(&mut self, each: &mut dyn FnMut(Position, Record<'_>)) -> io::Result<Step> {
         let Some(file) = self.files.get_mut(self.current) else { return self.reopen() };
 
@@ -211,6 +212,7 @@ impl Cursor {
         };
         self.raw.truncate(buffered + count);
 
+        // Each record ends with a newline, so only the bytes up to the last newline are complete.
         let complete_bytes = self.raw.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         if count == 0 && complete_bytes == 0 {
             return self.handle_end_of_file();
@@ -223,7 +225,8 @@ impl Cursor {
             }
             consumed += raw.len();
             self.at.offset += raw.len() as u64;
-            if let Some(record) = Record::parse(&raw[..raw.len() - 1]) {
+            let without_newline = &raw[..raw.len() - 1];
+            if let Some(record) = Record::parse(without_newline) {
                 each(self.at, record);
             }
         }

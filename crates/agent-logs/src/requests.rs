@@ -182,7 +182,8 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// Opens the log and finds the last lines. `None` if there is no log.
+    /// Opens the requested log, positioned at the last lines that the request asks for. Returns `None` if there is no
+    /// such log.
     fn open(store: Arc<Store>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
         let requested_env = request.select.map(|select| select.env);
         let Some(log) = store.find(request.instance, requested_env) else { return Ok(None) };
@@ -194,8 +195,8 @@ impl LogReader {
         let source = LogSource { store, id: request.instance, env };
         let mut cursor = Cursor::open(source, log.of(writer), Position::default(), since)?;
 
-        // A request for previous runs ends where the current run begins: at a position in the output, and at a time in
-        // the access log.
+        // A request for previous runs must stop where the current run begins. In the instance's output, which the
+        // monitor writes, that is a position. In the edge's access log it is a time in nanoseconds.
         let mut end = cursor.end();
         let mut before = u64::MAX;
         let wants_previous_runs = request.select.is_some_and(|select| select.previous);

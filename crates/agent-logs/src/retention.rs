@@ -26,24 +26,28 @@ pub(crate) struct ArchivedLog {
     pub ended: Timestamp,
 }
 
-/// The logs to delete: those that are too old or too many, and while the rest is too large, the oldest of the environment with the
-/// largest logs. So an instance that writes a lot does not evict the logs of other environments.
+/// Returns the paths of the archived logs that should be deleted.
+///
+/// The limits on the total size are divided by `share`.
 pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
+    // Each process keeps only its newest logs, and only for the retention time.
     logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
-    let oldest = now.minus(LOG_RETENTION);
+    let cutoff = now.minus(LOG_RETENTION);
     let mut envs = BTreeMap::<String, Vec<ArchivedLog>>::new();
     let mut surplus = Vec::new();
-    let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
+    let mut counts_by_process = BTreeMap::<(String, Option<Name>), usize>::new();
     for log in logs {
-        let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
+        let count = counts_by_process.entry((log.env.clone(), log.process.clone())).or_default();
         *count += 1;
-        if log.ended < oldest || *count > PROCESS_LOGS_KEPT {
+        if log.ended < cutoff || *count > PROCESS_LOGS_KEPT {
             surplus.push(log.path)
         } else {
             envs.entry(log.env.clone()).or_default().push(log)
         }
     }
 
+    // While the remaining logs are too large, the environment that uses the most space loses its oldest log. This
+    // way a noisy instance does not evict the logs of other environments.
     let host_limit = HOST_LOG_ARCHIVE_BYTES.bytes() / share;
     let env_limit = ENV_LOG_ARCHIVE_BYTES.bytes() / share;
     loop {

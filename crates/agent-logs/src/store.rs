@@ -311,39 +311,43 @@ impl Store {
         names(&self.paths.instances).into_iter().filter_map(|name| name.parse().ok()).collect()
     }
 
-    /// Keeps the log of an instance that is about to be deleted.
+    /// Moves the log of an instance into the archive and compresses it, so that the instance can be deleted.
     pub fn archive(&self, id: InstanceId, now: Timestamp) -> io::Result<()> {
-        let own = self.paths.instance(id);
+        let instance = self.paths.instance(id);
         let _compression = self.compression.lock();
         let mut current = self.current.lock();
         current.remove(&id);
-        if own.log.exists() {
-            name_files(&own)?;
-            Self::adopt(&own)?;
+
+        // Make sure that the log directory has the newest files and an `origin.json`.
+        if instance.log.exists() {
+            name_files(&instance)?;
+            Self::adopt(&instance)?;
         }
 
-        let Some(mut origin) = origin(&own.logs) else { return Ok(()) };
-        if origin.run.take().is_some() {
+        // A run that is still recorded as open ends now.
+        let Some(mut origin) = origin(&instance.logs) else { return Ok(()) };
+        if origin.run.is_some() {
+            origin.run = None;
             origin.ended = Some((now, LogEnding::Stopped));
         }
-        write_origin(&own.logs, &origin)?;
+        write_origin(&instance.logs, &origin)?;
 
         let archived = self.archived(origin.env_id, id);
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(self.paths.logs.join(origin.env_id.to_string()))?;
-        // An archive may be left from an earlier life of this instance.
+        // An instance with this id may have been archived before.
         if archived.exists() {
             fs::remove_dir_all(&archived)?;
         }
 
-        // The current file has a second name in `logs`. If it stayed here, it would look new after a crash, and would
-        // replace the archive.
-        if own.log.exists() {
-            fs::remove_file(&own.log)?;
+        // Remove the current log file, whose content stays in `logs` under a second name. If the file were still here
+        // after a crash, it would be taken for a new log and would replace the archive.
+        if instance.log.exists() {
+            fs::remove_file(&instance.log)?;
         }
-        fs::rename(&own.logs, &archived)?;
+        fs::rename(&instance.logs, &archived)?;
         compress(&archived, None, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
         compress(&archived.join(ACCESS), None, INSTANCE_LOG_RETAINED_BYTES.bytes())
     }
@@ -370,7 +374,7 @@ impl Store {
         dir.exists().then_some(Log { dir, instance: None, writer: Writer::Monitor })
     }
 
-    /// The origins of all logs, or of those of one environment, and whether the instance is deleted.
+    /// Lists the logs of existing and deleted instances. With `env`, lists only the logs of that environment.
     pub fn list(&self, env: Option<EnvId>) -> Vec<KnownLog> {
         let mut logs = Vec::new();
         for instance in self.present() {
@@ -379,6 +383,7 @@ impl Store {
             }
         }
 
+        // The logs of deleted instances are archived in one directory per environment.
         let env_dirs = match env {
             Some(env) => vec![env.to_string()],
             None => names(&self.paths.logs),
@@ -481,7 +486,7 @@ fn is_file(part: &Part, file: &Metadata) -> bool {
     fs::metadata(&part.path).is_ok_and(|found| found.ino() == file.ino())
 }
 
-/// The log files in a directory, the oldest first.
+/// Lists the log files in a directory, the oldest first.
 pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
     let entries = match fs::read_dir(dir) {
         // Most instances have no access log.
@@ -569,39 +574,39 @@ fn reopen(own: &InstancePaths) -> bool {
     pipe.and_then(|mut pipe| pipe.write_all(REOPEN)).is_ok()
 }
 
-/// Compresses the files that the monitor does not write any more, the newest first, until they contain `limit` bytes of
-/// text, and deletes the older ones.
-fn compress(dir: &Path, own: Option<&InstancePaths>, limit: u64) -> io::Result<()> {
-    let mut all = parts(dir)?;
-    if own.is_some() {
-        // The monitor may be about to use the last one.
-        all.pop();
-    }
+/// Compresses the log files in `dir`, the newest first, until they hold `limit` bytes of text. Deletes older files.
+///
+/// `live_instance` is given if an instance still writes to this log. The files that it uses are left alone.
+fn compress(dir: &Path, live_instance: Option<&InstancePaths>, limit: u64) -> io::Result<()> {
+    let mut candidates = parts(dir)?;
+    let mut open_inodes = BTreeSet::new();
+    if let Some(instance) = live_instance {
+        // The instance's monitor may be about to switch to the newest file.
+        candidates.pop();
 
-    // The open files are looked up after the listing, and the next file before the current one. So a file that the
-    // monitor uses is either found here or missing in the listing.
-    let mut open = BTreeSet::new();
-    if let Some(own) = own {
-        for path in [&own.log_next, &own.log] {
+        // The monitor may switch files at any time. To miss no open file, look them up after listing the directory,
+        // and check the next file before the current one.
+        for path in [&instance.log_next, &instance.log] {
             if let Ok(metadata) = fs::metadata(path) {
-                open.insert(metadata.ino());
+                open_inodes.insert(metadata.ino());
             }
         }
     }
 
-    let mut text = 0;
-    for part in all.into_iter().rev() {
-        let found = fs::metadata(&part.path)?;
-        if open.contains(&found.ino()) {
+    let mut kept_bytes = 0;
+    for part in candidates.into_iter().rev() {
+        let metadata = fs::metadata(&part.path)?;
+        if open_inodes.contains(&metadata.ino()) {
             continue;
         }
-        if text >= limit || found.len() == 0 {
+        if kept_bytes >= limit || metadata.len() == 0 {
             fs::remove_file(&part.path)?;
             continue;
         }
-        text += match part.compressed {
-            Some(text) => text,
-            None => compress_file(dir, &part, &found)?,
+
+        kept_bytes += match part.compressed {
+            Some(text_bytes) => text_bytes,
+            None => compress_file(dir, &part, &metadata)?,
         };
     }
     Ok(())

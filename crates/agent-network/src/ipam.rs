@@ -355,8 +355,9 @@ fn stored_endpoint(paths: &AgentPaths, id: InstanceId) -> Option<Endpoint> {
 }
 
 impl AddressPool {
-    /// Chooses the address range, and assigns its first address to the host. Gives each of the existing `instances` an
-    /// address, if possible the one that it had.
+    /// Chooses the IPv4 range for instances, and assigns its first address to the host.
+    ///
+    /// Each of the existing `instances` keeps its previous address if possible, and otherwise gets a new one.
     pub async fn open(
         tools: &Tools,
         paths: &AgentPaths,
@@ -398,6 +399,7 @@ impl AddressPool {
             }
         };
 
+        // If the range has changed, the previous addresses are no longer valid.
         if stored != Some(range) {
             assigned.clear();
             if let Some(previous) = stored {
@@ -473,7 +475,9 @@ impl AddressPool {
         let taken: BTreeSet<u32> =
             assigned.values().map(|(_, endpoint)| endpoint.address.to_bits()).collect();
         let next = taken.last().map_or(first, |highest| highest + 1);
-        let mut candidates = (next..=last).chain(first..next.min(last + 1));
+        let above_highest = next..=last;
+        let from_start = first..next.min(last + 1);
+        let mut candidates = above_highest.chain(from_start);
         let free = candidates.find(|bits| !taken.contains(bits)).ok_or(Exhausted(self.range))?;
         let address = Ipv4Addr::from_bits(free);
 

@@ -63,7 +63,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Assigns an address range. `instances` are those that have a directory.
+    /// Sets up the network of this host's instances. `instances` lists the instances that already exist on disk.
     ///
     /// # Errors
     /// There is no range for instances.
@@ -77,6 +77,7 @@ impl Network {
         let addresses = AddressPool::open(tools, paths, config.instance_range, instances).await?;
         let firewall = Firewall::new(tools.clone(), paths, config, &addresses);
 
+        // Load the stored ports on which each instance listens on IPv4 only.
         let mut ipv4_only = BTreeMap::new();
         for (id, _) in instances {
             if let Ok(bytes) = std::fs::read(paths.instance(*id).ipv4_only)
@@ -97,7 +98,8 @@ impl Network {
             servers: Mutex::default(),
             routes: Mutex::default(),
         };
-        // The previous agent may have led connections to any of them.
+
+        // The previous agent may have sent connections to any instance, so all addresses count as used.
         let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
         *network.used.get_mut() = used;
         Ok(network)
@@ -217,6 +219,7 @@ impl Network {
         Table::of(plan, local.into_iter()).avoiding(&policy.silent)
     }
 
+    /// Computes the input of the firewall rules from the current plan and the local instances.
     fn access(&self) -> Access {
         let servers = self.servers.lock().iter().filter_map(|url| firewall::socket_of(url)).collect();
         let mut policy = self.policy.lock();
@@ -228,15 +231,21 @@ impl Network {
 
         let mut services = Services::of(&self.table_of(&policy), plan, &local);
         for (id, planned) in &plan.instances {
-            let Some([others, edges]) = self.translations(*id, planned.spec.address) else { continue };
+            let Some([for_clients, for_edges]) = self.translations(*id, planned.spec.address) else {
+                continue;
+            };
+
+            // IPv6 connections to a port that listens on IPv4 only are translated by NAT64.
             let ipv4_only = policy.ipv4_only.get(id);
             for port in ipv4_only.into_iter().flatten() {
-                services.translate(others.ipv6, *port, others.source());
+                services.translate(for_clients.ipv6, *port, for_clients.source());
             }
+
+            // On HTTP ports, connections from edges get a fixed source address.
             for port in http_ports(&planned.spec) {
                 let is_translated = ipv4_only.is_some_and(|ports| ports.contains(&port));
-                let source = if is_translated { edges.source() } else { EDGE_IPV6 };
-                services.set_edge_source(edges.ipv6, port, source);
+                let source = if is_translated { for_edges.source() } else { EDGE_IPV6 };
+                services.set_edge_source(for_edges.ipv6, port, source);
             }
         }
 

@@ -105,7 +105,7 @@ fn setting(name: &str) -> Option<String> {
     fs::read_to_string(format!("/etc/demo/{name}")).ok().map(|text| text.trim().to_owned())
 }
 
-/// Serves both ports until SIGTERM, then until the last connection is gone or `LINGER` is over.
+/// Serves the plain port and the TLS port until SIGTERM. Then waits up to `LINGER` for open connections to close.
 async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let plain = TcpListener::bind(SocketAddr::from((Ipv6Addr::UNSPECIFIED, PLAIN_PORT))).await?;
@@ -121,9 +121,13 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
     loop {
         tokio::select! {
             _ = terminate.recv() => break,
-            accepted = plain.accept() => take(&mut connections, &app, None, accepted),
+            accepted = plain.accept() => {
+                let no_tls = None;
+                take(&mut connections, &app, no_tls, accepted);
+            }
             accepted = accept_secure(secure.as_ref()) => {
-                take(&mut connections, &app, secure.as_ref().map(|(_, acceptor)| acceptor.clone()), accepted);
+                let tls = secure.as_ref().map(|(_, acceptor)| acceptor.clone());
+                take(&mut connections, &app, tls, accepted);
             }
             Some(_) = connections.join_next() => {}
         }

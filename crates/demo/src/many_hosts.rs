@@ -205,6 +205,7 @@ impl Scenario {
         self.record_failure("an edge is cut from the other hosts", start)
     }
 
+    /// Kills all three hosts, and checks that their instances return, even on the hosts that boot before the server.
     fn cut_power(&mut self) -> Outcome {
         heading("power cut of all three; h2 and h1 boot first, h0 with the server last");
         let all_instances = self.site.ready_on(&[0, 1, 2])?;
@@ -215,9 +216,10 @@ impl Scenario {
         self.site.hosts.start(2)?;
         self.site.hosts.start(1)?;
         for (name, target) in self.site.routes(1)? {
-            self.site
-                .hosts
-                .wait(name, || (self.site.hosts.get(&target, "/").ok()?.status == 200).then_some(()))?;
+            self.site.hosts.wait(name, || {
+                let response = self.site.hosts.get(&target, "/").ok()?;
+                (response.status == 200).then_some(())
+            })?;
         }
         self.summary.cold_start_ms = ms(start);
         self.site.wait_answers_from(1, &instances_without_server)?;

@@ -37,7 +37,7 @@ const DENIED: i32 = 5;
 /// The exit code of `holdfast` when no server could take a request, so that nothing was executed.
 const NOT_EXECUTED: i32 = 6;
 
-/// Runs all steps. However they end, it stops every process and removes every file.
+/// Runs the demo that needs no containers. Stops its processes and removes its files even if a step fails.
 pub fn run() -> ExitCode {
     panic::set_hook(Box::new(|failure| {
         if !is_interrupted() {

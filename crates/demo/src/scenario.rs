@@ -393,21 +393,26 @@ impl Scenario {
         running.into_iter().find(fits).ok_or_else(|| Failure("no instance to kill".into()))
     }
 
-    /// Checks that a killed instance restarts and gets requests again. Allows one failed request for each
-    /// connection that the edge counted as interrupted; with microVMs, one for each client.
+    /// Checks that a killed instance restarts and gets requests again.
+    ///
+    /// With containers, one request may fail for each connection that was cut by the kill. With microVMs, one request
+    /// may fail for each client.
     fn check_recovery(&mut self, victim: &Running, before: &Metrics, name: &str) -> Outcome {
         let id = victim.instance.as_str();
         wait_for("the instance to run again", TIMEOUT, || {
-            let now = self.platform.running();
-            now.iter().find(|running| running.instance == id && running.main() != victim.main()).map(drop)
+            let instances = self.platform.running();
+            let has_new_process =
+                instances.iter().any(|running| running.instance == id && running.main() != victim.main());
+            has_new_process.then_some(())
         })?;
         wait_for("the edge to send to it again", TIMEOUT, || {
-            (self.platform.metrics().ok()?.of_instance(OPEN, id) > 0).then_some(())
+            let open_connections = self.platform.metrics().ok()?.of_instance(OPEN, id);
+            (open_connections > 0).then_some(())
         })?;
 
         self.load()?.settle()?;
-        let now = self.platform.metrics()?;
-        let cut = now.of_instance(CLOSED_FIRST, id).saturating_sub(before.of_instance(CLOSED_FIRST, id));
+        let after = self.platform.metrics()?;
+        let cut = after.of_instance(CLOSED_FIRST, id).saturating_sub(before.of_instance(CLOSED_FIRST, id));
         let routes = if self.is_full() { 3 } else { 2 };
         let (allowed, why) = match self.runtime {
             Runtime::Container => (
@@ -443,7 +448,7 @@ impl Scenario {
         self.record(&name, 0, "serving traffic does not need the server")
     }
 
-    /// Kills every process, and checks that the app returns from what is on disk, without a server.
+    /// Kills every process, and checks that the agent and the edge bring the app back without a server.
     fn cut_power(&mut self) -> Outcome {
         heading(
             "power cut: SIGKILL of server, agent, edge and every instance; only agent and edge start again",
@@ -483,7 +488,8 @@ impl Scenario {
         let values = if self.is_full() { "their secret and the last configuration" } else { "their secret" };
         println!("   both instances have {values}, and no server is there to ask");
         pause("2 s of load without the server", Duration::from_secs(2))?;
-        self.record("after the power cut, still no server", 0, "what is on disk is enough")
+        let allowed_failures = 0;
+        self.record("after the power cut, still no server", allowed_failures, "what is on disk is enough")
     }
 
     fn rebuild_views(&mut self) -> Outcome {

@@ -84,12 +84,14 @@ impl Stack<'_> {
         Ok(own.map(|row| row["id"].to_string()).collect())
     }
 
+    /// Deploys three releases while customers order. The migration of the third release fails.
+    ///
     /// Returns the number of orders.
     fn deploy_under_load(&mut self) -> Outcome<u64> {
         heading("one apply: four processes from three images, generated passwords, and the first migration");
         self.deploy("1", "prod")?;
         self.show(&["ps"])?;
-        let stores = self.instances(&["db", "redis"])?;
+        let databases = self.instances(&["db", "redis"])?;
         let target = self.target(HOSTS[0])?;
         let targets = [("https", target)];
         let load =
@@ -99,14 +101,18 @@ impl Stack<'_> {
         self.deploy("2", "prod")?;
         load.settle()?;
         let migrated = load.take();
+        let allowed_failures = 0;
         self.summary.add(
             "a migration under load",
             &migrated,
-            0,
+            allowed_failures,
             "it runs once, before any instance is replaced".into(),
         );
         expect(migrated.versions.len() == 2, "both releases should have answered")?;
-        expect(stores.len() == 2 && stores == self.instances(&["db", "redis"])?, "a database was replaced")?;
+        expect(
+            databases.len() == 2 && databases == self.instances(&["db", "redis"])?,
+            "a database was replaced",
+        )?;
 
         heading("the migration of release 3 fails");
         let before = self.instances(&["web", "worker"])?;
@@ -117,7 +123,7 @@ impl Stack<'_> {
         )?;
         expect(before == self.instances(&["web", "worker"])?, "an instance was replaced")?;
         let failed = load.stop();
-        self.summary.add("a failed migration", &failed, 0, "release 2 keeps serving".into());
+        self.summary.add("a failed migration", &failed, allowed_failures, "release 2 keeps serving".into());
         Ok(migrated.requests + failed.requests)
     }
 
@@ -156,7 +162,7 @@ fn expect(holds: bool, otherwise: &str) -> Outcome {
     if holds { Ok(()) } else { Err(Failure(otherwise.to_owned())) }
 }
 
-/// Builds what the example's Dockerfile does, from the packages of this machine, and two later releases.
+/// Builds three releases of the example app, and a Redis image. Uses this machine's packages instead of a Dockerfile.
 fn build_images(dir: &Path) -> Outcome {
     let layout = dir.join("image");
 
@@ -174,15 +180,15 @@ fn build_images(dir: &Path) -> Outcome {
     fs::write(dir.join("2.py"), MIGRATION).map_err(image_failure)?;
     fs::write(dir.join("3.py"), BROKEN).map_err(image_failure)?;
 
-    // Each release is the image before it with one more layer.
+    // Release N is the image with the tag N - 1 plus one layer.
     let layers = [
         (EXAMPLE, "/app"),
         ("2.py", "/app/shop/migrations/0002_note.py"),
         ("3.py", "/app/shop/migrations/0003_broken.py"),
     ];
-    for (below, (source, path)) in layers.into_iter().enumerate() {
-        let image = format!("image:{below}");
-        let tag = (below + 1).to_string();
+    for (base_tag, (source, path)) in layers.into_iter().enumerate() {
+        let image = format!("image:{base_tag}");
+        let tag = (base_tag + 1).to_string();
         let mut umoci = Command::new("umoci");
         umoci.current_dir(dir).args(["insert", "--image", &image, "--tag", &tag, source, path]);
         expect(umoci.status().map_err(image_failure)?.success(), "umoci cannot add a layer")?;

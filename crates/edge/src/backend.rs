@@ -105,18 +105,22 @@ impl Backends {
         self.requests.entry((route, limit)).or_insert_with(|| route_pool(limit)).clone()
     }
 
-    /// Forgets what the new table, whose instances are `used`, does not need. The counters of an instance are kept until
-    /// [`METRICS_RETIRED_INSTANCES_MAX`] others have left after it, and while a connection to it is open.
+    /// Drops the state of the routes and instances that a new plan no longer has. `used` lists the plan's instances.
+    ///
+    /// The counters of a removed instance are kept for the metrics until [`METRICS_RETIRED_INSTANCES_MAX`] other
+    /// instances were removed after it, and for as long as it has an open connection.
     pub fn forget_unused(&mut self, plan: &EdgePlan, used: &BTreeSet<InstanceId>) {
         self.routes.retain(|route, _| plan.routes.contains_key(route));
         self.requests.retain(|(id, limit), _| {
             plan.routes.get(id).is_some_and(|route| route.http.max_connections == *limit)
         });
+
+        // Drop the entries that only these maps still refer to.
         self.targets.retain(|_, target| Arc::strong_count(target) > 1);
         self.wakers.retain(|_, waker| Arc::strong_count(waker) > 1);
         self.hosts.retain(|_, host| host.strong_count() > 0);
 
-        // Instances that have just left the plan go to the end of the list.
+        // `retired` lists the removed instances, the oldest first. An instance that is back in the plan leaves it.
         self.retired.retain(|instance| !used.contains(instance));
         let already_retired: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
         for (id, counters) in &self.instances {

@@ -188,30 +188,33 @@ impl Buffer {
         self.in_file.end - self.in_file.start + self.memory.len() as u64
     }
 
-    /// Takes the first bytes. With the last ones its room is free again.
+    /// Removes and returns the next bytes of the buffer: first those in its file, then those in memory.
     pub fn poll_take(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let Self { spill, in_file, memory, reading } = self;
         let bytes = match spill {
             Some(spill) if !in_file.is_empty() => {
-                let Range { start, end } = *in_file;
+                // Start reading the next piece on a blocking thread, unless an earlier poll has already done so.
                 let task = reading.get_or_insert_with(|| {
                     let spill = Arc::clone(spill);
-                    let length = (end - start).min(BUFFER_MEMORY_BYTES as u64);
+                    let start = in_file.start;
+                    let length = (in_file.end - start).min(BUFFER_MEMORY_BYTES as u64);
                     spawn_blocking(move || {
                         let mut bytes = vec![0; length as usize];
                         spill.file.read_exact_at(&mut bytes, start).map(|()| bytes)
                     })
                 });
-                let result = ready!(Pin::new(task).poll(context));
+                let joined = ready!(Pin::new(task).poll(context));
                 *reading = None;
 
-                let bytes = result.map_err(io::Error::other)??;
+                let read_result = joined.map_err(io::Error::other)?;
+                let bytes = read_result?;
                 in_file.start += bytes.len() as u64;
                 bytes
             }
             _ => std::mem::take(memory),
         };
 
+        // An empty buffer releases its file and the space that it had reserved.
         if self.size() == 0 {
             *self = Self::default();
         }

@@ -190,7 +190,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Finds the name in a handshake message that may be incomplete (RFC 8446, 4.1.2).
+/// Finds the server name in a ClientHello (RFC 8446, 4.1.2). The `message` may be incomplete.
 fn find_name(message: &[u8]) -> Result<HostName, Stop> {
     let mut handshake = Cursor(message);
     let _message_type = handshake.u8()?;
@@ -203,6 +203,8 @@ fn find_name(message: &[u8]) -> Result<HostName, Stop> {
     let _session_id = hello.short_vector()?;
     let _cipher_suites = hello.vector()?;
     let _compression_methods = hello.short_vector()?;
+
+    // The extensions come next, and the server name is one of them.
     if is_whole && hello.is_empty() {
         return Err(Stop::Refused(Error::NoName));
     }

@@ -126,7 +126,7 @@ async fn serve_peer(
     dispatch(shared, source, client, peer, usage, hello).await
 }
 
-/// Serves a connection by its server name or its port.
+/// Finds the route of a connection by its TLS server name or by its port, and serves the connection.
 async fn dispatch(
     shared: &Arc<EdgeState>,
     source: Source,
@@ -135,6 +135,7 @@ async fn dispatch(
     usage: &Arc<ConnectionUsage>,
     hello: Option<Hello>,
 ) -> Outcome {
+    // Connections for the console are relayed to a server, unless a CA is validating one of our challenges.
     if let Some(hello) = &hello
         && shared.console.has_name(&hello.name)
         && !is_validation(shared, hello)
@@ -145,7 +146,8 @@ async fn dispatch(
         return Box::pin(relaying).await;
     }
 
-    // Only `tls` and `tcp` routes are relayed. Without one, the edge ends TLS itself and serves HTTP.
+    // Look for a `tls` or `tcp` route, whose bytes are relayed as they are. Without such a route, the edge terminates
+    // TLS itself and serves HTTP.
     let table = shared.active.table();
     let relayed_route = match (&hello, source) {
         (Some(hello), _) if is_validation(shared, hello) => None,
@@ -155,12 +157,13 @@ async fn dispatch(
                 Some(route)
             }
             Some(Named::Http(paths)) if !hello.is_postgres => {
+                // The path is not known yet, so the connection counts for the route with the shortest prefix.
                 if let Some(route) = paths.shortest() {
                     usage.set_env(route.env);
                 }
                 None
             }
-            // A proxy may send its own name for the edges. Each of its requests names the real host.
+            // A trusted proxy may send a server name that has no route. Its requests name the real host.
             None if peer.is_proxy && !hello.is_postgres => None,
             _ => return Outcome::NoRoute,
         },
@@ -198,7 +201,9 @@ fn is_validation(shared: &EdgeState, hello: &Hello) -> bool {
         && hello.bytes.windows(ACME_PROTOCOL.len()).any(|bytes| bytes == ACME_PROTOCOL)
 }
 
-/// Sends the backend a PROXY header, if it takes one, and the ClientHello. Then relays until the connection ends.
+/// Relays a connection to a backend until it ends.
+///
+/// The backend first gets a PROXY header, if it expects one, and then the ClientHello that was already read.
 async fn pass_through(
     shared: &EdgeState,
     client: TcpStream,
@@ -212,7 +217,7 @@ async fn pass_through(
         version => match peer.addresses(&client) {
             Some((from, to)) if version == ProxyProtocol::V1 => proxy_header::header_v1(from, to),
             Some((from, to)) => proxy_header::header(from, to),
-            // A header needs both addresses. The socket has none any more.
+            // The socket has lost its addresses, which means that the client has disconnected.
             None => return Outcome::ClientLeft,
         },
     };
@@ -248,7 +253,8 @@ async fn pass_through(
             Outcome::BackendClosed
         }
         None => {
-            // A truncated response must not look complete, and unsent data must not arrive when the host returns.
+            // The backend's host has stopped answering. Reset both ends, so that the client does not take a truncated
+            // response for a complete one, and so that unsent data is not delivered when the host returns.
             reset(&client_end.stream);
             reset(&backend_end.stream);
             Outcome::HostSilent
@@ -263,11 +269,11 @@ enum Received {
     Tls(client_hello::Progress),
 }
 
-/// Reads until the server name is known.
+/// Reads a client's TLS ClientHello up to the server name. A PostgreSQL client may negotiate TLS before that.
 async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -> Result<Hello, Outcome> {
     let mut is_postgres = false;
-    // The kernel hands over a connection together with its first data, but tokio does not know of that data yet. So
-    // the first read does not wait, and goes to the socket directly.
+    // The first data usually arrives with the connection, but tokio has not seen it yet. So the first read bypasses
+    // tokio and does not wait.
     let mut is_first_read = true;
 
     loop {
@@ -277,8 +283,12 @@ async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -
 
         let received = CHUNK.with_borrow_mut(|chunk| {
             let room = &mut chunk[..reader.room()];
-            let result =
-                if is_first_read { (&*SockRef::from(&*client)).read(room) } else { client.try_read(room) };
+            let result = if is_first_read {
+                let socket = SockRef::from(&*client);
+                (&*socket).read(room)
+            } else {
+                client.try_read(room)
+            };
             let bytes = match result {
                 Ok(0) => return Err(Outcome::ClientLeft),
                 Ok(count) => &chunk[..count],
@@ -286,7 +296,9 @@ async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -
                 Err(_) => return Err(Outcome::ClientLeft),
             };
 
-            let is_start_of_connection = !is_postgres && reader.room() == limits::CLIENT_HELLO_BYTES;
+            // Only the very first bytes of a connection can be PostgreSQL's request for TLS.
+            let is_reader_empty = reader.room() == limits::CLIENT_HELLO_BYTES;
+            let is_start_of_connection = !is_postgres && is_reader_empty;
             if is_start_of_connection && postgres::begins(bytes) {
                 return Ok(Received::Postgres(bytes.to_vec()));
             }

@@ -73,11 +73,11 @@ pub struct Edge {
 pub struct Handle(Arc<EdgeState>);
 
 impl Edge {
-    /// Applies the stored plan and certificates, and binds the listener for TLS. Must be called within a tokio runtime. No connection is
-    /// accepted before [`Edge::run`].
+    /// Loads the stored plan and certificates, and binds the TLS listener. No connection is accepted before
+    /// [`Edge::run`]. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`StartError`]. If another program uses the port of a TCP route or of the metrics, that is logged and retried.
+    /// See [`StartError`]. A busy port for a TCP route or for the metrics is not an error: binding it is retried later.
     pub fn start(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -137,9 +137,10 @@ impl Edge {
         Handle(Arc::clone(&self.shared))
     }
 
-    /// Serves until `shutdown`, then accepts no more connections and waits until the open ones have ended, but not
-    /// longer than [`Config::drain_wait`]. Leases are renewed until the end, so that the control plane knows which
-    /// instances still have connections, unless the next edge of this node does that.
+    /// Serves connections until `shutdown`. Then stops accepting, and waits up to [`Config::drain_wait`] for the open
+    /// connections to end.
+    ///
+    /// The lease is still renewed during that wait, so that the control plane knows which instances have connections.
     pub async fn run(self, shutdown: CancellationToken) {
         let Self { shared, mut follower, tls, link, certificates, metrics_token } = self;
         let stop = CancellationToken::new();
@@ -154,6 +155,7 @@ impl Edge {
         }
         follower.open_ports();
 
+        // Start the background tasks. Every runtime needs its own `tick`.
         for runtime in &shared.config.workers {
             tasks.spawn_on(stop.clone().run_until_cancelled_owned(tick()), runtime);
         }
@@ -175,11 +177,12 @@ impl Edge {
 
         shutdown.cancelled().await;
         shared.stopping.raise();
-        // The acceptors also accept the clients that wait in the backlog.
+
+        // Wait for the acceptors, which take the clients in their backlog before they exit.
         shared.acceptors.close();
         shared.acceptors.wait().await;
 
-        // A successor renews the leases of this node, so this edge stops its background tasks before it drains.
+        // If another edge takes over on this node, that edge renews the lease, so our background tasks stop early.
         if shared.config.successor {
             stop.cancel();
         }

@@ -42,14 +42,14 @@ const ROUTES: &str = "/proc/thread-self/net/ipv6_route";
 // A host that dies just after it has answered is ejected within two seconds.
 const _: () = assert!((HOST_PROBES_MISSED as u64 + 1) * HOST_PROBE_INTERVAL.as_ms() < 2000);
 
-/// Finds out which hosts of the plans are remote, and probes those.
+/// Determines for each new host in the plan whether it is local or remote, and starts probing the remote hosts.
 pub async fn watch(shared: Arc<EdgeState>) {
     let mut probes = JoinSet::new();
     loop {
         let mut unknown = shared.active.hosts();
         unknown.retain(|host| host.locality.get().is_none());
         if !unknown.is_empty() {
-            // Without the list nothing is probed, and backends are still ejected one by one.
+            // If the kernel's routes cannot be read, no host is probed. Failing backends are still ejected one by one.
             let routes = tokio::fs::read_to_string(ROUTES).await.unwrap_or_default();
             for host in std::mem::take(&mut unknown) {
                 let Some(locality) = locality_of(host.prefix, &routes) else {
@@ -61,14 +61,17 @@ pub async fn watch(shared: Arc<EdgeState>) {
                 }
             }
         }
+
+        // Discard the tasks that have finished.
         while probes.try_join_next().is_some() {}
 
-        // The hosts are released before the wait, so that it keeps none of them alive.
-        let is_waiting = !unknown.is_empty();
+        // Wait for a new plan, or retry soon if hosts are still unknown. Drop the hosts first, so that the wait does
+        // not keep them alive.
+        let must_retry = !unknown.is_empty();
         drop(unknown);
         tokio::select! {
             () = shared.active.table_replaced.notified() => {}
-            () = sleep(HOST_ROUTE_LOOKUP_INTERVAL.into()), if is_waiting => {}
+            () = sleep(HOST_ROUTE_LOOKUP_INTERVAL.into()), if must_retry => {}
         }
     }
 }
@@ -113,7 +116,9 @@ async fn probe(shared: Arc<EdgeState>, host: Weak<Host>) {
                     tracing::info!(host = %host.address(), "host answers again; its backends are re-admitted");
                 }
             }
+            // A probe that we could not send says nothing about the host.
             Some(ProbeResult::NotSent) => missed = 0,
+            // This probe was already counted as missed when it was sent.
             Some(ProbeResult::NoAnswer) => {}
             // The next probe is due.
             None => {

@@ -147,8 +147,7 @@ fn has_backlog(listener: &Socket) -> bool {
     unsafe { libc::poll(&raw mut poll_fd, 1, 0) != 0 }
 }
 
-/// Starts the task of a connection, or closes it. Refusing must cost the edge less than connecting costs the client, so
-/// it comes before the runtime knows the socket.
+/// Spawns the task that serves an accepted connection, or closes the connection if the edge is over its limits.
 fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAddr) -> io::Result<()> {
     shared.meter.accepted(source);
     let env = match source {
@@ -156,12 +155,14 @@ fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAd
         Source::Tls | Source::Http => None,
     };
 
-    // Behind a load balancer, clients that speak have the same address as silent ones.
+    // Check the limits before the socket is registered with tokio, so that a refusal is cheap. Clients behind a load
+    // balancer share one address, so the check also considers whether this client has sent data.
     let Some(permit) = shared.slots.admit(from.ip().into(), env, || has_sent_data(&socket)) else {
         shared.meter.ended(Outcome::OverBound);
         return Ok(());
     };
 
+    // Entering a worker's runtime puts both the socket and the task on that worker.
     let _on_worker = shared.next_worker().map(tokio::runtime::Handle::enter);
     let stream = TcpStream::from_std(socket.into())?;
     let task_state = Arc::clone(shared);

@@ -72,7 +72,9 @@ impl<'a> Iterator for Candidates<'a> {
     }
 }
 
-/// Connects to a target, and ejects it if that fails. Gives up when its host falls silent. `sends_first`: see [`dial`].
+/// Connects to a target, and ejects the target if that fails. Gives up if the target's host stops answering.
+///
+/// `sends_first` says that the caller will send data before the backend does, which lets [`dial`] save a packet.
 pub async fn connect(
     shared: &EdgeState,
     deadline: Instant,
@@ -103,7 +105,7 @@ pub async fn connect(
         Err(_) => io::Error::from(io::ErrorKind::TimedOut),
     };
 
-    // An error of this machine says nothing about the backend.
+    // An error on this machine, such as a lack of file descriptors, says nothing about the backend.
     if is_local(&error) {
         tracing::error!(address = %target.address, %error, "cannot make connections");
         return None;

@@ -42,7 +42,7 @@ pub async fn serve(shared: Arc<EdgeState>, address: SocketAddr, token: TokenFile
     stop.run_until_cancelled(server).await;
 }
 
-/// The metrics of the edge that an audience may see.
+/// Renders the edge's metrics in the Prometheus text format. Only operators see details of routes and instances.
 pub fn render(shared: &EdgeState, audience: Audience) -> String {
     let mut page = Page::new("holdfast_edge", None);
     let meter = &shared.meter;
@@ -150,6 +150,7 @@ fn write_hosts(page: &mut Page, meter: &Meter, table: &Table) {
     page.by("host_silent", "gauge", help, "address", remote_hosts.into_iter().take(METRICS_INSTANCES_MAX));
 }
 
+/// Writes the HTTP metrics: the totals of the edge, and the details of up to `routes_max` routes.
 fn write_http(page: &mut Page, shared: &EdgeState, table: &Table, routes_max: usize) {
     page.gauge("certificates", "Hosts that have a certificate.", shared.certificates.count());
     page.counter(

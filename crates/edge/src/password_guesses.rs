@@ -70,6 +70,7 @@ impl Guesses {
 
         match guess {
             Guess::Right => {
+                // Remember the client. If the list is full, forget another one.
                 if self.known.len() >= KNOWN_CLIENTS_MAX && !self.known.contains(&client) {
                     self.known.pop_first();
                 }
@@ -80,7 +81,8 @@ impl Guesses {
                 // A repeated guess counts once: after the password has changed, a browser sends the old one for each
                 // image of a page.
                 let failures = self.failures.entry(client).or_default();
-                if failures.count == 0 || failures.last != hash {
+                let is_repeated = failures.count > 0 && failures.last == hash;
+                if !is_repeated {
                     failures.count += 1;
                     failures.last = hash;
                     self.total = self.total.saturating_add(1);

@@ -276,7 +276,9 @@ struct ForeignPorts {
     udp: BTreeSet<u16>,
 }
 
-/// Renews the lease: regularly, and when its content has changed.
+/// Renews this edge's lease at regular intervals, and early whenever the content of the lease changes.
+///
+/// Notifies `reopen` when the server's answers show that the stream of plans has fallen behind.
 pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reopen: Arc<Notify>) {
     let mut confirmed_lease: Option<Lease> = None;
     let mut lagging_leases = 0;
@@ -296,6 +298,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
             foreign_ports = ports;
         }
 
+        // An early renewal is needed only if the lease has really changed.
         let lease = current_lease(&shared, &foreign_ports);
         if !is_regular && confirmed_lease.as_ref() == Some(&lease) {
             continue;
@@ -306,11 +309,12 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
         } else {
             None
         };
-        // A new digest is no reason to renew early, so it is not part of the comparison above.
+
+        // The digest is added after the comparison above, because a new digest is no reason to renew early.
         let renewal = Lease { instance_sources_digest: sources_digest.clone(), ..lease.clone() };
         let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(renewal, traffic)).await {
             Ok(Ok(answer)) => {
-                // Only regular renewals read the ports of other programs, so an early one must not postpone them.
+                // An early renewal must not postpone the regular one, which also refreshes `foreign_ports`.
                 let next = Instant::now() + answer.pause();
                 next_regular_renewal = if is_regular { next } else { next_regular_renewal.min(next) };
 
@@ -320,6 +324,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
                 sources_digest = answer.instance_sources_digest;
                 shared.console.set(answer.console_host, &link.servers());
 
+                // Count the consecutive answers in which the server has a newer plan than we do.
                 let is_lagging = answer.generation > shared.active.generation();
                 lagging_leases = if is_lagging { lagging_leases + 1 } else { 0 };
                 None
@@ -329,9 +334,10 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
         };
         shared.meter.linked.store(u64::from(failure.is_none()), Relaxed);
 
-        // After a network outage the stream of plans waits for its timeouts, while the old plan may route to instances
-        // that were replaced. So one lagging lease is then enough to open the stream again.
-        let has_just_recovered = failure.is_none() && !backoff.is_new();
+        // Reopen the stream of plans if it keeps lagging. Right after an outage, do so at the first sign of lag: the
+        // stream is probably dead, and our old plan may route to instances that were replaced.
+        let has_failed_before = !backoff.is_new();
+        let has_just_recovered = failure.is_none() && has_failed_before;
         let lagging_limit = if has_just_recovered { 1 } else { LAGGING_LEASES };
         if lagging_leases >= lagging_limit {
             lagging_leases = 0;
@@ -345,7 +351,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
                 Duration::from(EDGE_RENEW_MIN_INTERVAL)
             }
             Some(error) => {
-                if backoff.is_new() {
+                if !has_failed_before {
                     tracing::warn!(error, "the lease cannot be renewed; traffic is not affected");
                 }
                 confirmed_lease = None;
@@ -366,9 +372,10 @@ async fn read_foreign_ports(shared: Arc<EdgeState>) -> Option<ForeignPorts> {
     task.await.ok()
 }
 
-/// The current state. The acknowledged generation is read before the open connections: so a connection that is just
-/// being opened either delays the acknowledgement or is counted.
+/// Builds a lease that describes the current state of this edge.
 fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
+    // Read the generation before the open connections. A connection that is just being opened then either delays the
+    // acknowledgement or is counted, and is never missed.
     let generation = shared.active.acknowledged();
 
     let (plain_address, plain_error) = match shared.http_listener.lock().clone() {

@@ -54,8 +54,9 @@ impl Side {
     }
 }
 
-/// Copies bytes in both directions until the connection ends. The backend gets `first_bytes` before the client's data.
-/// Tells `on_first_data` whose data came first, as soon as any has. Returns which side ended the connection first.
+/// Copies bytes in both directions until the connection ends, and returns the side that ended it first.
+///
+/// The backend gets `first_bytes` before the client's data. `on_first_data` is called with the side that sends first.
 pub async fn relay(
     client: &mut TcpStream,
     backend: &mut TcpStream,
@@ -72,14 +73,14 @@ pub async fn relay(
         half_closed: None,
         half_closed_wait,
     };
-    // Most connections end before TCP would check their peer. Keepalive takes four system calls, so it is set late.
+    // Enabling TCP keepalive takes four system calls, and most connections end before they need it. So it is delayed.
     let mut keepalive_timer = pin!(Some(sleep(KEEPALIVE_IDLE)));
     let mut on_first_data = Some(on_first_data);
 
     poll_fn(|context| {
         let polled = relay.poll(context, client, backend);
 
-        // The client has spoken only once more than the PROXY header and the ClientHello was carried.
+        // `first_bytes` do not count as data from the client: they are only the PROXY header and the ClientHello.
         if relay.up.carried > first_length && !usage.has_spoken() {
             usage.begin_request();
         }
@@ -251,7 +252,9 @@ impl Direction {
         Poll::Ready(())
     }
 
-    /// Reads once and sends immediately what the other side accepts. Called only if no data is pending.
+    /// Reads once from `from`, and sends as much as `to` accepts at once. The rest is kept as pending data.
+    ///
+    /// Must be called only while no data is pending.
     fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
@@ -259,13 +262,15 @@ impl Direction {
         to: &TcpStream,
     ) -> Poll<Result<(), Broken>> {
         SCRATCH.with_borrow_mut(|scratch| {
-            // Unlike `try_read`, this takes a short read as the end of the data, and does not ask the kernel again.
+            // After a short read, `poll_read` assumes that the socket is drained. That saves a system call compared
+            // with `try_read`.
             let mut buffer = ReadBuf::new(scratch);
             if ready!(Pin::new(&mut *from).poll_read(context, &mut buffer)).is_err() {
                 return Poll::Ready(self.broken());
             }
             let data = buffer.filled();
 
+            // An empty read means that the source has closed.
             if self.stage == Stage::Dropping {
                 if data.is_empty() {
                     self.stage = Stage::Done;
@@ -278,8 +283,9 @@ impl Direction {
                 return Poll::Ready(Ok(()));
             }
 
-            // If the source has already closed, `MSG_MORE` puts the end into the same packet as the data.
-            let flags = libc::MSG_NOSIGNAL | if has_closed(from) { libc::MSG_MORE } else { 0 };
+            // If the source has already closed, `MSG_MORE` holds the data back so that our FIN shares its packet.
+            let more = if has_closed(from) { libc::MSG_MORE } else { 0 };
+            let flags = libc::MSG_NOSIGNAL | more;
             match to.try_io(Interest::WRITABLE, || socket2::SockRef::from(to).send_with_flags(data, flags)) {
                 Ok(count) => {
                     self.carried += count as u64;

@@ -214,7 +214,7 @@ impl Table {
         }
     }
 
-    /// Builds the table of a plan.
+    /// Builds the routing table for a plan. Routes and backends that must not be served are listed in `left_out`.
     pub fn build(
         plan: &EdgePlan,
         reserved: &Reserved,
@@ -237,6 +237,7 @@ impl Table {
                 continue;
             }
 
+            // A route may lead only to instances of its own environment.
             let mut own_backends = Vec::new();
             for backend in &route.backends {
                 if backend.env == route.env {

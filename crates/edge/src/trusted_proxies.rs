@@ -40,7 +40,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Finds the client of a connection that was accepted `from` an address. Consumes the PROXY header of a trusted proxy.
+    /// Identifies the client of a connection. If `from` is a trusted proxy, reads the client from its PROXY header.
     ///
     /// # Errors
     /// The header is late or invalid, or missing at a port that needs one.
@@ -55,11 +55,13 @@ impl Peer {
         let trusted_sender = is_proxy.then_some(from.ip());
         let peer = Self { from, to: None, has_tls: source == Source::Tls, is_proxy, trusted_sender };
 
-        // On a TCP route the app may speak first, and the client's own bytes may look like a header.
+        // On a TCP route we cannot detect a header: the app may speak first, and the client's own bytes may look like
+        // one. So there a header is read only on ports that are configured to require it.
         let is_tcp = matches!(source, Source::Tcp(_));
         let is_required =
             matches!(source, Source::Tcp(port) if shared.config.proxy_protocol_ports.contains(&port));
-        if !peer.is_proxy || (is_tcp && !is_required) {
+        let may_have_header = peer.is_proxy && (is_required || !is_tcp);
+        if !may_have_header {
             return Ok(peer);
         }
 
@@ -68,14 +70,14 @@ impl Peer {
         };
         match header? {
             None if is_required => Err(Outcome::NotTls),
-            Some(Header { addresses: Some((named, to)), has_tls, .. }) => {
-                let named = canonical(named);
+            Some(Header { addresses: Some((client, to)), has_tls, .. }) => {
+                let client = canonical(client);
                 Ok(Self {
-                    from: if may_name(from.ip(), named.ip()) { named } else { from },
+                    from: if may_name(from.ip(), client.ip()) { client } else { from },
                     to: Some(to),
-                    // Most balancers that end TLS say so only by their port.
+                    // Most load balancers do not report that they terminated TLS, so port 443 counts as TLS too.
                     has_tls: peer.has_tls || has_tls || to.port() == 443,
-                    is_proxy: trusts(shared, named.ip()),
+                    is_proxy: trusts(shared, client.ip()),
                     trusted_sender,
                 })
             }

@@ -88,7 +88,7 @@ struct Sessions {
     tasks: JoinSet<Flow>,
 }
 
-/// Serves a port until `stop`.
+/// Binds a UDP port, and forwards its datagrams to the instances of its route until `stop`.
 pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationToken) {
     let address = SocketAddr::new(shared.config.listen_tcp_address, number);
     shared.meter.ports_waiting.fetch_add(1, Relaxed);
@@ -106,7 +106,7 @@ pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationTo
             biased;
             () = stop.cancelled() => break,
             Some(ended) = sessions.tasks.join_next() => {
-                // The flow may have a newer session.
+                // Forget the session, unless the same flow has started a new one in the meantime.
                 if let Ok(flow) = ended && sessions.open.get(&flow).is_some_and(|(_, task)| task.is_finished()) {
                     sessions.open.remove(&flow);
                 }
@@ -119,7 +119,7 @@ pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationTo
         }
     }
 
-    // The next edge waits for the port, which the tasks hold too.
+    // The sessions share the socket. Stop them, so that the next edge can bind the port.
     sessions.tasks.shutdown().await;
 }
 

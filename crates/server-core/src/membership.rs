@@ -132,7 +132,7 @@ pub fn declared(core: &Core, recovered_at: Option<u64>) -> BTreeMap<NodeId, Decl
         .collect()
 }
 
-/// The next change that brings consensus in step with the log.
+/// Returns the next change that moves the consensus membership in `status` towards the `declared` members.
 fn next_change(
     declared: &BTreeMap<NodeId, Declared>,
     status: &Status,
@@ -149,7 +149,7 @@ fn next_change(
         return Some(Change::Remove(*node));
     }
 
-    // This member goes last. The voter that is furthest ahead takes over fastest.
+    // If this leader itself is to be removed, it hands over to the voter that is furthest ahead.
     if status.members.contains_key(&status.own) && is_removed(declared, &status.own) {
         let successor = status
             .voters
@@ -159,12 +159,14 @@ fn next_change(
         return Some(Change::HandOver(*successor));
     }
 
+    // Update the addresses of members that have moved.
     for (node, member) in &input.moved {
         if status.members.get(node).is_some_and(|current| current != member) {
             return Some(Change::Move(*node, member.clone()));
         }
     }
 
+    // Add missing members as learners, and give learners their vote once they have caught up.
     let mut standbys = Vec::new();
     for (node, member) in declared {
         if member.removed.is_some() {
@@ -176,7 +178,7 @@ fn next_change(
             return Some(Change::Add(*node, learner));
         }
 
-        // Only stable voters count: a leader that stepped down during a membership change has left it half done.
+        // Check the stable voters, so that a change is repeated if an earlier leader left it half done.
         let lacks_vote = member.votes && !status.stable_voters.contains(node);
         if lacks_vote && has_caught_up(status, node) {
             match input.held.get(node) {

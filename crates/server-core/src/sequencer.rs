@@ -81,8 +81,9 @@ impl Sequencer {
         self.overlay.at
     }
 
-    /// Decides proposals in order until the batch is full. Proposals beyond `answers.len()` are left for the next
-    /// batch.
+    /// Decides proposals in order until the batch is full.
+    ///
+    /// The result has one answer for each proposal that was decided. The caller keeps the rest for the next batch.
     pub fn decide<'p>(
         &mut self,
         proposals: impl IntoIterator<Item = &'p Proposal>,
@@ -118,6 +119,7 @@ impl Sequencer {
             let (events, outcome) = match handle(&self.overlay, &proposal.command, &context) {
                 Handled::Decided { events, outcome } => (events, outcome),
                 Handled::Repeated(earlier) => {
+                    // The client has resent a request, and gets the answer of the first attempt.
                     answers.push(repeated(earlier.verdict, earlier.event));
                     continue;
                 }
@@ -130,8 +132,8 @@ impl Sequencer {
             let sealed_events = match self.write(events, &context) {
                 Ok(sealed_events) => sealed_events,
                 Err(rejection) => {
-                    // The command is undone by replaying the batch so far. That is rare enough that no command pays
-                    // for a copy of the state.
+                    // Undo the command's changes by replaying the batch up to here. This is rare, so it is cheaper
+                    // than copying the state before every command.
                     self.overlay = state_before.clone();
                     for envelope in &envelopes {
                         self.overlay.apply(envelope);
@@ -141,13 +143,15 @@ impl Sequencer {
                 }
             };
 
-            // The command may have corrected the log's time, and the next one continues from there.
-            let mut last_event = None;
-            if !sealed_events.is_empty() {
+            let has_events = !sealed_events.is_empty();
+            let last_event = has_events.then_some(self.overlay.head);
+
+            // An event may have corrected the log's time. The next command continues from the corrected time.
+            if has_events {
                 now = self.overlay.at;
-                last_event = Some(self.overlay.head);
             }
 
+            // Add the events to the batch. The answer to a client's request also lists the events that it caused.
             let mut caused = Vec::new();
             for SealedEvent { envelope, bytes } in sealed_events {
                 if proposal.request.is_some() {

@@ -51,7 +51,7 @@ pub fn rounds(seeds: Range<u64>, mistake: Option<Mistake>) -> (Tally, BTreeMap<u
     (sum, failures)
 }
 
-/// Runs one round.
+/// Runs one round on a single simulated disk: starts and crashes a log several times, and checks that it recovers.
 pub fn round(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Violation> {
     let random = SimRandom::new(seed);
     let disk = SimDisk::new(random.u64());
@@ -73,7 +73,8 @@ pub fn round(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Violation> {
     };
 
     machine.create()?;
-    for _ in 0..3 + machine.random.below(4) {
+    let starts = 3 + machine.random.below(4);
+    for _ in 0..starts {
         let Some((wal, state)) = machine.start()? else { continue };
         machine.live(wal, state)?;
     }
@@ -238,8 +239,9 @@ impl Machine {
         }
     }
 
-    /// Lets the sequencer decide a few batches, and appends them as one group. Returns how the process ends, if it
-    /// does.
+    /// Decides a few batches of random proposals, and appends them to the log as one group.
+    ///
+    /// Returns `Some` if a failed write ends the process.
     fn append(
         &mut self,
         wal: &mut Wal,

@@ -150,7 +150,7 @@ impl Machine {
         started
     }
 
-    /// Starts the instances of the plan that do not run and are able to. Returns those that it started.
+    /// Starts each instance of the plan that is not running and is able to start. Returns the started instances.
     fn start_missing(
         &mut self,
         now: Timestamp,
@@ -167,8 +167,9 @@ impl Machine {
                 changes.extend([(id, Change::Stopped), (id, Change::Collected)]);
                 continue;
             }
-            // A run is never started twice.
-            if self.runs.contains_key(&id) || !self.sleepers.has_room_for(plan, id) {
+            // A run of a task is never started twice.
+            let has_run_before = self.runs.contains_key(&id);
+            if has_run_before || !self.sleepers.has_room_for(plan, id) {
                 continue;
             }
 
@@ -211,7 +212,7 @@ impl Machine {
         self.processes.retain(|&id, process| {
             let is_wanted = plan.instances.get(&id).is_some_and(|wanted| wanted.desired == Desired::Running);
             match process.stage {
-                // A run stays in this stage until `end_runs` removes it.
+                // Only replicas are removed here. Runs of tasks are removed by `end_runs`.
                 Stage::Stopping { until } if now >= until && process.spec.run.is_none() => {
                     changes.extend([(id, Change::Stopped), (id, Change::Collected)]);
                     return false;
@@ -340,13 +341,14 @@ impl Machine {
 }
 
 impl Machine {
-    /// Ends the runs that are over, were cut off by a loss of power, or must not start any more.
+    /// Ends each run that has finished, was interrupted by a power cut, or is no longer allowed to start.
     pub(crate) fn end_runs(&mut self, now: Timestamp, random: &SimRandom) {
         let mut ends = Vec::new();
         for (id, _) in self.runs.iter().filter(|(_, outcome)| outcome.is_none()) {
             let planned = self.plan.as_ref().and_then(|plan| plan.instances.get(id));
             let is_wanted = planned.is_some_and(|planned| planned.desired == Desired::Running);
             let outcome = match self.processes.get(id).map(|process| process.stage) {
+                // The process has vanished in a power cut.
                 None => Outcome::Unknown,
                 Some(Stage::Running { until }) if now >= until => {
                     if random.percent(80) {

@@ -204,8 +204,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the rounds that the environment variables select. Returns whether any has failed, or what is wrong with a
-/// variable.
+/// Runs the rounds that the environment variables select, and returns whether any round has failed.
+///
+/// An error describes an invalid variable.
 fn run_from_environment() -> Result<bool, String> {
     let count = number("SEEDS", 2000)?;
     let first_seed = number("FROM", 0)?;

@@ -29,7 +29,7 @@ pub(crate) fn begin(random: &SimRandom) -> Command {
     })
 }
 
-/// Draws the next few proposals of a client. Adds the new requests to `sent`, from which it sometimes resends one.
+/// Draws the next few proposals of a client. New requests are added to `sent`, and some earlier ones are resent.
 pub(crate) fn proposals(
     state: &State,
     random: &SimRandom,
@@ -49,12 +49,13 @@ pub(crate) fn proposals(
             continue;
         }
 
-        let mut body = [0; 32];
-        body[..16].copy_from_slice(&random.u128().to_le_bytes());
+        let mut body_hash = [0; 32];
+        body_hash[..16].copy_from_slice(&random.u128().to_le_bytes());
         let request = RequestId::from_parts(now, random.u128());
         let actor = Actor::Token(TokenId::from_u128(1 + u128::from(random.below(3))));
         let command = command(state, random);
-        let proposal = Proposal { command, actor, judged: None, request: Some((request, body)), cause: None };
+        let proposal =
+            Proposal { command, actor, judged: None, request: Some((request, body_hash)), cause: None };
         sent.push(proposal.clone());
         proposals.push(proposal);
     }

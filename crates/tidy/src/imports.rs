@@ -10,17 +10,24 @@ use std::collections::{BTreeMap, BTreeSet};
 /// For each top-level module, the modules that it imports, with the paths by which it imports them.
 pub type Imports = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
-/// The imports in the crate whose sources are in `folder`, such as `crates/log/src/`.
+/// Finds the imports between the top-level modules of the crate in `folder`, such as `crates/log/src/`.
 pub fn imports(sources: &[Source], folder: &str) -> Imports {
+    // Collect the code of each module, leaving out tests.
     let mut files = BTreeMap::new();
     let mut test_modules = Vec::new();
     for source in sources {
         let Some(module) = source.path.strip_prefix(folder).and_then(module_path) else { continue };
-        let (code, declared) = without_tests(&source.text);
-        test_modules.extend(declared.into_iter().map(|name| [module.clone(), vec![name]].concat()));
+        let (code, test_module_names) = without_tests(&source.text);
+        for name in test_module_names {
+            let mut test_module = module.clone();
+            test_module.push(name);
+            test_modules.push(test_module);
+        }
         files.entry(module).or_insert_with(String::new).push_str(&code);
     }
     files.retain(|module, _| !test_modules.iter().any(|test| module.starts_with(test)));
+
+    // The crate's root is the module with the empty path.
     let root = files.remove(&Vec::new()).unwrap_or_default();
     let modules: BTreeSet<&String> = files.keys().map(|module| &module[0]).collect();
     let exported = exported_names(&root);
@@ -29,6 +36,7 @@ pub fn imports(sources: &[Source], folder: &str) -> Imports {
     for (module, code) in &files {
         let from = &module[0];
         for path in paths_from_root(code, module.len()) {
+            // A path starts with the name of a module, or with a name that the root re-exports from a module.
             let first = &path[0];
             let Some(to) = modules.get(first).copied().or_else(|| exported.get(first)) else { continue };
             if to != from && modules.contains(to) {
@@ -137,35 +145,47 @@ struct Leaf {
     alias: Option<String>,
 }
 
-/// The paths of the tree that `text` begins with, such as `a::{b, c as d}`, and the text after the tree.
+/// Parses the `use` tree at the start of `text`, such as `a::{b, c as d}`. Returns its paths and the remaining text.
 fn leaves(text: &str) -> (Vec<Leaf>, &str) {
     let text = text.trim_start();
+
+    // A group in braces is a list of trees.
     if let Some(mut rest) = text.strip_prefix('{') {
         let mut all = Vec::new();
         loop {
-            let (found, after) = leaves(rest);
-            all.extend(found);
+            let (item_leaves, after) = leaves(rest);
+            all.extend(item_leaves);
             match after.trim_start().strip_prefix(',') {
                 Some(next) => rest = next,
                 None => return (all, after.trim_start().strip_prefix('}').unwrap_or(after)),
             }
         }
     }
-    let (name, rest) = split_name(text);
+
+    let (name, after_name) = split_name(text);
     if name.is_empty() {
         return (Vec::new(), text.strip_prefix('*').unwrap_or(text));
     }
-    let (mut below, rest) = rest.strip_prefix("::").map_or((Vec::new(), rest), leaves);
-    if below.is_empty() {
-        let (alias, rest) = rest.strip_prefix(" as ").map_or(("", rest), split_name);
-        let alias = (!alias.is_empty()).then(|| alias.to_owned());
+    let (mut children, rest) = match after_name.strip_prefix("::") {
+        Some(subtree) => leaves(subtree),
+        None => (Vec::new(), after_name),
+    };
+
+    // A name without children is a leaf, which may have an alias.
+    if children.is_empty() {
+        let (alias, rest) = match rest.strip_prefix(" as ") {
+            Some(after_as) => split_name(after_as),
+            None => ("", rest),
+        };
+        let alias = if alias.is_empty() { None } else { Some(alias.to_owned()) };
         return (vec![Leaf { path: vec![name.to_owned()], alias }], rest);
     }
-    for leaf in &mut below {
+
+    for leaf in &mut children {
         leaf.path.retain(|segment| segment != "self");
         leaf.path.insert(0, name.to_owned());
     }
-    (below, rest)
+    (children, rest)
 }
 
 fn split_name(text: &str) -> (&str, &str) {

@@ -96,11 +96,13 @@ impl Collector {
         Self { store, offsets, finished: HashMap::new(), last: None }
     }
 
-    /// Reads the lines that follow the delivered offsets, from one log after the other, until the batch is full.
+    /// Collects the next batch of undelivered lines. Reads one log after the other until the batch is full.
     pub(super) fn batch(&mut self) -> Batch {
         let mut batch = Batch::default();
         let mut offsets = self.offsets.clone();
         let mut logs = self.store.ids();
+
+        // Forget the offsets of logs that no longer exist.
         offsets.instances.retain(|id, _| logs.iter().any(|log| log.id == *id));
         offsets.access.retain(|id, _| logs.iter().any(|log| log.id == *id));
 
@@ -112,7 +114,7 @@ impl Collector {
             offsets.has_begun = true;
         }
 
-        // The logs take turns: this batch starts after the log with which the previous one ended.
+        // The logs take turns: this batch starts with the log that follows the last log of the previous batch.
         logs.sort_by_key(|log| (log.id, log.writer));
         if let Some(last) = self.last {
             let start = logs.partition_point(|log| (log.id, log.writer) <= last);
@@ -153,7 +155,7 @@ impl Collector {
         batch
     }
 
-    /// Adds the lines of one log to a batch, starting at `from`, until the log has used its share or has no more.
+    /// Adds the lines of one log to a batch, starting at `from`. Stops at the end of the log or after [`SHARE`] bytes.
     fn read_share(
         &self,
         id: InstanceId,
@@ -178,18 +180,18 @@ impl Collector {
         let mut size = 0;
         let mut next = cursor.position();
         loop {
-            let step = cursor.step(&mut |after, record| {
+            let step = cursor.step(&mut |record_end, record| {
                 if let Some(line) = joiner.join(record) {
                     size += line.text.len() + LINE_OVERHEAD;
                     batch.push(id, &origin, line);
                 }
-                // The next batch must not start in the middle of a line.
+                // Advance only between lines, so that the next batch does not start in the middle of a line.
                 if joiner.is_empty() {
-                    next = after;
+                    next = record_end;
                 }
             })?;
 
-            // A deleted instance never completes its last lines.
+            // A deleted instance will never finish its incomplete lines, so send them as they are.
             if step == Step::Ended && is_instance_deleted {
                 for line in joiner.flush() {
                     batch.push(id, &origin, line);

@@ -107,6 +107,7 @@ pub async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Delivery>) {
             continue;
         }
 
+        // Retry until the receiver accepts the batch. `stalled` holds the time of the first failure, or 0.
         while let Err(error) = send(&sender, &to, &batch.entries, &delivery).await {
             if delivery.stalled.load(Relaxed) == 0 {
                 tracing::warn!(to = %to, %error, "logs cannot be delivered; retrying");

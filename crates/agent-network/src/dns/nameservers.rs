@@ -97,8 +97,9 @@ pub(super) async fn forward(
     let first = preferred.get(servers);
     let mut refusals = Vec::new();
 
-    // A single nameserver is queried several times, because packets can be lost.
-    for attempt in first..first + servers.len().max(RESOLVER_UPSTREAMS) {
+    // Start with the preferred server. If there are few servers, try them more than once, because packets get lost.
+    let attempts = servers.len().max(RESOLVER_UPSTREAMS);
+    for attempt in first..first + attempts {
         if refusals.len() >= servers.len() {
             break;
         }
@@ -114,7 +115,8 @@ pub(super) async fn forward(
         }
 
         // Some clients do not repeat a truncated query over TCP, so the resolver does it for them.
-        let is_truncated = protocol == Protocol::Udp && answer[2] & TRUNCATED != 0;
+        let flags = answer[2];
+        let is_truncated = protocol == Protocol::Udp && flags & TRUNCATED != 0;
         if is_truncated && let Ok(Ok(complete)) = timeout(limit, by_tcp(server, question)).await {
             answer = complete;
         }

@@ -154,7 +154,7 @@ impl Server {
             }),
         };
 
-        // Each forwarded query needs a socket, so the limit of open files may reduce their number.
+        // Each forwarded query needs a socket, so the limit on open files also limits the concurrent queries.
         let open_files = holdfast_rt::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
         let slots = open_files.saturating_sub(RESOLVER_OWN_FILES).clamp(1, RESOLVER_QUERIES_MAX);
 
@@ -237,7 +237,7 @@ impl Server {
     async fn answer(self: &Arc<Self>, from: IpAddr, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let question = match Question::parse(bytes) {
             Ok(question) => question,
-            Err(answer) => return answer,
+            Err(error_response) => return error_response,
         };
 
         let table;
@@ -261,13 +261,15 @@ impl Server {
             return Some(answer);
         }
 
-        // Other tenants choose the names of other apps, so such a name must not hide one that the host has.
+        // Answer with another app's address only if the host's nameservers do not know the name. Otherwise a tenant
+        // could take over a real name by giving it to an app.
         if let Some(lookup) = table.find_in_other_app(client, &question.name())
             && self.presence_on_host(client, &question, &conf).await == Some(Presence::Absent)
         {
             return Some(question.answer(lookup, self.rotation.fetch_add(1, Ordering::Relaxed)));
         }
 
+        // Forward the query to the host's nameservers, within the tenant's share of concurrent queries.
         let Some(_slot) = self.admit(&client.tenant()) else {
             return Some(question.refuse(RCODE::ServerFailure));
         };
@@ -289,8 +291,9 @@ impl Server {
         conf.servers.iter().copied().filter(|server| server.ip() != self.own).collect()
     }
 
-    /// Whether the host's nameservers have a name that another app has too; `None` if they were never asked and the
-    /// client has used up its share of queries. Only the first query for a name waits for them in full.
+    /// Finds out whether the host's nameservers know the name in `question`. Results are cached.
+    ///
+    /// Returns `None` if that cannot be determined, for example because the client has used up its share of queries.
     async fn presence_on_host(
         self: &Arc<Self>,
         client: &Entry,
@@ -304,6 +307,7 @@ impl Server {
             return previous;
         }
 
+        // Ask the nameservers in a separate task, which caches the result even if this query stops waiting for it.
         let queries = conf.presence_queries(question)?;
         let Some(slot) = self.admit(&client.tenant()) else { return previous };
         let servers = self.nameservers(conf);
@@ -316,6 +320,7 @@ impl Server {
             resolver.host_names.record(name, answer)
         });
 
+        // Without a cached result we must wait. With one, we wait only briefly and then fall back to it.
         if previous.is_none() {
             return check.await.ok();
         }

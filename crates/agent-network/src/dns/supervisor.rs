@@ -136,8 +136,9 @@ impl ResolverSupervisor {
         Ok(())
     }
 
-    /// Keeps a resolver process running, as soon as there is a table. Adopts the resolver of the previous agent, and
-    /// replaces it if it runs another version of the program.
+    /// Keeps a resolver process running, from the moment that its table of names exists.
+    ///
+    /// A resolver that the previous agent started is adopted. It is replaced if it runs another version of the program.
     pub async fn run(&self) {
         let Some(helper) = &self.helper else { return std::future::pending().await };
         while !helper.directory.join(TABLE).exists() {
@@ -148,18 +149,20 @@ impl ResolverSupervisor {
         let mut running = helper.find();
         let mut sockets = running.as_ref().and_then(|process| Sockets::of(process.pid()).ok());
         loop {
-            let outdated = match running.take() {
-                Some(process) if is_same_program(&process) => {
+            // Watch a resolver of our own version until it exits. A resolver of another version is replaced at once.
+            let mut outdated = None;
+            if let Some(process) = running.take() {
+                if is_same_program(&process) {
                     self.is_started.send_replace(true);
                     self.watch(&process).await;
                     self.restarts.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!("the DNS resolver exited; restarting it");
-                    None
+                } else {
+                    outdated = Some(process);
                 }
-                other => other,
-            };
+            }
 
-            // If the sockets of an outdated resolver could not be copied, it must end before they can be bound again.
+            // If we could not take over the outdated resolver's sockets, it must exit before we can bind new ones.
             if let Some(outdated) = &outdated
                 && sockets.is_none()
             {
@@ -176,12 +179,13 @@ impl ResolverSupervisor {
                     tracing::error!("{error}");
                     *self.status.lock() = Status { report: None, error: Some(error) };
                     running = None;
+                    // The flag is set after a failure too, so that nothing waits for the resolver forever.
                     self.is_started.send_replace(true);
                     tokio::time::sleep(backoff.next_wait()).await;
                 }
             }
 
-            // Otherwise the outdated resolver has answered queries until now.
+            // The outdated resolver is stopped last, so that it answers queries while its successor starts.
             if let Some(outdated) = outdated {
                 outdated.signal(StopSignal::TERM);
             }
@@ -207,10 +211,11 @@ impl ResolverSupervisor {
 
             let mut error = None;
             if let Some(report) = &report {
-                if previous_unanswered.is_some_and(|previous| report.silent > previous) {
+                let unanswered = report.silent;
+                if previous_unanswered.is_some_and(|previous| unanswered > previous) {
                     error = Some(no_nameserver_answers(report));
                 }
-                previous_unanswered = Some(report.silent);
+                previous_unanswered = Some(unanswered);
                 if let Some(holder) = &report.over_share {
                     tracing::warn!("too many DNS queries: {holder} has reached its share");
                 }

@@ -185,8 +185,9 @@ impl Table {
         self.instances.iter().find(|entry| entry.addresses.contains(&address))
     }
 
-    /// Looks up a name in lower case in the client's own environment: `NAME`, `NAME.internal`, and `NAME.APP.internal` with
-    /// the client's own app. No other environment has any effect on the result.
+    /// Looks up a lower-case name in the client's own environment. Other environments do not affect the result.
+    ///
+    /// The name may have the form `NAME`, `NAME.internal` or `NAME.APP.internal`, where `APP` is the client's app.
     pub fn find(&self, client: &Entry, name: &str) -> Lookup {
         let name = name.trim_end_matches('.');
         let own_app = client.app.as_str();
@@ -197,12 +198,14 @@ impl Table {
             return Lookup::Addresses(Vec::new());
         }
 
-        // Nothing exists below a name of the environment, such as `_grpclb._tcp.db` below `db`.
+        // A name such as `_grpclb._tcp.db` asks for special records of `db`. Our own names have no such records.
         let owner = owner_of(name);
-        if owner != name && owner != TOP && self.find(client, owner) != Lookup::Foreign {
+        let asks_for_special_records = owner != name && owner != TOP;
+        if asks_for_special_records && self.find(client, owner) != Lookup::Foreign {
             return Lookup::Nothing;
         }
 
+        // Try `NAME.APP.internal` first, and then `NAME.internal`.
         let Some((below_top, TOP)) = name.rsplit_once('.') else { return Lookup::Foreign };
         let below_own_app = match below_top.rsplit_once('.') {
             Some((rest, app)) if app == own_app => Some(rest),
@@ -217,8 +220,8 @@ impl Table {
             return Lookup::Addresses(addresses);
         }
 
-        // Offices and cloud providers use this domain too, as in `metadata.google.internal`. So only a name directly
-        // below the client's own app is known not to exist.
+        // Offices and cloud providers use `.internal` too, as in `metadata.google.internal`. So we report a name as
+        // missing only if it has the form `NAME.APP.internal`.
         match below_own_app {
             Some(rest) if !rest.contains('.') => Lookup::Nothing,
             _ => Lookup::Foreign,

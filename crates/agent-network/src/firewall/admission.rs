@@ -30,7 +30,10 @@ pub(super) fn rules(ours: &str, gateway: Ipv4Addr, direct: &[Ipv6Addr]) -> Strin
     [label, forwarded(ours, direct), with_host(ours, gateway)].join("\n")
 }
 
-/// The chains for connections through the host. `tracked` returns the packets that the caller has to judge.
+/// Returns the nftables chains that handle forwarded packets by their connection state.
+///
+/// The chain `tracked` decides on packets of known connections, and leaves all other packets to the calling chain.
+/// `ours` is the set of this agent's interface groups. `direct` lists the edges that connect outside the overlay.
 fn forwarded(ours: &str, direct: &[Ipv6Addr]) -> String {
     let mut to_edges = String::new();
     let mut from_edges = String::new();
@@ -39,8 +42,10 @@ fn forwarded(ours: &str, direct: &[Ipv6Addr]) -> String {
         from_edges += &format!("ip6 saddr {edge} meta l4proto {{ tcp, udp }} accept\n");
     }
 
-    // What an instance opens to the outside is masqueraded. So `picked_up` can let it pass: a connection that came from
-    // there does not continue under the host's address. For the same reason, answers from there need `ct status snat`.
+    // `picked_up` handles connections that the kernel first sees in mid-stream. It lets packets to the outside pass,
+    // because they are masqueraded and so cannot continue a connection that was opened from outside.
+    //
+    // Masquerading is also why `answer` accepts a reply from outside only with `ct status snat`.
     format!(
         "chain tracked {{
     ct state established ct label {LABEL} accept

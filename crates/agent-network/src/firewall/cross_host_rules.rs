@@ -42,7 +42,7 @@ pub struct RemoteAccess {
 }
 
 impl RemoteAccess {
-    /// The access that a plan gives to the `local` instances.
+    /// Computes which remote addresses the `local` instances may connect to, and which may connect to them.
     pub fn of(plan: &NodePlan, local: &BTreeMap<InstanceId, (EnvId, Endpoint)>) -> Self {
         let remote = &plan.remote;
         let groups: BTreeMap<EnvId, u32> =
@@ -68,6 +68,7 @@ impl RemoteAccess {
             }
         }
 
+        // In the overlay an instance has a second IPv4 address, which is translated to and from its local address.
         for (id, overlay_address) in &remote.ipv4 {
             if let Some((_, endpoint)) = local.get(id) {
                 access.translated.insert(endpoint.address, *overlay_address);
@@ -117,10 +118,11 @@ impl RemoteAccess {
         )
     }
 
+    /// Returns the declarations of the nftables sets and maps for other hosts, and adds their content to `elements`.
     fn sets(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
         let overlay_edges = self.edges.iter().filter(|edge| !direct.contains(edge));
-        let mut all: BTreeSet<IpAddr> = overlay_edges.map(|edge| IpAddr::V6(*edge)).collect();
-        all.extend(self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address));
+        let mut overlay_addresses: BTreeSet<IpAddr> = overlay_edges.map(|edge| IpAddr::V6(*edge)).collect();
+        overlay_addresses.extend(self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address));
 
         let mut text = elements.declare("edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
         for (name, ports) in [("routed", &self.routed), ("routed_udp", &self.routed_udp)] {
@@ -128,15 +130,17 @@ impl RemoteAccess {
             text += &elements.declare(name, "ipv6_addr . inet_service", ports);
         }
 
-        for (version, is_ipv4) in [(4, true), (6, false)] {
+        // A set holds addresses of one IP version, so these sets exist twice.
+        for version in [4, 6] {
+            let is_ipv4 = version == 4;
             let kind = format!("ipv{version}_addr");
             for (name, pairs) in [("reachable", &self.reachable), ("admitted", &self.admitted)] {
                 let pairs = pairs.iter().filter(|(_, address)| address.is_ipv4() == is_ipv4);
                 let pairs = pairs.map(|(group, address)| format!("{group} . {address}"));
                 text += &elements.declare(&format!("{name}{version}"), &format!("devgroup . {kind}"), pairs);
             }
-            let all = all.iter().filter(|address| address.is_ipv4() == is_ipv4).map(IpAddr::to_string);
-            text += &elements.declare(&format!("remote{version}"), &kind, all);
+            let remote = overlay_addresses.iter().filter(|address| address.is_ipv4() == is_ipv4);
+            text += &elements.declare(&format!("remote{version}"), &kind, remote.map(IpAddr::to_string));
         }
 
         let kind = "ipv4_addr : ipv4_addr";

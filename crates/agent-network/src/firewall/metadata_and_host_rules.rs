@@ -71,8 +71,8 @@ fn services_chain(services: &[SocketAddr], direction: &Direction) -> String {
     format!("chain services{suffix} {{\n{opened}}}\n")
 }
 
-/// The order matters: a hostile edge can report any address as its own, with any port. A translated destination is a
-/// port that another program, such as Docker, publishes on this host. `a9fe:a9fe` is 169.254.169.254 behind NAT64.
+/// Returns the nftables chains for traffic between instances and the outside. They keep instances away from the
+/// control plane, the cluster's hosts, Docker's containers and the cloud's metadata service.
 fn outside_chains(hosts: &[HostGroup], servers: &[SocketAddr], direction: &Direction) -> String {
     let Direction { suffix, interface, address, port, refuse } = direction;
 
@@ -94,12 +94,15 @@ fn outside_chains(hosts: &[HostGroup], servers: &[SocketAddr], direction: &Direc
             writeln!(control_plane, "{ip} {address} {} tcp {port} {} {refuse}", server.ip(), server.port());
     }
 
-    // Docker before 28 protects its containers only with a policy, which our rules in other firewalls come before. Its
-    // bridges are docker0, Swarm's docker_gwbridge, and br- with a hexadecimal id. A host's uplink may have a name of the
-    // last kind too, so there the internet stays open.
+    // Docker before version 28 protects its containers only with a default policy, which our accept rules bypass. So
+    // we refuse traffic to its bridges ourselves. A bridge named `br-<hex id>` may also be the host's uplink, so on
+    // such a bridge only private addresses are refused.
     let bridges: String =
         (0..16).map(|digit| format!("{interface} \"br-{digit:x}*\" jump to_docker{suffix}\n")).collect();
 
+    // The refusals come before `routes`, because a hostile edge can report any address and port as its own.
+    // `ct status dnat` matches ports that another program, such as Docker, publishes on this host.
+    // `::a9fe:a9fe` is the metadata address 169.254.169.254 behind NAT64.
     format!(
         "chain to_docker{suffix} {{
     ip {address} {{ 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16, 198.18.0.0/15, 240.0.0.0/4 }} {refuse}

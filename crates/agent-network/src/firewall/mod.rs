@@ -207,8 +207,8 @@ impl Firewall {
         let previous = self.last();
         let rules = self.rules(access());
 
-        // Listing the table is slow. It is skipped if no program has touched the rules and there are no refusals to
-        // read.
+        // Check whether the rules that we loaded last time are intact. Listing the table is slow, so it is skipped if
+        // no program has touched the rules and there are no refused connections to read from the listing.
         let mut intact = None;
         if let Ok(loaded) = &previous {
             let may_skip_listing = is_untouched && self.has_refused_nothing().await;
@@ -221,7 +221,7 @@ impl Firewall {
             None => self.load(&rules, instances).await,
         };
 
-        // Only changes are logged.
+        // Log the result only if it differs from the previous one.
         let table = &self.table;
         match (&previous, &result) {
             (Ok(_), Ok(_)) if intact.is_some() => {}
@@ -378,8 +378,9 @@ impl Firewall {
         Rules { parts, elements }
     }
 
-    /// Returns the chains that do not change with plans. Other parts of the rules fill the empty ones. `ours` is the
-    /// set of this agent's interface groups.
+    /// Returns the nftables chains that do not depend on the plan. `ours` is the set of this agent's interface groups.
+    ///
+    /// The first four chains are declared empty here, and other modules add their rules.
     fn chains(&self, ours: &str) -> String {
         let gateway = self.gateway;
         let EdgeRules { from_edges, unmasked } = self.rules_for_edges();

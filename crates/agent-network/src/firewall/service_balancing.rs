@@ -44,7 +44,7 @@ struct Caller<'a> {
 }
 
 impl Services {
-    /// Builds the map elements for the services of a table that the `local` instances may use.
+    /// Builds the nftables map elements that lead the `local` instances to the services that they may use.
     pub(crate) fn of(
         table: &Table,
         plan: &NodePlan,
@@ -67,7 +67,8 @@ impl Services {
                 services.add_caller(service, caller, instances);
             }
 
-            // A one-off run may have the name of a process without serving it, as in `holdfast run db -- psql -h db`.
+            // Record the local instances that serve this service. A one-off run carries the name of its process but
+            // does not serve, as in `holdfast run db -- psql -h db`.
             for entry in instances {
                 let is_server =
                     plan.instances.get(&entry.id).is_some_and(|planned| planned.spec.run.is_none());
@@ -131,8 +132,10 @@ impl Services {
         self.elements.add(format!("{SETS}{map}{}", if family.is_ipv4() { 4 } else { 6 }), element);
     }
 
-    /// The empty maps, and the chains. The table of `firewall.rs` jumps to `clamp`, `set_edge_source` and `set_source`.
-    /// `ours`: the interface groups of this agent.
+    /// Returns the nftables maps and chains that balance connections to services. The maps are declared empty.
+    ///
+    /// `ours` is the set of this agent's interface groups. The main chains of the firewall jump to `clamp`,
+    /// `set_edge_source` and `set_source`.
     pub(crate) fn rules(&self, ours: &str) -> String {
         let mut text = String::new();
         for (version, ip) in [(4, "ip"), (6, "ip6")] {
@@ -145,7 +148,8 @@ impl Services {
             );
         }
 
-        // Each number of ready instances needs a chain of its own. Chains for small numbers are made in advance.
+        // The chain `pick_N` picks one of N ready instances. All chains up to a power of two above the largest N in
+        // use are created in advance. Beyond `CHAINS_MAX`, only the chains in use are created.
         let largest_count = self.counts.last().copied().unwrap_or_default();
         let in_advance = (largest_count + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
         let larger_counts = self.counts.range(in_advance + 1..).copied();

@@ -170,6 +170,8 @@ impl LinkState {
                  or a firewall there drops ICMPv6 echo"
             ));
         }
+
+        // An MTU of zero means that only small probes got through.
         (self.mtu == Some(0)).then(|| {
             format!(
                 "MTU black hole: small packets reach {name} at {endpoint}, but packets of {} bytes are lost. Set the \

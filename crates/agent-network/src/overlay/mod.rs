@@ -130,7 +130,9 @@ fn retry_delay(error: &ClientError) -> Duration {
     }
 }
 
-/// Stores and publishes newer plans. Returns if the overlay belongs to another role of the node.
+/// Polls the server for overlay plans. Each newer plan is stored on disk and then published to `plans`.
+///
+/// Returns when a plan assigns the overlay to another role of this node.
 async fn follow(
     config: &OverlayConfig,
     client: &NodeClient,
@@ -150,7 +152,7 @@ async fn follow(
             return;
         }
 
-        // A plan that is not newer comes from a server that is behind, or from another log.
+        // Ignore a plan that is not newer. It comes from a server that lags behind or has a different log.
         let is_newer = current.as_ref().is_none_or(|current| plan.follows(current));
         if plan.node == config.node && is_newer {
             let bytes = serde_json::to_vec(&plan).expect("a plan is plain data");
@@ -166,7 +168,7 @@ async fn follow(
     }
 }
 
-/// Keeps the tunnel as the plan says, and measures its links.
+/// Keeps the tunnel in line with the newest plan, probes its links, and publishes the results.
 async fn maintain(
     mut tunnel: Tunnel,
     client: &NodeClient,
@@ -182,7 +184,9 @@ async fn maintain(
         };
 
         tunnel.reconcile(&plan, &client.servers()).await;
-        // If the only server has moved, nothing but the tunnel knows its new address.
+
+        // Look for servers at the new addresses of hosts that have moved. If the only server has moved, the tunnel is
+        // the only source of its address.
         let moved = tunnel.moved_hosts(&plan);
         client.search_servers(&moved).await;
 
@@ -194,11 +198,11 @@ async fn maintain(
             if *silent_hosts.borrow() != silent {
                 silent_hosts.send_replace(silent);
             }
-            let is_due = tokio::select! {
+            let must_reconcile = tokio::select! {
                 _ = plans.changed() => true,
-                is_due = tunnel.probe(&plan) => is_due,
+                needs_repair = tunnel.probe(&plan) => needs_repair,
             };
-            if is_due || Instant::now() >= next_check {
+            if must_reconcile || Instant::now() >= next_check {
                 break;
             }
         }

@@ -33,12 +33,14 @@ impl Pinger {
         UdpSocket::from_std(socket.into()).map(Self)
     }
 
-    /// Sends a packet of each size to its address, and returns the round-trip times of those that were answered.
+    /// Sends an ICMPv6 echo request for each probe, which is an address and a packet size.
+    ///
+    /// Returns the round-trip time of each probe, or `None` for a probe that got no reply.
     pub(super) async fn ping(&self, probes: &[(Ipv6Addr, u16)], timeout: Duration) -> Vec<Option<Duration>> {
         let deadline = Instant::now() + timeout;
 
-        // An echo request has a type, a code, a checksum that the kernel fills in, an identifier, a sequence number,
-        // and data. The sequence number is the index of the probe, and the data tells this call from others.
+        // In an echo request, byte 0 is the type, bytes 6 and 7 are the sequence number, and the data starts at byte 8.
+        // We send the probe's index as the sequence number, and an id of this call as the data.
         let call_id = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).tv_nsec as u32;
         let mut packet = [0; limits::OVERLAY_MTU_MAX as usize];
         packet[0] = ECHO_REQUEST;
@@ -53,14 +55,19 @@ impl Pinger {
             let _ = tokio::time::timeout_at(deadline, sending).await;
         }
 
-        // Replies that are already queued are read even after the deadline. The second limit ends a flood of them.
+        // Replies that are already queued are still read after the deadline. A later, hard deadline keeps a flood of
+        // replies from holding us here.
+        let hard_deadline = deadline + timeout;
         let mut round_trips = vec![None; probes.len()];
         let mut reply = [0; 12];
-        while round_trips.contains(&None) && Instant::now() < deadline + timeout {
+        while round_trips.contains(&None) && Instant::now() < hard_deadline {
             let Ok(received) = tokio::time::timeout_at(deadline, self.0.recv_from(&mut reply)).await else {
                 break;
             };
-            let Ok((12, from)) = received else { continue };
+            let Ok((length, from)) = received else { continue };
+            if length != reply.len() {
+                continue;
+            }
 
             let index = usize::from(u16::from_be_bytes([reply[6], reply[7]]));
             let answers_this_call = reply[0] == ECHO_REPLY && reply[8..] == call_id.to_be_bytes();

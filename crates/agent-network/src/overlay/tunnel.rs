@@ -106,7 +106,9 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Makes the host match a plan. `servers`: URLs, the one in use first.
+    /// Brings this host's tunnel in line with a plan, and records any error.
+    ///
+    /// `servers` has the URLs of the servers, starting with the one in use.
     pub(super) async fn reconcile(&mut self, plan: &OverlayPlan, servers: &[String]) {
         let detected = match self.config.advertise {
             Some(endpoint) => Some(endpoint),
@@ -117,6 +119,7 @@ impl Tunnel {
         let has_moved = self.endpoint.is_some() && detected.is_some() && detected != self.endpoint;
         self.endpoint = detected.or(self.endpoint);
 
+        // A peer that we have never reached may be at the server's address, so look that up as a guess.
         self.server_addresses = match servers.first() {
             Some(server) if self.links.values().any(LinkState::is_unreached) => {
                 underlay_address::resolve(server).await
@@ -156,8 +159,8 @@ impl Tunnel {
             return if self.endpoint.is_some() { self.rotate(plan).await } else { Ok(()) };
         }
 
-        // The guards come first, so that nothing leaves unencrypted if a later step fails. A peer without a key gets
-        // none: the operator's own routes may reach it, and a guard would hide them.
+        // Add *unreachable* routes for the overlay's prefixes first, so that no packet leaves unencrypted if a later
+        // step fails. Peers without a key are skipped, because the operator's own routes may lead to them.
         let mut prefixes = Vec::new();
         for (_, peer) in peers {
             if peer.announced.is_some() {
@@ -167,8 +170,8 @@ impl Tunnel {
         prefixes.extend(&plan.own.prefixes);
         self.guard_prefixes(&prefixes).await?;
 
-        // Missing rules, or a key that cannot be replaced on a full disk, do not stop the tunnel. Their errors are
-        // returned only afterwards.
+        // Connect even if loading the firewall rules or rotating the key fails, for example on a full disk. Those
+        // errors are returned afterwards.
         let close_result = self.close_host().await;
         let rotate_result = self.rotate(plan).await;
         if self.keys.is_some() {
@@ -229,7 +232,8 @@ impl Tunnel {
         ))
         .await?;
 
-        // After a move, `wireguard-go` goes on sending from the old address. Setting the port gives it a new socket.
+        // After this host has moved, `wireguard-go` keeps sending from the old address. Treating the port as unset
+        // makes `configure` set it again, which opens a new socket.
         let mut device = Device::read(name).await?;
         if has_moved {
             device.port = None;
@@ -254,8 +258,8 @@ impl Tunnel {
                 link.forget_endpoint();
             }
 
-            // A reset replaces the endpoint that WireGuard has learnt. A peer behind NAT corrects that with its next
-            // packet.
+            // Reset a peer that is silent or has moved, which overwrites the endpoint that WireGuard has learnt. That
+            // does no harm to a peer behind NAT, because WireGuard learns its endpoint again from its next packet.
             let has_peer_moved = previously_announced.is_some_and(|previous| previous != announced);
             if link.is_silent() || has_peer_moved {
                 keys_to_reset.insert(key.clone());
@@ -301,7 +305,7 @@ impl Tunnel {
             return true;
         }
 
-        // With more peers than one round probes, they take turns.
+        // A round probes a limited number of peers, so the peers take turns.
         let round = Duration::from(OVERLAY_PROBE_INTERVAL);
         let round_end = Instant::now() + round;
         let count = self.links.len().min(OVERLAY_PROBED_PEERS);
@@ -333,10 +337,11 @@ impl Tunnel {
             }
         }
 
-        // A changed MTU goes into the routes at once.
+        // Measure the path MTU of a few links. If an MTU has changed, return at once so that the routes are updated.
         for (id, round_trip) in due_for_mtu.into_iter().take(MTU_LINKS) {
             let peer = &plan.peers[id];
             let (Some(pinger), Some(announcement)) = (&pinger, &peer.announced) else { continue };
+            // Allow a few round trips and some slack, but no more than a whole round.
             let timeout = (round_trip * 4 + round / 5).min(round);
             let limit = underlay_address::mtu_limit(announcement.endpoint);
             let Some(mtu) = pinger.path_mtu(peer.address, limit, timeout).await else { continue };
@@ -347,10 +352,11 @@ impl Tunnel {
         }
         tokio::time::sleep_until(round_end).await;
 
+        // A new link that has not answered yet needs another handshake.
         if ids.iter().any(|id| self.links[id].is_starting()) {
             return true;
         }
-        // After a successful repair, a missing interface means that another program has deleted it.
+        // If the last repair succeeded and the interface is missing, another program has deleted it.
         self.error.is_none() && !veth::exists(&self.name)
     }
 

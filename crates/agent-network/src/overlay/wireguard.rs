@@ -73,10 +73,10 @@ fn warn_about_gro(error: &std::io::Error) {
     tracing::warn!(%error, "the tunnel has no GRO, and is slower");
 }
 
-/// Starts `wireguard-go`, and waits until it answers. Without a `device` it creates one.
+/// Starts `wireguard-go`, and waits until it responds. It uses the given TUN `device`, or creates its own.
 async fn start(name: &str, log: &Path, device: Option<File>) -> Result<Child, ToolError> {
     let mut command = detached::command(find("wireguard-go", "wireguard-go")?);
-    // The process also starts on a full or read-only disk.
+    // If the log file cannot be created, for example on a full disk, start the process without it.
     let output = File::create(log).map_or_else(|_| Stdio::null(), Stdio::from);
     command.args(["--foreground", name]).env("WG_PROCESS_FOREGROUND", "1").current_dir("/");
     match device {

@@ -68,7 +68,13 @@ impl Scenario {
         self.expected.secret = fingerprint(&secret);
         self.wait_expected_values()?;
         println!("   both instances have it: they report its fingerprint, {}", self.expected.secret);
-        self.record("deploy v2, which waits for its secret", 0, "a rolling deploy drains before it stops")
+
+        let allowed_failures = 0;
+        self.record(
+            "deploy v2, which waits for its secret",
+            allowed_failures,
+            "a rolling deploy drains before it stops",
+        )
     }
 
     /// Creates two users, and a namespace whose changes need approval by a second user.

@@ -39,6 +39,11 @@ impl Scenario {
 
         self.platform.start_server()?;
         self.converged()?;
-        self.record("sleep and wake without a server", 0, "the edge and the agent need no server for it")
+        let allowed_failures = 0;
+        self.record(
+            "sleep and wake without a server",
+            allowed_failures,
+            "the edge and the agent need no server for it",
+        )
     }
 }

@@ -142,7 +142,7 @@ impl CertificateStore {
         }
     }
 
-    /// Fetches and stores what is missing, and removes what is not wanted. One bad certificate holds up no other.
+    /// Fetches and stores the `wanted` certificates that are missing, and removes all that are no longer wanted.
     async fn update(
         &mut self,
         link: &dyn ControlLink,
@@ -155,7 +155,7 @@ impl CertificateStore {
             }
         }
 
-        // The result keeps the first error, while the work goes on.
+        // One bad certificate must not hold up the others, so continue after an error and return the first one.
         let mut result = Ok(());
         let fingerprints: Vec<Digest> = missing.keys().cloned().collect();
         for batch in fingerprints.chunks(limits::CERTIFICATE_FETCH_BATCH_MAX) {

@@ -222,17 +222,21 @@ impl Uploading {
         })))
     }
 
-    /// Reads the whole body into the buffer. If the buffer runs out of room, the rest of a body with a length is
-    /// streamed. A body without a length is refused then, because many apps would take it for empty.
+    /// Reads the whole request body into a buffer.
+    ///
+    /// If the buffer runs out of space, the rest of a body of known length is streamed. A body of unknown length is
+    /// refused instead, because many apps would treat it as empty.
     async fn fill_buffer(&mut self, exchange: &Exchange, holders: Holders) -> Result<(), Refusal> {
         let room = &exchange.request.client.shared.bodies;
-        let pause = Duration::from(exchange.options.client_timeout);
+        let client_timeout = Duration::from(exchange.options.client_timeout);
         let mut buffer = Buffer::default();
-        let mut deadline = Instant::now() + pause;
+        let mut deadline = Instant::now() + client_timeout;
 
         loop {
-            let next = timeout_at(deadline, poll_fn(|context| self.poll(context))).await;
-            let Some(frame) = next.map_err(|_| Refusal::SlowClient)? else { break };
+            let Ok(next) = timeout_at(deadline, poll_fn(|context| self.poll(context))).await else {
+                return Err(Refusal::SlowClient);
+            };
+            let Some(frame) = next else { break };
             let Ok(data) = frame?.into_data() else { continue };
 
             match timeout(HTTP_DISK_WAIT.into(), buffer.push(&data, room, holders)).await {
@@ -251,9 +255,9 @@ impl Uploading {
                 }
             }
 
-            // Each byte earns the client more time, but never more than one full pause from now.
+            // Each byte earns the client more time, up to one full timeout from now.
             let earned = HTTP_TIME_PER_BYTE * data.len() as u32;
-            deadline = (deadline + earned).min(Instant::now() + pause);
+            deadline = (deadline + earned).min(Instant::now() + client_timeout);
         }
 
         self.buffered = buffer.size();
@@ -327,7 +331,7 @@ pub struct Downloading {
 }
 
 impl Download {
-    /// Passes a body on, and gives its connection back after it.
+    /// Streams an instance's response body to the client. The connection returns to the pool when the body ends.
     pub fn stream(body: Incoming, mut connection: Borrowed, exchange: Box<Exchange>) -> Self {
         let version =
             if connection.version() == HttpVersion::Http2 { Version::HTTP_2 } else { Version::HTTP_11 };
@@ -335,7 +339,7 @@ impl Download {
             connection.give_back();
         }
 
-        // A large HTTP/1 response is read ahead, if its route buffers bodies.
+        // A large HTTP/1 response is read into a buffer ahead of the client, if its route buffers bodies.
         let large_lengths = READ_AHEAD_MIN_BYTES..=exchange.options.max_body.bytes();
         let length = body.size_hint().exact();
         let is_large = length.is_some_and(|length| large_lengths.contains(&length));
@@ -373,9 +377,10 @@ impl Download {
 }
 
 impl Downloading {
-    /// The next frame from the instance.
+    /// Polls the instance for the next frame of the response body.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            // No frame is ready. Give up if the instance's host is lost, or if the response is idle for too long.
             let Borrowed { target, chosen, .. } = &self.connection;
             let lost = self.lost.get_or_insert_with(|| target.host.lost(*chosen));
             if Pin::new(lost).poll(context).is_ready() {
@@ -383,6 +388,7 @@ impl Downloading {
                 self.exchange.report(&"the host of the instance does not answer; the response is cut off");
                 return Poll::Ready(Some(Err(Refusal::BadGateway)));
             }
+
             ready!(self.poll_idle(context));
             self.exchange.report(&"the response was idle for too long and is cut off");
             return Poll::Ready(Some(Err(Refusal::Timeout)));
@@ -391,6 +397,7 @@ impl Downloading {
 
         let frame = match frame {
             Some(Ok(frame)) => Some(frame),
+            // Some responses end with a reset, which then counts as the end of the body.
             Some(Err(error)) if proxy::is_reset(&error) && self.may_end_with_reset() => None,
             Some(Err(error)) => {
                 self.exchange.cut_off(&error);

@@ -89,7 +89,7 @@ impl Form {
     }
 }
 
-/// The page of a refusal. The id has only characters that are safe in HTML.
+/// Builds the error response for a refused request. The request `id` must be safe to include in HTML.
 pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Download> {
     let status = refusal.status();
     let shown = id.to_str().unwrap_or_default();

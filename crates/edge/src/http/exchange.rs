@@ -82,7 +82,7 @@ impl LogLine {
 }
 
 impl Exchange {
-    /// Counts a request of a route.
+    /// Begins an exchange: counts the request as in progress on its route, and takes its shares of the edge's limits.
     pub fn new(
         request: InProgress,
         id: HeaderValue,
@@ -98,6 +98,8 @@ impl Exchange {
 
         let client = &request.client;
         client.usage.set_env(route.env);
+
+        // A request over a limit gets no shares, and is refused later for that reason.
         let streams = if request.is_parallel { Some(&client.shared.streams) } else { None };
         let shares = if other_requests < route.options.max_connections {
             Some(request_shares::take(streams, client.address.into(), route, other_requests))
@@ -131,6 +133,8 @@ impl Exchange {
             open: None,
             log,
         });
+
+        // The shares are stored last, because reporting a refusal needs the exchange.
         match shares {
             Some(Ok(shares)) => exchange.shares = Some(shares),
             Some(Err(refusal)) => exchange.report(&refusal),

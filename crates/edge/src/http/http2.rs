@@ -167,26 +167,38 @@ fn current_date() -> HeaderValue {
     HeaderValue::from_str(&httpdate::fmt_http_date(SystemTime::now())).expect("a date is valid")
 }
 
-/// Gives up when the client accepts nothing for `send_wait`. It may still read its connection, so TCP does not notice.
+/// Sends a response body on an HTTP/2 stream. Returns `None` if the body was not sent completely.
+///
+/// Gives up if the client grants no flow-control credit for `send_wait`. TCP would not notice such a stalled stream.
 async fn send_body(mut stream: SendStream<Bytes>, mut body: Download, send_wait: Duration) -> Option<()> {
     loop {
-        let next = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
+        // Wait for the next frame, and stop if the client resets the stream in the meantime.
+        let frame_unless_reset = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
             Poll::Pending => stream.poll_reset(context).map(|_| None),
         });
-        let data = match next.await? {
-            None => return stream.send_data(Bytes::new(), true).ok(),
-            Some(Ok(frame)) => match frame.into_data() {
-                Ok(data) => data,
-                Err(frame) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
-            },
+        let frame = match frame_unless_reset.await? {
+            Some(Ok(frame)) => frame,
             Some(Err(_)) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
                 return None;
             }
+            None => {
+                let end_of_stream = true;
+                return stream.send_data(Bytes::new(), end_of_stream).ok();
+            }
         };
 
-        // Credit is asked for only with data in hand: what one stream holds, the others of its connection lack.
+        let data = match frame.into_data() {
+            Ok(data) => data,
+            Err(other_frame) => {
+                let trailers = other_frame.into_trailers().ok()?;
+                return stream.send_trailers(trailers).ok();
+            }
+        };
+
+        // Wait until at least one byte may be sent. We ask for credit only now that we have data, because the streams
+        // of a connection share their credit.
         stream.reserve_capacity(data.len().min(1));
         while !data.is_empty() && stream.capacity() == 0 {
             let credit = timeout(send_wait, poll_fn(|context| stream.poll_capacity(context))).await;

@@ -166,8 +166,10 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     }
 }
 
-/// Runs a connection until it ends. `shut_down` lets its requests end and takes no new ones. That is called when the
-/// connection is idle for too long, and for HTTP/2, where it sends GOAWAY, as soon as the edge stops.
+/// Polls an HTTP connection until it ends, and closes it when it has been idle for too long.
+///
+/// `shut_down` must begin a graceful shutdown, in which running requests finish and new ones are refused. On HTTP/2
+/// that sends GOAWAY, so it is also called as soon as the edge begins to stop.
 async fn drive<C: Future>(
     client: &Client,
     mut connection: Pin<Box<C>>,
@@ -201,12 +203,12 @@ async fn drive<C: Future>(
                     last_activity = client.activity();
                 }
 
-                // A client that owes the head of a request, or is asked to close, gets less time than an idle one.
+                // A client that should send a request head, or was asked to close, gets less time than an idle one.
                 let is_busy = client.usage.is_busy();
-                let must_act = is_closing || client.owes_head();
+                let is_clients_turn = is_closing || client.owes_head();
                 let wait = if is_busy {
                     shared.config.keepalive
-                } else if must_act {
+                } else if is_clients_turn {
                     shared.config.head_wait
                 } else if is_stopping || shared.slots.is_crowded_for(address) {
                     SHORT_IDLE
@@ -214,7 +216,7 @@ async fn drive<C: Future>(
                     shared.config.keepalive
                 };
 
-                // The timer is not moved with each request: only to an earlier time, or after it has fired too early.
+                // To save work, the timer is not postponed on each request. If it fires early, it is set again.
                 if idle_since + wait < timer.deadline() {
                     timer.as_mut().reset(idle_since + wait);
                 }
@@ -227,12 +229,13 @@ async fn drive<C: Future>(
                     continue;
                 }
 
-                // The time is up. A connection that is already closing, or an HTTP/1 one that owes a head, is dropped.
-                if is_closing || (must_act && !is_http2) {
+                // The time is up. Drop the connection if it is already closing, or if an HTTP/1 request head is late.
+                if is_closing || (is_clients_turn && !is_http2) {
                     return Poll::Ready(());
                 }
             }
 
+            // Begin the graceful shutdown, and give the client time to close.
             is_closing = true;
             idle_since = Instant::now();
             shut_down(connection.as_mut());

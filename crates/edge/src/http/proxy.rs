@@ -122,7 +122,7 @@ enum Admitted {
     Routed(Box<Exchange>, Arc<Origin>),
 }
 
-/// Checks a request and finds its route.
+/// Validates a request and finds its route. The edge answers health checks, ACME challenges and redirects itself.
 fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
     if request.client.is_proxy {
         request.client = request.client.visitor(&head.headers);
@@ -153,7 +153,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         return Ok(Admitted::Answered(error_pages::text(key_authorization)));
     }
 
-    // A browser uses one connection for all hosts of its certificate (RFC 9113, 9.1.1), but for no others.
+    // A browser may reuse a connection for another host, but only if one certificate covers both (RFC 9113, 9.1.1).
     if let Some(server_name) = &client.server_name
         && server_name != host
         && !certificates.is_shared(server_name, host)
@@ -171,7 +171,8 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         }
         None => return Err(no_route(client, Some(host))),
     };
-    // Any client can send a `localhost` name, but the app behind it was never meant to be public.
+
+    // Any client can send a `localhost` name, but such routes are meant only for clients on this machine.
     if host.is_local() && !client.address.is_loopback() {
         return Err(Refusal::NoRoute);
     }
@@ -183,7 +184,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         return Ok(Admitted::Answered(redirect));
     }
 
-    // An app may decode the path and resolve its dots. That must not lead to another route.
+    // An app may decode the path and resolve `..` in it. Refuse a path that would then belong to another route.
     if routes.has_prefixes() {
         let normalized_route = routes.by_path(&request_validation::normalized(path));
         if normalized_route.map(|route| route.id) != route.map(|route| route.id) {
@@ -235,7 +236,9 @@ fn no_route(client: &Client, host: Option<&HostName>) -> Refusal {
     }
 }
 
-/// Sends a request to an instance of its route. Not an `async fn`, which would have room for the request several times.
+/// Sends a request to an instance of its route, and returns the response for the client.
+///
+/// This is not an `async fn`, because that future would be large enough to hold several copies of the request.
 fn forward(
     mut exchange: Box<Exchange>,
     origin: Arc<Origin>,
@@ -252,6 +255,7 @@ fn forward(
     };
     let body = Upload::new(body, &head, &client, limit);
 
+    // Prepare the headers for the instance. The route's password is meant for the edge alone.
     headers::clean_request(&mut head.headers);
     if exchange.has_password {
         head.headers.remove(AUTHORIZATION);
@@ -277,11 +281,14 @@ fn forward(
             }
         };
         let response = respond(exchange, result, upgrade, form);
-        finish(response, &client, version, false)
+        let is_last = false;
+        finish(response, &client, version, is_last)
     })
 }
 
-/// The response for the client. `upgrade`: the protocol that it has asked to switch to.
+/// Turns an instance's response, or a refusal, into the response for the client.
+///
+/// `upgrade` is set if the client has asked to switch protocols.
 fn respond(
     mut exchange: Box<Exchange>,
     result: Result<(Response<Incoming>, Borrowed), Refusal>,
@@ -294,10 +301,7 @@ fn respond(
     let checked = match result {
         Ok((response, mut connection)) => match check_response(response, &mut connection, may_switch) {
             Ok(mut response) => {
-                if let Some(rewrite) = &exchange.rewrite {
-                    rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
-                }
-                exchange.note_stream(&response);
+                adapt_response(&mut exchange, &connection, &mut response);
                 Ok((response, connection))
             }
             Err(error) => {
@@ -314,30 +318,32 @@ fn respond(
     };
     exchange.respond(status);
 
-    let mut response = match checked {
-        Err(refusal) => error_pages::refusal(refusal, &exchange.id, form),
-        Ok((mut response, connection)) => match upgrade {
-            // After this response the client's connection becomes a tunnel to the instance.
-            Some((client_upgrade, _)) if status == StatusCode::SWITCHING_PROTOCOLS => {
-                let backend_upgrade = hyper::upgrade::on(&mut response);
-                let client = Arc::clone(&exchange.request.client);
-                let lost = connection.target.host.lost(connection.chosen);
-                client.set_tunnel(Tunnel {
-                    client: client_upgrade,
-                    backend: backend_upgrade,
-                    exchange,
-                    lost,
-                });
-                response.map(|_| Download::Page(None))
-            }
-            _ => response.map(|body| Download::stream(body, connection, exchange)),
-        },
+    let is_switching = status == StatusCode::SWITCHING_PROTOCOLS;
+    let mut response = match (checked, upgrade) {
+        (Err(refusal), _) => error_pages::refusal(refusal, &exchange.id, form),
+        // After this response the client's connection becomes a tunnel to the instance.
+        (Ok((mut response, connection)), Some((client_upgrade, _))) if is_switching => {
+            let backend_upgrade = hyper::upgrade::on(&mut response);
+            let client = Arc::clone(&exchange.request.client);
+            let lost = connection.target.host.lost(connection.chosen);
+            client.set_tunnel(Tunnel { client: client_upgrade, backend: backend_upgrade, exchange, lost });
+            response.map(|_| Download::Page(None))
+        }
+        (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
     };
 
     if let Some(max_age) = hsts {
         response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(|| headers::hsts(max_age));
     }
     response
+}
+
+/// Applies the route's rewrites to an instance's response, and notes whether the response is a stream.
+fn adapt_response(exchange: &mut Exchange, connection: &Borrowed, response: &mut Response<Incoming>) {
+    if let Some(rewrite) = &exchange.rewrite {
+        rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
+    }
+    exchange.note_stream(response);
 }
 
 /// Checks the response of an instance, and prepares its head for the client.
@@ -379,14 +385,14 @@ enum Choice {
     Only(Arc<Target>),
 }
 
-/// Sends a request until an instance has taken it, and waits for the head of the response.
+/// Sends a request to an instance and waits for the response head. Retries after a failure if that is safe.
 async fn send(
     exchange: &mut Exchange,
     origin: &Origin,
     request: &mut Request<Upload>,
 ) -> Result<(Response<Incoming>, Borrowed), Refusal> {
     let upload = exchange.upload.as_ref().map(|upload| Arc::clone(&upload.0));
-    // HTTP/2 cannot switch protocols. Most apps that speak it speak HTTP/1 too.
+    // An upgrade needs HTTP/1. Most apps that speak HTTP/2 speak HTTP/1 too.
     let version = if request.headers().contains_key(UPGRADE) { Some(HttpVersion::Http1) } else { None };
     let mut choice = Choice::Any;
     // A request that an instance may have received is repeated at most once, and only if it is safe and has no body.
@@ -397,8 +403,8 @@ async fn send(
         let is_http2 = connection.version() == HttpVersion::Http2;
         let options = if is_http2 { for_http2(exchange.options, request) } else { exchange.options };
 
-        // Sending consumes the request, so a copy takes its place for the next attempt. The copy is made before the
-        // edge adds its headers, while there is less to copy.
+        // Sending consumes the request, so keep a copy if it may be repeated. Copy it before the edge adds its own
+        // headers, which is cheaper.
         let copy = if may_repeat { copy_of(request) } else { Request::default() };
         headers::prepare_request(request, origin, &exchange.id, connection.version());
 
@@ -431,8 +437,8 @@ async fn send(
             *request = unsent;
             choice = Choice::Avoid(target);
         } else if may_repeat && !is_http2 && is_reset(failure.error()) {
-            // The instance has not read the request. This does not apply to HTTP/2, which reports any end of its
-            // connection as a broken pipe.
+            // A reset on HTTP/1 means that the instance has not read the request. On HTTP/2 it proves nothing, because
+            // every closed connection looks like a reset there.
             may_repeat = false;
             choice = Choice::Avoid(target);
         } else if may_repeat && connection.is_reused && !failure.error().is_parse() {
@@ -441,6 +447,7 @@ async fn send(
             target.counters.closed_first.fetch_add(1, Relaxed);
             choice = Choice::Only(target);
         } else {
+            // The request cannot be repeated. If the client's upload caused the failure, report that instead.
             let client_failure = upload.and_then(|upload| upload.lock().failure);
             if let Some(refusal) = client_failure {
                 return Err(refusal);
@@ -511,10 +518,9 @@ async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refu
     }
 }
 
-/// Gets a connection to an instance of the request's route. `version`: instead of the one that the instance declares.
+/// Gets a connection to an instance of the request's route, and first wakes the environment if it sleeps.
 ///
-/// Holds the table until the request is counted as open: `acked_means_unused` depends on it. No table is held while
-/// the request waits for its environment to wake.
+/// `version` overrides the HTTP version that the instance declares.
 async fn borrow(
     exchange: &mut Exchange,
     choice: &Choice,
@@ -523,9 +529,14 @@ async fn borrow(
     let client = Arc::clone(&exchange.request.client);
     let affinity = exchange.rewrite.as_ref().and_then(|rewrite| rewrite.affinity);
     loop {
+        // Hold the routing table until the request is counted as open. Otherwise the edge could acknowledge a newer
+        // plan while this request still uses an instance of the old one (`acked_means_unused`).
         let table: Arc<Table> = client.shared.active.table();
         let route = table.by_id(exchange.route());
-        if !exchange.hold.take(route.and_then(|route| route.waker.as_ref())) {
+
+        let waker = route.and_then(|route| route.waker.as_ref());
+        let is_awake = exchange.hold.take(waker);
+        if !is_awake {
             drop(table);
             if let Err(error) = Box::pin(exchange.hold.wait()).await {
                 exchange.report(&error);
@@ -542,6 +553,7 @@ async fn borrow(
         }
         drop(table);
 
+        // No instance accepted a connection. Try again if the environment may still be waking up.
         if matches!(choice, Choice::Only(_)) {
             exchange.report(&"the instance closed the connection without a response, and accepts no new one");
             return Err(Refusal::BadGateway);
@@ -554,7 +566,7 @@ async fn borrow(
     }
 }
 
-/// A pooled or new connection to the first backend of a route that `choice` allows and that accepts.
+/// Returns a pooled or new connection to the first backend that `choice` allows and that accepts a connection.
 async fn find_connection(
     shared: &EdgeState,
     route: &Route,
@@ -580,7 +592,7 @@ async fn find_connection(
             continue;
         }
 
-        // Only a new connection re-admits an ejected target, so such a target gets no pooled one.
+        // An ejected target gets no pooled connection, because only a successful new connection re-admits it.
         let may_use_pool = matches!(choice, Choice::Any) && !target.is_ejected() && !target.host.is_silent();
         if may_use_pool && let Some(connection) = Borrowed::pooled(target, version, now) {
             return Some(connection);

@@ -61,7 +61,9 @@ impl ReadAhead {
     }
 }
 
-/// Passes the frames of a response to its client. Returns `None` if the response is cut off, or the client has left.
+/// Passes a response body from the app to the client, and buffers it while the client is slower than the app.
+///
+/// Returns `None` if the response is cut off, or if the client has left.
 async fn pass_on(
     mut app: Box<Downloading>,
     holders: Holders,
@@ -71,10 +73,11 @@ async fn pass_on(
     let mut buffer = Buffer::default();
     let mut has_room = true;
     let read_ahead_from = Instant::now() + READ_AHEAD_DELAY;
+    // `next_part` sets this when the app has sent everything. It then holds the trailers, if there are any.
     let mut end: End = None;
 
     while end.is_none() || buffer.size() > 0 {
-        // A response without a length may never end, so beyond this limit it is read at the client's pace.
+        // A response of unknown length may never end, so beyond the size limit it is read at the client's pace.
         let is_within_limit = app.exchange.bytes <= app.exchange.options.max_body.bytes();
         let may_read_ahead = has_room && is_within_limit && end.is_none();
         let is_buffered = buffer.size() > 0;
@@ -105,6 +108,8 @@ async fn pass_on(
     if let Some(trailers) = end.flatten() {
         client.send(Some(trailers)).await.ok()?;
     }
+
+    // `None` tells the receiver that the body is complete.
     client.send(None).await.ok()
 }
 

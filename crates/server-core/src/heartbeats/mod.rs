@@ -430,23 +430,26 @@ impl Heartbeats {
         self.reports.lock().record_plan(node, role, held, log_ref);
     }
 
-    /// Records a lease. Reconcilers are only woken if it differs from the last one.
+    /// Records the lease that a node has just renewed. Wakes the reconcilers only if something relevant has changed.
     pub fn record_lease(&self, node: NodeId, lease: &Lease, now: Timestamp, log_ref: LogRef<'_>) {
         let confirmed_sources = self.confirmed_sources(node, lease, log_ref.state);
         let mut reports = self.reports.lock();
         reports.record_usage(node, lease);
 
-        let held = match &lease.held {
-            Some(held) => held.clone(),
+        // Record which plan the node holds. A plan is foreign if this log neither made nor adopted it.
+        let held_plan = match &lease.held {
+            Some(version) => version.clone(),
             None => PlanVersion::from(lease.generation),
         };
-        let was_apart = reports.foreign.contains_key(&(node, lease.role));
-        reports.record_plan(node, lease.role, &held, log_ref);
-        let is_apart = reports.foreign.contains_key(&(node, lease.role));
+        let role_key = (node, lease.role);
+        let was_role_foreign = reports.foreign.contains_key(&role_key);
+        reports.record_plan(node, lease.role, &held_plan, log_ref);
+        let has_plan_origin_changed = reports.foreign.contains_key(&role_key) != was_role_foreign;
 
-        // A plan of another log, or of before the takeover, acknowledges nothing.
-        let is_foreign = reports.foreign_plan(node, log_ref).is_some();
-        let generation = if is_foreign || lease.generation < log_ref.state.adopted_since() {
+        // The lease's generation says which of our plans the node has applied. Use zero if either role of the node
+        // holds a foreign plan, or if the plan dates from before this log adopted the cluster.
+        let node_has_foreign_plan = reports.foreign_plan(node, log_ref).is_some();
+        let generation = if node_has_foreign_plan || lease.generation < log_ref.state.adopted_since() {
             Generation::ZERO
         } else {
             lease.generation
@@ -484,7 +487,7 @@ impl Heartbeats {
         *slot = Some(status);
         drop(reports);
 
-        if has_changed || was_apart != is_apart {
+        if has_changed || has_plan_origin_changed {
             self.changed.send_modify(|count| *count += 1);
         }
     }

@@ -128,22 +128,22 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     let mut heartbeats = core.heartbeats().changed();
     let mut cursor = Cursor::default();
     let mut tick = timer(TICK);
-    let mut has_heartbeats = true;
+    let mut has_new_heartbeats = true;
     let mut previous_state = core.state();
 
     while wait_for_leadership(&core, &shutdown).await {
         let state = core.state();
         if state.is_set_back_from(&previous_state) {
-            // The passes' wake times were computed from a clock that was ahead.
+            // The log's time was corrected backwards, so the wake times of earlier passes are wrong.
             cursor.passes.clear();
         }
 
-        // Configuration writes do not concern this reconciler.
+        // Skip the pass if only other parts of the state have changed, such as the configuration.
         let envs_changed = !state.envs.ptr_eq(&previous_state.envs);
         let nodes_changed = !state.nodes.ptr_eq(&previous_state.nodes);
-        if has_heartbeats || envs_changed || nodes_changed {
-            // An answer may only come after the writer has stopped; nothing is lost then.
-            let pass = reconcile(&core, &state, &mut cursor, has_heartbeats);
+        if has_new_heartbeats || envs_changed || nodes_changed {
+            // A pass waits for the writer, so a shutdown cancels it. The next leader plans the same steps again.
+            let pass = reconcile(&core, &state, &mut cursor, has_new_heartbeats);
             if shutdown.run_until_cancelled(pass).await.is_none() {
                 return;
             }
@@ -155,31 +155,32 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
         };
         let Some(wake) = wake else { return };
-        has_heartbeats = wake == Wake::Heartbeat;
+        has_new_heartbeats = wake == Wake::Heartbeat;
     }
 }
 
-/// Plans every due environment and submits the missing steps.
-async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_heartbeats: bool) {
+/// Plans each environment that needs a new pass, and proposes the resulting steps.
+async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_new_heartbeats: bool) {
     let Cursor { passes, failing } = cursor;
     let now = core.heartbeat_time();
-    let nodes_changed = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
+    let last_node_change = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
 
     // Deleted environments are forgotten.
     failing.retain(|env_id, _| state.envs.contains_key(env_id));
     passes.retain(|env_id, _| state.envs.contains_key(env_id));
 
-    // Heartbeats are copied for the first environment that is due; at rest none is.
+    // The heartbeats are copied only when an environment needs them, so an idle cluster copies nothing.
     let mut heartbeats = None;
     let mut round = plan::Round::default();
 
     for (&env_id, env) in &state.envs {
         let is_due = match passes.get(&env_id) {
             Some(last_pass) => {
-                last_pass.env_changed < env.changed
-                    || last_pass.nodes_changed != nodes_changed
-                    || last_pass.wake.is_some_and(|wake| wake <= now)
-                    || (has_heartbeats && last_pass.is_in_progress)
+                let has_state_changed =
+                    last_pass.env_changed < env.changed || last_pass.nodes_changed != last_node_change;
+                let is_time_to_wake = last_pass.wake.is_some_and(|wake| wake <= now);
+                let may_have_progressed = has_new_heartbeats && last_pass.is_in_progress;
+                has_state_changed || is_time_to_wake || may_have_progressed
             }
             None => true,
         };
@@ -190,8 +191,8 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_hea
         let mut watchdog = failing.remove(&env_id).unwrap_or_default();
         let observed = heartbeats.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
 
-        // The planner runs on another thread, so it owns its inputs. One that fails takes the round with it, and the
-        // next environment begins a new one.
+        // The planner runs on another thread, so it owns its inputs and returns `round` with its result. If it fails,
+        // the next environment starts with an empty round.
         let planner = {
             let state = Arc::clone(state);
             let observed = Arc::clone(observed);
@@ -209,10 +210,13 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_hea
         if let Some((env_plan, returned_round)) = result {
             round = returned_round;
             let EnvPlan { steps, wake, is_in_progress } = env_plan;
-            passes.insert(env_id, LastPass { env_changed: env.changed, nodes_changed, wake, is_in_progress });
+            passes.insert(
+                env_id,
+                LastPass { env_changed: env.changed, nodes_changed: last_node_change, wake, is_in_progress },
+            );
             propose(core, steps).await;
         } else if core.now() >= now.plus(PLANNER_TIMEOUT) {
-            // The heartbeats of this pass are too old for the other environments.
+            // A planner has hung for so long that our copy of the heartbeats is too old for the other environments.
             return;
         }
     }
@@ -242,13 +246,14 @@ fn is_placement(step: &Step) -> bool {
     )
 }
 
-/// Records which nodes are offline, as soon as their leases end. Alerts and memory caps follow the leases too.
+/// Marks nodes as offline as soon as their leases expire. Also updates alerts and memory caps.
 async fn liveness(core: Core, shutdown: CancellationToken) {
     let mut watchdog = Watchdog::default();
     let mut last_authority = None;
 
     while wait_for_leadership(&core, &shutdown).await {
-        // The writer may not have forgotten the leases of an earlier term yet.
+        // A new leader has not received the recent renewals, so every node gets a whole lease from now. The writer
+        // resets the leases too, but may not have done so yet.
         let authority = *core.authority().borrow();
         if authority != last_authority {
             last_authority = authority;
@@ -256,24 +261,25 @@ async fn liveness(core: Core, shutdown: CancellationToken) {
         }
         core.heartbeats().forget_revoked(&core.state());
 
-        let state = core.state();
-        let (observed, now) = core.observed();
-        let pass = async {
-            let planning =
-                watchdog.run(&core, || "leases".to_owned(), move || plan_leases(&state, &observed, now));
-            let (steps, next_expiry) = planning.await.unwrap_or_default();
-            propose(&core, steps).await;
-
-            let delay = match next_expiry {
-                Some(expiry) => INTERVAL.min(expiry.since(core.now()).into()),
-                None => INTERVAL,
-            };
-            tokio::time::sleep(delay).await;
-        };
-        if shutdown.run_until_cancelled(pass).await.is_none() {
+        if shutdown.run_until_cancelled(check_leases(&core, &mut watchdog)).await.is_none() {
             return;
         }
     }
+}
+
+/// Proposes the steps that the leases call for, and then sleeps until the next check is due.
+async fn check_leases(core: &Core, watchdog: &mut Watchdog) {
+    let state = core.state();
+    let (observed, now) = core.observed();
+    let planner = move || plan_leases(&state, &observed, now);
+    let (steps, next_expiry) = watchdog.run(core, || "leases".to_owned(), planner).await.unwrap_or_default();
+    propose(core, steps).await;
+
+    let delay = match next_expiry {
+        Some(expiry) => INTERVAL.min(expiry.since(core.now()).into()),
+        None => INTERVAL,
+    };
+    tokio::time::sleep(delay).await;
 }
 
 /// The steps that follow from the leases, and when the next lease ends.
@@ -362,14 +368,12 @@ async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
         let now = core.now();
 
         let planner_state = Arc::clone(&state);
-        let planning = watchdog.run(
-            &core,
-            || "scheduled changes".to_owned(),
-            move || plan::publishing(&planner_state, now),
-        );
+        let planner = move || plan::publishing(&planner_state, now);
+        let planning = watchdog.run(&core, || "scheduled changes".to_owned(), planner);
         let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
 
-        // The planner may have failed, and the log may not accept the steps; both are tried again soon.
+        // With nothing to publish, sleep until the next scheduled change. Otherwise check again soon, because the
+        // planner has failed or the log may reject the steps.
         let delay = match &steps {
             Some(steps) if steps.is_empty() => delay_until_next_change(&state, now),
             _ => Some(RETRY),

@@ -142,7 +142,7 @@ pub struct Driver {
 }
 
 impl Core {
-    /// Replays the log, starting from its newest snapshot.
+    /// Loads the newest snapshot and replays the rest of the log. Returns the core and the driver that runs its writer.
     ///
     /// # Errors
     /// The log cannot be read or decoded completely.
@@ -151,16 +151,16 @@ impl Core {
         clock: Arc<dyn holdfast_rt::Clock>,
         random: Arc<dyn holdfast_rt::Random>,
     ) -> Result<(Self, Driver), StartError> {
-        // Read once: others may write meanwhile, and state and views must start at the same event.
+        // Read the head only once. The log may grow meanwhile, and the state and the views must end at the same event.
         let head = log.head().event;
         let snapshot::Snapshot { mut state, views, bytes } = snapshot::load(log.as_ref(), head);
 
-        // A snapshot without views leaves them to be rebuilt from the first event, while the state skips the events
-        // that it already has.
+        // If the snapshot has no views, replay the whole log to rebuild them. The state then skips the events that it
+        // already contains.
         let state_head = state.head;
-        let snapshot_at = if views.is_some() { state_head } else { EventId::ZERO };
+        let replay_from = if views.is_some() { state_head } else { EventId::ZERO };
         let mut views = views.unwrap_or_default();
-        replay(log.as_ref(), snapshot_at, head, |page| {
+        replay(log.as_ref(), replay_from, head, |page| {
             for envelope in page {
                 if envelope.id > state_head {
                     state.apply(envelope);
@@ -200,7 +200,7 @@ impl Core {
             core: core.clone(),
             queue: queue_receiver,
             last_authority: None,
-            snapshot_at,
+            snapshot_at: replay_from,
             snapshot_task: None,
         };
         Ok((core, driver))
@@ -505,7 +505,7 @@ impl Driver {
                     tracing::error!(%error, "cannot apply the log to the state");
                     break;
                 }
-                // A long replay is not repeated at the next start.
+                // If catching up replayed many events, save a snapshot so that the next start need not repeat that.
                 self.snapshot_if_due();
 
                 let keep_running = match current {
@@ -517,12 +517,12 @@ impl Driver {
                 }
             }
 
-            // Commands left over are certainly not executed.
+            // Refuse the remaining commands, so that their senders know that they were not executed.
             self.queue.close();
             while let Ok(command) = self.queue.try_recv() {
                 waiting.push(command);
             }
-            self.refuse_all(&mut waiting, false, NOT_LEADING);
+            self.refuse_as_not_leading(&mut waiting);
             drop(self.queue);
 
             // The tasks are awaited, so that nothing uses the log after this returns.
@@ -533,8 +533,9 @@ impl Driver {
         })
     }
 
-    /// Decides and writes while this node leads. Returns when the leadership ends or an append failed; the
-    /// uncommitted state is discarded then. Returns false on shutdown.
+    /// Decides commands and appends their events to the log, for as long as this node leads.
+    ///
+    /// Returns true when the leadership ends or an append fails, and false on shutdown. Uncommitted state is discarded.
     async fn lead(
         &mut self,
         current: Authority,
@@ -551,7 +552,7 @@ impl Driver {
         let mut in_flight = FuturesOrdered::new();
         let mut drain_deadline = std::pin::pin!(drain_timeout(shutdown));
         let mut group_commit = GroupCommit::new();
-        // After a failed batch or a change of the authority, only the batches in flight are finished.
+        // When a batch fails or the authority changes, we finish the batches in flight and start no new ones.
         let mut is_stopping = false;
         let mut has_failed = false;
         let mut is_authority_final = false;
@@ -564,15 +565,16 @@ impl Driver {
             // Without authority nothing new is started, and waiting commands are refused at once.
             let has_lost_authority = is_stopping && authority.borrow().is_none();
             if has_lost_authority {
-                self.refuse_all(waiting, false, NOT_LEADING);
+                self.refuse_as_not_leading(waiting);
             }
 
-            // Space is checked before waiting: commands may be left over from the previous authority.
+            // Refuse the waiting commands if the disk is nearly full, including any left from an earlier leadership.
             if !waiting.is_empty() && self.core.0.log.is_short_of_space() {
                 self.core.0.storage_full.store(true, Ordering::SeqCst);
-                self.refuse_all(waiting, true, &AppendError::NoSpace.to_string());
+                self.refuse_for_lack_of_space(waiting);
             }
 
+            // Start as many batches as are ready and may be in flight.
             let is_shutting_down = shutdown.is_cancelled();
             while !is_stopping
                 && in_flight.len() < MAX_IN_FLIGHT
@@ -597,14 +599,15 @@ impl Driver {
 
                 changed = authority.changed(), if !is_stopping && !is_authority_final => match changed {
                     Ok(()) => is_stopping = true,
-                    // The sender is gone, so the value is final.
+                    // The sender is gone, so the authority cannot change any more. Keep leading if we still have it.
                     Err(_) if authority.borrow().is_some() => is_authority_final = true,
                     Err(_) => is_stopping = true,
                 },
 
                 // Without authority, commands are received only to be refused.
                 count = self.queue.recv_many(waiting, BATCH_COMMANDS), if has_lost_authority || is_accepting => {
-                    if count == 0 {
+                    let is_queue_closed = count == 0;
+                    if is_queue_closed {
                         return false;
                     }
                 }
@@ -618,7 +621,7 @@ impl Driver {
                 }
 
                 () = &mut drain_deadline, if !in_flight.is_empty() => {
-                    // The callers get *unknown* when their answers are dropped.
+                    // Dropping the batches tells their senders that the outcome is unknown.
                     tracing::warn!(batches = in_flight.len(), "the log does not respond; stopping without it");
                     return false;
                 }
@@ -648,11 +651,11 @@ impl Driver {
         shutdown: &CancellationToken,
     ) -> bool {
         let mut durable = self.core.0.log.subscribe();
-        // Something may have been written since the last update of the state.
+        // Catch up at once, because the log may have grown since the state was last updated.
         durable.mark_changed();
 
         loop {
-            self.refuse_all(waiting, false, NOT_LEADING);
+            self.refuse_as_not_leading(waiting);
             tokio::select! {
                 biased;
                 changed = authority.changed() => return changed.is_ok(),
@@ -667,7 +670,8 @@ impl Driver {
                     self.snapshot_if_due();
                 }
                 count = self.queue.recv_many(waiting, BATCH_COMMANDS) => {
-                    if count == 0 {
+                    let is_queue_closed = count == 0;
+                    if is_queue_closed {
                         return false;
                     }
                 }
@@ -701,12 +705,15 @@ impl Driver {
         (decided, responders)
     }
 
-    /// Appends one batch. A batch without events only waits for the batches before it, which its answers depend on.
+    /// Starts appending a batch to the log. The returned future gives the result, and the batch to finish with it.
+    ///
+    /// A batch without events writes nothing. It still queues behind earlier batches, since its answers depend on them.
     fn append(
         &self,
         decided: Decided,
         responders: Vec<Responder>,
     ) -> impl Future<Output = (Result<(), AppendError>, InFlight)> + use<> {
+        // Tests can stop the server at the failpoints, but only in a batch that contains a client's request.
         let has_request = decided.envelopes.iter().any(|envelope| envelope.request.is_some());
         if has_request {
             Failpoint::WriteDecided.reached();
@@ -807,7 +814,17 @@ impl Driver {
         self.snapshot_task = Some(tokio::task::spawn_blocking(move || core.save_snapshot()));
     }
 
-    /// Answers commands that were not decided: certainly not executed.
+    fn refuse_as_not_leading(&self, waiting: &mut Vec<Waiting>) {
+        let storage_full = false;
+        self.refuse_all(waiting, storage_full, NOT_LEADING);
+    }
+
+    fn refuse_for_lack_of_space(&self, waiting: &mut Vec<Waiting>) {
+        let storage_full = true;
+        self.refuse_all(waiting, storage_full, &AppendError::NoSpace.to_string());
+    }
+
+    /// Tells the senders of all waiting commands that their commands were not executed.
     fn refuse_all(&self, waiting: &mut Vec<Waiting>, storage_full: bool, why: &str) {
         for (_, responder) in waiting.drain(..) {
             self.core.respond(responder, Answer::Unavailable { storage_full, why: why.to_owned() });

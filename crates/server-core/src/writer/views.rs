@@ -100,18 +100,21 @@ impl Core {
         task.await.expect("views catch their panics")
     }
 
+    /// Rebuilds all views from the log, and compares them with the live views.
+    ///
+    /// The live view named by `replace` is replaced with its rebuilt copy, unless that copy is quarantined.
     fn rebuild_now(&self, replace: Option<&str>) -> Result<Vec<RebuildResult>, StartError> {
         let log = self.0.log.as_ref();
         let mut rebuilt = Views::new();
         let mut replayed = EventId::ZERO;
 
         let mut live = loop {
-            // Most events are replayed while the live views stay in use.
+            // Replay most events without the lock, so that the live views stay in use.
             let target = *self.0.viewed.borrow();
             replay(log, replayed, target, |page| rebuilt.apply_all(page))?;
             replayed = target;
 
-            // `viewed` is set under this lock, so the next event that the live views get is the one after it.
+            // Lock the live views, which keeps `viewed` from advancing. If little is left, finish under the lock.
             let live = self.0.views.lock();
             let target = *self.0.viewed.borrow();
             if target <= replayed.plus(REPLAY_PAGE as u64) {
@@ -128,7 +131,7 @@ impl Core {
             live.replace(name, rebuilt.clone());
         }
 
-        // Fingerprints read every row, and updates need not wait for that.
+        // Comparing reads every row, so release the lock first.
         drop(live);
         let results: Vec<_> =
             view::NAMES.iter().map(|name| RebuildResult::compare(name, &live_before, &rebuilt)).collect();
@@ -136,7 +139,7 @@ impl Core {
         if let Some(name) = replace
             && results.iter().any(|result| result.name == name && !result.is_equal())
         {
-            // Otherwise the next start would load the wrong view again.
+            // The replaced view was wrong. Save a snapshot, or the next start would load the wrong view again.
             let _reported_by_health = self.save_snapshot();
         }
         Ok(results)

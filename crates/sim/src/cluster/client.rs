@@ -37,7 +37,8 @@ pub(crate) async fn client(cluster: Arc<SimCluster>) {
         };
         // Clients use the true time.
         let mut proposals = workload::proposals(&state, &cluster.random, cluster.now(), &mut sent);
-        // The leader advances the horizon itself, so proposals without a request id are sent only to begin the cluster.
+
+        // Drop the system's own proposals, which the leader makes itself. Only a new cluster needs one from a client.
         proposals.retain(|proposal| proposal.request.is_some() || state.cluster.is_empty());
         let excess = sent.len().saturating_sub(REMEMBERED);
         sent.drain(..excess);

@@ -161,8 +161,10 @@ fn inject(cluster: &Arc<SimCluster>, kind: FaultKind) {
         FaultKind::Snapshot => spawn_detached(snapshot(Arc::clone(cluster), cluster.any_node())),
         FaultKind::Fence => spawn_detached(fence(Arc::clone(cluster), node)),
         FaultKind::Stop => stop(cluster, node, wait),
-        FaultKind::AddVoter => members::add(cluster, true),
-        FaultKind::AddLearner => members::add(cluster, false),
+        FaultKind::AddVoter | FaultKind::AddLearner => {
+            let votes = kind == FaultKind::AddVoter;
+            members::add(cluster, votes)
+        }
         FaultKind::Remove => members::remove_running(cluster, node),
         FaultKind::LoseDisk => members::lose_disk(cluster, node, wait),
     }
@@ -187,6 +189,7 @@ fn stop(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
 /// Clock offsets: seconds, hours, days.
 const WRONG_MS: [u64; 3] = [9_000, 3 * 3_600_000, 3 * 24 * 3_600_000];
 
+/// Makes the clock of `node`, or the clocks of all other nodes, jump and drift. They are usually reset after `wait` ms.
 fn clock_jump(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     let mut nodes = cluster.nodes();
     let affects_many = nodes.len() > 1 && cluster.random.percent(40);
@@ -200,7 +203,7 @@ fn clock_jump(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     let max_offset = WRONG_MS[cluster.random.below(3) as usize];
     let offset = cluster.random.below(max_offset).cast_signed();
     let ahead = if cluster.random.percent(40) { -offset } else { offset };
-    // Real clocks drift a thousand times less, but run for longer than a round.
+    // The drift is up to 20 ms per second in either direction. That is far more than in reality, as rounds are short.
     let gains = cluster.random.below(41).cast_signed() - 20;
 
     let numbers: Vec<u64> = nodes.iter().map(|node| number(*node)).collect();
@@ -299,6 +302,7 @@ fn crash(cluster: &Arc<SimCluster>, node: NodeId, power: Power, wait: u64) {
     start_later(cluster, node, wait);
 }
 
+/// Cuts network links of `node` for `wait` ms: all links both ways, or one or all links in a single direction.
 fn cut(cluster: &Arc<SimCluster>, node: NodeId, kind: FaultKind, wait: u64) {
     let others: Vec<NodeId> = cluster.nodes().into_iter().filter(|other| *other != node).collect();
     if others.is_empty() {

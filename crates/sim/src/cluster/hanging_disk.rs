@@ -19,9 +19,9 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval at which an operator requests a handover from a hanging leader.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs the scenario until the disk responds or its process is killed. Returns whether writes continued.
+/// Makes the leader's disk hang, and checks that another member takes over. Returns false after a violation.
 pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> bool {
-    // The scenario needs a leader, no fence, and enough voters for a majority without that leader.
+    // Skip the scenario unless there is a leader, no fence, and enough voters for a majority without that leader.
     let Some(old_leader) = round::leader(cluster) else { return true };
     if cluster.observed(cluster.era()).fence.is_some() {
         return true;
@@ -62,8 +62,7 @@ pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks)
     true
 }
 
-/// Waits until another node has executed a write. Returns false after the timeout. Another violation also ends the
-/// wait, and does not count as a failure here.
+/// Waits until a node other than `old_leader` has executed a write. Returns false only if that times out.
 async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old_leader: NodeId) -> bool {
     let begun = Instant::now();
     let mut last_request = Instant::now();
@@ -72,6 +71,7 @@ async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old_lead
     while begun.elapsed() < FAILOVER_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         if round::broken(cluster, tasks) {
+            // Another violation was already recorded, so the timeout need not be reported too.
             return true;
         }
 
@@ -93,7 +93,7 @@ async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old_lead
             if leader.is_some() {
                 tasks.spawn(faults::hand_over(Arc::clone(cluster), old_leader, successor));
             } else {
-                // The old leader was killed, and other members have entries that it had not persisted.
+                // No leader is left to hand over, so promote the successor.
                 tasks.spawn(faults::promote(Arc::clone(cluster), successor));
             }
         }

@@ -114,7 +114,8 @@ async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutc
         cluster.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
     }
     change_leader(&cluster, &tasks, candidate, victim, cut).await;
-    // A cut immediately after the promotion needs no disk operation.
+
+    // The power cut has happened if it hit a disk operation. `After(0)` waits for no operation, so it always happens.
     let has_disk_failed = cluster.disk_faults_of(victim) > faults_before;
     lock(&outcome).happened = has_disk_failed || cut.when == When::After(0);
 
@@ -129,10 +130,10 @@ async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutc
         .iter()
         .find(|request| request.node == candidate)
         .and_then(|request| request.result.clone());
-    let moved = round::leader(&cluster) == Some(candidate);
+    let has_leader_moved = round::leader(&cluster) == Some(candidate);
     let mut outcome = lock(&outcome);
     outcome.promotion_result = promotion_result;
-    outcome.moved = moved;
+    outcome.moved = has_leader_moved;
 }
 
 /// The other two members of a three-member cluster.
@@ -192,7 +193,8 @@ async fn change_leader(
             cluster.start(victim);
         }
 
-        // A cut after the promotion is armed as soon as the promotion has succeeded.
+        // Once the promotion has succeeded, schedule a power cut that is meant to follow it. With no operation to wait
+        // for, go straight to the power cut below the loop.
         if let When::After(operation) = cut.when
             && !is_promoted
             && has_promotion_succeeded(cluster)
@@ -212,6 +214,7 @@ async fn change_leader(
         }
     }
 
+    // A power cut after the promotion hits all nodes.
     if let When::After(_) = cut.when {
         for node in cluster.nodes() {
             cluster.crash(node, Power::Lost);

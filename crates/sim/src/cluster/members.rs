@@ -68,15 +68,15 @@ pub(crate) fn work(cluster: &Arc<SimCluster>, work: impl Future<Output = ()> + '
 /// Submits a command to the leader, and repeats it until the outcome is final.
 async fn decided(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Option<Answer> {
     let random = SimRandom::new(cluster.random.u64());
-    let mut body = [0; 32];
-    body[..16].copy_from_slice(&random.u128().to_le_bytes());
+    let mut body_hash = [0; 32];
+    body_hash[..16].copy_from_slice(&random.u128().to_le_bytes());
     let request_id = RequestId::from_parts(cluster.now(), random.u128());
 
     // A join token needs a creator with a role, which the simulated operator does not have in the log.
     let creates_join = matches!(command, Command::Cluster(ClusterCommand::CreateJoin { .. }));
     let actor = if creates_join { Actor::System } else { operator() };
     let mut proposal =
-        Proposal { command, actor, judged: None, request: Some((request_id, body)), cause: None };
+        Proposal { command, actor, judged: None, request: Some((request_id, body_hash)), cause: None };
 
     for _ in 0..TRIES {
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
@@ -86,7 +86,7 @@ async fn decided(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Optio
             // The cluster's clocks are wrong and it rejects the request id, so the request needs a new one.
             Some(Answer::Refused { code, .. }) if is_about_time(code) => {
                 let new_id = RequestId::from_parts(cluster.now(), random.u128());
-                proposal.request = Some((new_id, body));
+                proposal.request = Some((new_id, body_hash));
             }
             Some(Answer::Executed { .. } | Answer::Refused { .. }) => return answer,
             _ => {}
@@ -132,7 +132,7 @@ pub(crate) async fn admit(cluster: &Arc<SimCluster>, era: Era, votes: bool) -> O
 /// Removes a member permanently, and waits until consensus has dropped it.
 async fn remove(cluster: &Arc<SimCluster>, node: NodeId) {
     let era = cluster.era_of(node);
-    let led = cluster.leader_of(cluster.era_of(node)) == Some(node);
+    let led = cluster.leader_of(era) == Some(node);
     let confirmed = {
         let mut observed = cluster.observed(era);
         let reason = format!("an operator removes it, number {}", observed.removals.len());
@@ -141,6 +141,7 @@ async fn remove(cluster: &Arc<SimCluster>, node: NodeId) {
         Confirmed { actor: operator(), kind: Confirmation::Person, acknowledged: Vec::new(), reason, at }
     };
     cluster.log(|| format!("{} is to be removed, leads: {led}", number(node)));
+
     match decided(cluster, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed })).await {
         Some(Answer::Executed { .. }) => {}
         other => return cluster.log(|| format!("{} is not removed: {other:?}", number(node))),
@@ -216,8 +217,9 @@ fn begin_removal(cluster: &SimCluster) -> bool {
     free
 }
 
-/// A machine loses its disk. It may be restarted under its old id, from an older copy or empty. Then an
-/// operator removes the old member and admits the machine as a new one.
+/// Destroys a machine's disk. An operator then removes the member, and admits a new one in its place.
+///
+/// Before that, the machine may run for a while under its old id, with an empty disk or an older copy of its disk.
 pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     let era = cluster.era_of(node);
     let is_dispensable_voter =
@@ -249,18 +251,19 @@ pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
         }
         remove(&cluster, node).await;
         lock(&cluster.operators).removing = false;
-        admit(&cluster, era, true).await;
+        let votes = true;
+        admit(&cluster, era, votes).await;
     });
 }
 
-/// Runs the old identity for a while. Members that have seen a later incarnation must refuse it.
+/// Runs a member that has lost its disk under its old id for `wait` ms. The other members must refuse it.
 async fn run_old_identity(
     cluster: &Arc<SimCluster>,
     node: NodeId,
     copy: Option<(SimDisk, Process)>,
     wait: u64,
 ) {
-    // An empty disk starts as the first incarnation, which is not newer than any that a peer has seen.
+    // Peers can refuse the member only if they have seen a later incarnation. An empty disk counts as the first one.
     let copied_incarnation = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
     if !is_outdated_for_all(cluster, node, copied_incarnation) {
         return;
@@ -273,7 +276,7 @@ async fn run_old_identity(
         machine.gone = false;
     });
     cluster.start(node);
-    // The copy is started only once, because repeated starts would count past the original's incarnation.
+    // Prevent restarts. Each start raises the incarnation, which could then overtake the one that the peers know.
     cluster.with_machine(node, |machine| machine.gone = true);
     let Some(life) = cluster.life(node) else { return };
     lock(&cluster.operators).old = Some(life.process);
@@ -325,7 +328,7 @@ pub(crate) fn present(cluster: &SimCluster, era: Era) -> BTreeSet<NodeId> {
     state.members.iter().filter(|(_, member)| is_current(member, recovered)).map(|(node, _)| *node).collect()
 }
 
-/// Admits all members.
+/// Initializes the cluster and admits all planned members as voters. Returns false if that exceeds `timeout`.
 pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
     let begun = Instant::now();
     while cluster.leader_of(Era::First).is_none() {
@@ -341,8 +344,10 @@ pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
         let command = workload::begin(&cluster.random);
         client::in_process(process, async move { core.submit(command, Actor::System, None).await }).await;
     }
+
+    let votes = true;
     for _ in 1..cluster.plan.members {
-        admit(cluster, Era::First, true).await;
+        admit(cluster, Era::First, votes).await;
     }
 
     let wanted = usize::from(cluster.plan.members);

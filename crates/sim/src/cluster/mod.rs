@@ -159,6 +159,7 @@ where
     let cluster = Arc::new(SimCluster::new(plan, random.u64()));
     let tasks = SimTasks::new(random.u64());
 
+    // Panics of tasks are recorded elsewhere. The scheduler itself panics if a task never yields.
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         runtime.block_on(tasks.run(scenario(Arc::clone(&cluster))));
     }));

@@ -45,7 +45,10 @@ impl Transport for MemberTransport {
         let from = self.from;
         let sender = self.process;
         async move {
+            // Mix the message into the trace that shows whether two runs of a seed are identical.
             cluster.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
+
+            // The network delivers one copy of the message for each delay, or loses the message.
             let (reply, receiver) = oneshot::channel();
             let Some(delays) = cluster.delays(from, to) else {
                 return cluster.silence(reply, receiver).await;

@@ -21,7 +21,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 /// The name of the cluster that was recovered.
 pub(crate) const RECOVERED: &str = "sim-recovered";
 
-/// Loses a majority of the voters and recovers. Returns whether that happened.
+/// Destroys a majority of the voters, and recovers a new cluster from the rest. Returns false if this was skipped.
 pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
     let Some(voters) = voters(cluster, Era::First) else { return false };
     if voters.len() < 2 {
@@ -76,9 +76,10 @@ fn numbers(nodes: &[NodeId]) -> Vec<u64> {
 }
 
 /// Recovers a new cluster from the member with the most up-to-date log.
-async fn recover_from(cluster: &Arc<SimCluster>, left: &[NodeId]) {
+async fn recover_from(cluster: &Arc<SimCluster>, survivors: &[NodeId]) {
+    // Stop every survivor, and read how far its log reaches.
     let mut logs = Vec::new();
-    for node in left {
+    for node in survivors {
         let power = if cluster.random.percent(50) { Power::Lost } else { Power::On };
         cluster.crash(*node, power);
         let disk = cluster.with_machine(*node, |machine| {
@@ -95,15 +96,19 @@ async fn recover_from(cluster: &Arc<SimCluster>, left: &[NodeId]) {
         }
     }
 
-    let certain = logs.iter().map(|(position, ..)| position.committed).max_by_key(|head| head.event);
-    let best = logs.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));
-    let (Some((position, old, disk)), Some(certain)) = (best, certain) else { return };
+    let last_committed = logs.iter().map(|(position, ..)| position.committed).max_by_key(|head| head.event);
+    let longest_log =
+        logs.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));
+    let Some(last_committed) = last_committed else { return };
+    let Some((position, old, disk)) = longest_log else { return };
+
+    // The chosen disk becomes the first member of the new cluster, under a new id.
     let node = NodeId::from_u128(cluster.random.u128());
     if !recover_now(cluster, &disk, node) {
         return;
     }
 
-    carry_over_observations(cluster, old, node, certain, &position);
+    carry_over_observations(cluster, old, node, last_committed, &position);
     let membership = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
     cluster.take_machine(old);
     cluster.add_machine(node, membership, Some(disk));

@@ -32,7 +32,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The invariant that a healthy cluster eventually accepts writes.
 pub(crate) const LIVENESS: &str = "liveness";
 
-/// Runs the whole round. Violations are recorded in the cluster.
+/// Forms a cluster, injects faults while clients use it, heals it, and checks the invariants.
 pub(crate) async fn run(cluster: Arc<SimCluster>) {
     faults::reset_network(&cluster);
     cluster.start(FOUNDER);
@@ -104,7 +104,7 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
         cluster.start_all();
 
         let Some(leader) = leader(cluster) else {
-            // An operator promotes a node, but first allows time for one that may start an election by itself.
+            // Without automatic failover an operator promotes a node, after giving the nodes time to elect one.
             let needs_operator =
                 cluster.plan.failover == Failover::Operator && healed_at.elapsed() > CONVERGENCE_TIMEOUT / 6;
             if needs_operator && promotion.as_mut().is_none_or(is_over) {
@@ -116,12 +116,14 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
 
         let is_log_ahead = core.clocks().log_ahead().is_some();
         was_log_ahead |= is_log_ahead;
+
+        // Try to write until one write has succeeded.
         if written.is_none() {
             written = write(cluster, leader, &mut sent).await;
             continue;
         }
 
-        // The clocks are correct now, so the round waits until the log's time is corrected too.
+        // A wrong clock may have pushed the log's time into the future. Wait until the leader has corrected it.
         if is_log_ahead {
             continue;
         }

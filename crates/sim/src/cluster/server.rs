@@ -90,9 +90,11 @@ fn open(
     let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
-        let created = match cluster.with_machine(node, |machine| machine.founds) {
-            Some(true) => Wal::create(&shared, &dir, CLUSTER, node),
-            _ => Wal::create_member(&shared, &dir, name(cluster.era_of(node)), node),
+        let is_founder = cluster.with_machine(node, |machine| machine.founds).unwrap_or(false);
+        let created = if is_founder {
+            Wal::create(&shared, &dir, CLUSTER, node)
+        } else {
+            Wal::create_member(&shared, &dir, name(cluster.era_of(node)), node)
         };
         created.map_err(|error| error.to_string())?;
     }
@@ -109,7 +111,7 @@ fn open(
     };
     let transport = Arc::new(MemberTransport { cluster: Arc::clone(cluster), from: node, process });
 
-    // The writer may report a fatal error from any task; a separate task then kills the process.
+    // A fatal disk error ends the simulated process.
     let own_cluster = Arc::clone(cluster);
     let on_fatal_error =
         Box::new(move |error: &holdfast_rt::DiskError| own_cluster.die(node, process, &error.to_string()));

@@ -398,7 +398,7 @@ impl SimCluster {
         }
     }
 
-    /// Ends the process of a machine at once. Without power, what was not synced is lost or torn.
+    /// Kills the server process of a machine. If the power is lost too, data that was not synced is lost or torn.
     pub(crate) fn crash(&self, node: NodeId, power: Power) {
         let ended = self.with_machine(node, |machine| {
             let life = machine.life.take()?;
@@ -417,8 +417,8 @@ impl SimCluster {
             tasks.kill(life.process);
         }
 
-        // Sometimes the disk is copied, for a later start under the old identity. The only voter is not copied: its
-        // copy would be a cluster of its own, with no peer to refuse it.
+        // Sometimes copy the disk, so that a later fault can restart the member from outdated data. Never copy the
+        // disk of a sole voter, because no peer could refuse that copy.
         let had_peers = life.running.as_ref().is_some_and(|running| running.log.status().voters.len() > 1);
         let should_copy = self.random.percent(50) && had_peers;
         let process = life.process;

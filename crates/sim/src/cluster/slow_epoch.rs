@@ -71,14 +71,14 @@ async fn run(cluster: Arc<SimCluster>, is_entry_lost: bool, outcome: Arc<Mutex<O
         tokio::time::sleep(Duration::from_micros(200)).await;
     }
 
-    // From the moment the candidate is elected, it gets no acknowledgement for longer than it waits for one.
+    // As soon as the candidate is elected, block the voter's acknowledgements for longer than an election timeout.
     cluster.network().cut.insert((voter, candidate));
     if is_entry_lost {
         cluster.network().cut.insert((candidate, voter));
     }
     let (_, longest_election) = cluster.plan.election;
     tokio::time::sleep(longest_election * 4).await;
-    let happened = is_elected(&cluster, candidate) && !cluster.has_authority(candidate);
+    let is_stuck = is_elected(&cluster, candidate) && !cluster.has_authority(candidate);
 
     // The previous leader is connected again and takes over, while candidate and voter stay apart.
     if is_entry_lost {
@@ -100,7 +100,7 @@ async fn run(cluster: Arc<SimCluster>, is_entry_lost: bool, outcome: Arc<Mutex<O
     if round::converge(&cluster, &tasks).await {
         round::check_invariants(&cluster);
     }
-    *lock(&outcome) = Outcome { happened, opened, leads_again };
+    *lock(&outcome) = Outcome { happened: is_stuck, opened, leads_again };
 }
 
 /// Whether a node has won an election. It has authority only once its first entry is committed.

@@ -149,8 +149,9 @@ impl Control {
             self.record(&envelope.event);
         }
 
-        self.tally.handovers +=
-            u64::from(matches!(command, Command::Instance(InstanceCommand::HandOver { .. })));
+        if matches!(command, Command::Instance(InstanceCommand::HandOver { .. })) {
+            self.tally.handovers += 1;
+        }
         if let Command::Run(RunCommand::Confirm { run, outcome }) = command {
             self.tally.runs_confirmed += 1;
             self.starts.confirmed.insert(*run, *outcome);
@@ -203,7 +204,7 @@ impl Control {
                 self.were_offline.insert(*node);
             }
 
-            // The node has returned, so what operators said about it no longer applies.
+            // The node is back, so an operator's earlier confirmation that it is lost or off no longer applies.
             Event::NodeHealthChanged { node, .. } => {
                 self.confirmed.remove(node);
                 self.declared_off.retain(|volume| self.state.volumes.all[volume].node != *node);

@@ -44,6 +44,7 @@ impl SimHosts {
             }
             13 | 14 => {
                 self.control.tally.wrong_clocks += 1;
+                // The clock is wrong by up to a year in either direction.
                 let ahead = self.random.below(2 * YEAR_MS).cast_signed() - YEAR_MS.cast_signed();
                 self.machines[index].clock_ahead = ahead;
                 format!("the clock of {name} is {ahead} ms ahead")

@@ -78,6 +78,7 @@ impl SimHosts {
             self.tick()?;
         }
 
+        // End all faults, except that one machine may stay dead. The cluster must then converge before the deadline.
         let dead_index = self.repair();
         let dead_node = dead_index.map(|index| self.machines[index].id);
         let deadline = self.control.now.plus(CONVERGENCE);
@@ -131,7 +132,8 @@ impl SimHosts {
                 machines: &self.machines,
                 now: *now,
             };
-            // `OfflineIsLost` would break this invariant first, but is meant to test `unique_runs_once`.
+
+            // The deliberate mistake `OfflineIsLost` tests another invariant, so it skips this check.
             if self.control.mistake != Some(Mistake::OfflineIsLost) {
                 self.pending.iter().try_for_each(|step| view.check(&step.command))?;
             }
@@ -232,6 +234,7 @@ impl SimHosts {
         let now = control.now;
         let gets_answers = now >= link.deaf_until;
 
+        // With the deliberate mistake `ReturnIgnored`, a node that was once offline gets no more plans.
         let is_ignored =
             control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);
         let mut has_new_plan = false;
@@ -253,6 +256,7 @@ impl SimHosts {
         if role != NodeRole::Agent || !has_lease {
             return Ok(());
         }
+        // The closure decides whether the agent receives the answer to a report.
         for report in machine.volume_reports(|| gets_answers && random.percent(90)) {
             control.submit(&report).expect("reports are never refused");
         }
@@ -268,7 +272,7 @@ impl SimHosts {
     }
 }
 
-/// Sends a role its plan if the generation changed, as the server does. Returns whether it was accepted.
+/// Sends a machine's edge or agent its plan if the generation has changed. Returns whether the plan was accepted.
 fn fetch(
     control: &mut Control,
     machine: &mut Machine,
@@ -299,13 +303,15 @@ fn fetch(
     }
 
     let plan = node_plans::node_plan(state, LOG, machine.id);
-    let late = machine.earlier_plan.take();
+    let earlier_plan = machine.earlier_plan.take();
     let is_taken = plan.is_some_and(|plan| offer(machine, plan));
-    // A former leader's message may arrive late.
-    if let Some(late) = late
+
+    // Sometimes an earlier plan arrives late, as if from a former leader.
+    if let Some(earlier_plan) = earlier_plan
         && random.percent(5)
     {
-        control.tally.old_plans_refused += u64::from(!offer(machine, late));
+        let is_refused = !offer(machine, earlier_plan);
+        control.tally.old_plans_refused += u64::from(is_refused);
     }
     Ok(is_taken)
 }

@@ -110,8 +110,9 @@ impl SimHosts {
         self.machines.iter().any(|machine| machine.id == node && !machine.is_on(self.control.now))
     }
 
-    /// After the repair, restores the volumes of each stuck replica to the last host, which is large. A
-    /// replica is stuck if its host is dead or full, or its volumes are on different hosts.
+    /// Acts as an operator who restores the volumes of each stuck replica to the last host, which has room for all.
+    ///
+    /// A replica is stuck if its host is `dead` or full, or if its volumes are on different hosts.
     pub(super) fn restore_if_needed(&mut self, dead: Option<NodeId>) {
         let state = self.control.state.clone();
         let large_host = self.machines[self.machines.len() - 1].id;
@@ -119,7 +120,7 @@ impl SimHosts {
             return;
         }
 
-        // The volumes are grouped by the replica that needs them on one host.
+        // Group the volumes that must share a host. Unfinished volumes on the dead host are deleted instead.
         let mut replicas = BTreeMap::<_, Vec<_>>::new();
         for (id, volume) in &state.volumes.all {
             if volume.is_pending && Some(volume.node) == dead {
@@ -140,10 +141,10 @@ impl SimHosts {
             }
 
             for (id, volume) in volumes {
-                // The operator waits until the control plane sees the volume's host as it really is.
+                // The operator waits until the control plane knows whether the volume's host is alive.
                 let is_host_dead = Some(volume.node) == dead;
-                let is_seen_offline = volume.offline.is_some();
-                if volume.node == large_host || is_seen_offline != is_host_dead {
+                let is_view_accurate = volume.offline.is_some() == is_host_dead;
+                if volume.node == large_host || !is_view_accurate {
                     continue;
                 }
 

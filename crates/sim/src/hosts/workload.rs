@@ -194,9 +194,11 @@ impl SimHosts {
         (format!("undelete {env}"), Command::Undelete(command))
     }
 
+    /// Returns a command that deploys a random manifest for `app`, with its description for the timeline.
     fn apply(&self, app: &str) -> (String, Command) {
         let state = &self.control.state;
-        // The operator wants the data back, and not a new app in its place.
+
+        // If the app was deleted but its data is still kept, undelete it instead.
         for (id, env) in &state.envs {
             if state.kept_env(*id).is_some() && state.apps[&env.app].name.as_str() == app {
                 return self.undelete(*id);
@@ -204,7 +206,7 @@ impl SimHosts {
         }
 
         let mut manifest = manifest(app, &self.random);
-        // An environment with volumes is never purged, so one app has none.
+        // The first app has no volumes, so that purging is tested too: an environment with volumes is never purged.
         if self.has_volumes && app != APPS[0] {
             declare(&mut manifest, &self.random);
         }
@@ -221,6 +223,7 @@ impl SimHosts {
             super::memory_caps::declare_defaults(&mut manifest);
         }
 
+        // The image's reference doubles as its digest.
         let reference = manifest.image.reference.clone();
         let mut digest = [0; 32];
         digest[..reference.len()].copy_from_slice(reference.as_bytes());
@@ -256,7 +259,7 @@ fn describe(manifest: &Manifest, name: &Name, process: &Process) -> String {
     format!(" {name}={replicas}{words:?}")
 }
 
-/// An app with a routed process `web` and, usually, a process `db` that is usually unique.
+/// Draws a random manifest with a routed process `web` and, in most cases, a process `db`.
 fn manifest(app: &str, random: &SimRandom) -> Manifest {
     let placement = Placement {
         require: if random.percent(20) { labels(&[("disk", "ssd")]) } else { Labels::new() },
@@ -264,7 +267,7 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
         one_per_host: random.percent(20),
         spare_host: random.percent(10),
     };
-    // The repair adds two hosts with room for everything, so at most two replicas may need a host each.
+    // Only two hosts are sure to have room at the end of a round, so at most two replicas may need a host each.
     let max_replicas = if placement.one_per_host { 2 } else { 4 };
     let replicas = 1 + random.below(max_replicas) as u32;
     let ports = vec![Port { name: name("http"), port: 8080, protocol: None }];

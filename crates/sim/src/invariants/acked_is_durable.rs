@@ -8,8 +8,7 @@ use holdfast_types::{Epoch, EventId};
 /// The invariant's name.
 pub const NAME: &str = "acked_is_durable";
 
-/// Checks the recovered head, the newest snapshot, and the state folded from the log against every answer
-/// that was given.
+/// Checks that a restart has lost nothing that was acknowledged: no event, no snapshot and no answer to a request.
 pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), Violation> {
     if state.head < history.acked {
         let what = format!("event {} was acknowledged, and the log ends at {}", history.acked, state.head);

@@ -20,8 +20,9 @@ fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation::new(NAME, what())) }
 }
 
-/// Checks that the cluster has converged. `dead` never returns, so its lost instances stay in the state.
-/// `log` is the log's id.
+/// Checks that the cluster has converged to its declared state.
+///
+/// `dead` is a node that never returns, so its instances may stay in the state. `log` is the id of the cluster's log.
 pub(crate) fn check(
     state: &State,
     machines: &[Machine],

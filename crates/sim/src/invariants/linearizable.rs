@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// The invariant's name.
 pub const NAME: &str = "linearizable";
 
-/// Checks every call against the log.
+/// Checks that the answer to every call agrees with the log, and that calls took effect in real-time order.
 ///
 /// # Errors
 /// The violation.
@@ -30,6 +30,7 @@ pub fn check(observed: &Observations) -> Result<(), Violation> {
                 Answer::Executed { event, replayed, .. }
                 | Answer::Refused { event: Some(event), replayed, .. },
             ) => (*event, *replayed),
+            // The answer names no event. A request that was certainly not executed must have no events in the log.
             _ => {
                 if let Some(range) = range
                     && not_executed.contains(&request)
@@ -55,6 +56,8 @@ pub fn check(observed: &Observations) -> Result<(), Violation> {
                 call.floor
             ));
         }
+
+        // The same holds for the epoch. Event ids start at 1.
         let epoch = observed.read[event.get() as usize - 1].epoch;
         if !is_replayed && epoch < call.epoch {
             let what =

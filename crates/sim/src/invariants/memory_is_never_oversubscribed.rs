@@ -10,7 +10,7 @@ use holdfast_types::{ByteSize, microvm::host_memory, plan::InstanceSpec};
 /// The invariant's name.
 pub const NAME: &str = "memory_is_never_oversubscribed";
 
-/// Checks every machine and its recorded memory usage.
+/// Checks that no machine runs more than fits in its memory, and that the state accounts for that memory correctly.
 pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation> {
     for Machine { id, name, memory, processes, .. } in machines {
         let running: u64 = processes.values().map(|process| limit(&process.spec).bytes()).sum();
@@ -18,6 +18,7 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
             return Err(Violation::new(NAME, format!("{name} has {memory} and runs {running} bytes")));
         }
 
+        // No process may use more memory than its instance has reserved.
         for (id, process) in processes {
             let applied = limit(&process.spec);
             if let Some(instance) = state.instances.get(id)
@@ -30,9 +31,10 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
             }
         }
 
-        let held =
+        // The node is charged for its pool, and for each instance that does not sleep and so is outside the pool.
+        let outside_pool =
             state.instances_on(*id).filter(|(_, instance)| instance.holds_memory() && !instance.may_sleep());
-        let placed = held.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
+        let placed = outside_pool.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
         let used = state.nodes[id].used;
         if placed + state.nodes[id].pool.bytes() != used.bytes() {
             return Err(Violation::new(NAME, format!("{name} is charged {used} for {placed} bytes")));

@@ -25,7 +25,7 @@ const ELECTED: &str = "elected";
 /// The reason of an epoch whose leader was promoted but has lost the operator's reason.
 const PROMOTION_INTERRUPTED: &str = "elected on an operator's word, and cut short before its epoch was open";
 
-/// Checks the epochs of the committed entries, and the removals, against what was confirmed.
+/// Checks that every removal of a member, and every change of leader that needs a confirmation, was confirmed.
 ///
 /// # Errors
 /// The violation.
@@ -38,7 +38,7 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
         let Some(node) = entry.opens else { continue };
         let previous_leader = leader.replace(node);
 
-        // An entry that has the reason of a promotion must open the epoch of the promoted node.
+        // An entry that quotes the reason of a promotion request must make the requested node the leader.
         let named_request = observed.promotions.iter().position(|request| request.why == entry.why);
         if let Some(index) = named_request {
             let request = &observed.promotions[index];
@@ -53,7 +53,7 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
             continue;
         }
         let is_automatic = failover == Failover::Automatic && named_request.is_none();
-        // A node that takes over from a removed leader may have to campaign again, and then has another reason.
+        // The successor of a removed leader may need a second election, whose entry gives a different reason.
         let is_after_removal =
             [REMOVED, ELECTED, PROMOTION_INTERRUPTED].contains(&&*entry.why) && removed.contains(&before);
         let is_recovery = entry.why == RECOVERED && observed.recovered == Some(node);
@@ -61,7 +61,8 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
             continue;
         }
 
-        // A promoted node that died before its epoch was written campaigns again by itself, without the reason.
+        // A promoted node that crashed before writing its entry campaigns again, but no longer knows the request's
+        // reason. So any unused request for that node counts as its confirmation.
         let mut confirmation = named_request;
         if confirmation.is_none() && entry.why == PROMOTION_INTERRUPTED {
             confirmation = unused_request(observed, node, &used_requests);

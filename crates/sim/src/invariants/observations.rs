@@ -81,8 +81,9 @@ impl Observations {
         (index, why)
     }
 
-    /// The observations that remain valid when this node recovers from another member's log: everything up to
-    /// `kept`. Later events and leadership claims are uncertain.
+    /// Returns the observations that stay valid after `node` has recovered a new cluster from a surviving log.
+    ///
+    /// Only the events up to `kept` are certain to survive. Later events and all leadership claims are dropped.
     #[must_use]
     pub fn recovered(&self, node: NodeId, kept: Head) -> Self {
         // A promotion whose epoch was lost, and a call whose events were lost, have an unknown outcome.

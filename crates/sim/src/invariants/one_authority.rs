@@ -43,7 +43,8 @@ impl Entry {
     }
 }
 
-/// Checks the committed entries of a member, from the first on, against every claim that was made.
+/// Checks that each epoch in a member's committed `entries` has exactly one leader, and that it is the node that
+/// claimed to lead in that epoch.
 ///
 /// # Errors
 /// The violation.
@@ -81,6 +82,7 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
         }
     }
 
+    // Every epoch that was claimed must be in the log.
     match observed.claims.last_key_value() {
         Some((claimed, claim)) if *claimed > epoch => {
             broken(format!("epoch {claimed} was claimed by {claim:?}, and the log ends in epoch {epoch}"))

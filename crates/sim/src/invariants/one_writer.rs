@@ -17,13 +17,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The invariant's name.
 pub const NAME: &str = "one_writer";
 
-/// Checks the running processes and the disks, regardless of the control plane's state.
+/// Checks that no volume has conflicting writers, judging by the machines and not by the control plane's state.
+///
+/// `written_off` lists the instances whose hosts an operator has declared to be off.
 pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) -> Result<(), Violation> {
     let mut writers_by_label = BTreeMap::new();
     let mut writers_by_volume = BTreeMap::new();
     let mut created_empty = BTreeMap::new();
 
     for Machine { name: host, processes, disks, .. } in machines {
+        // A volume may start empty only once. A second time would mean that its data was lost.
         for (id, disk) in disks.iter().filter(|(_, disk)| disk.origin == Origin::Empty) {
             if let Some(other) = created_empty.insert(&disk.label, id) {
                 return broken(format!("{} was created empty as {other} and as {id}", disk.label));
@@ -39,8 +42,8 @@ pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) ->
                     return broken(format!("{id} writes to {} on {host}, which is fenced", disk.label));
                 }
 
-                // Each writer is compared with the previous one of its volume and, unless its host was declared off,
-                // with the previous one of any volume with that name.
+                // Record this writer, and get the previous writer of the same volume. Restored copies of a volume share
+                // its label, so also get the previous writer of that label, unless this instance is written off.
                 let writer = (id, host, mount);
                 let mut earlier_writers = Vec::new();
                 earlier_writers.extend(writers_by_volume.insert(mount.volume, writer));

@@ -8,23 +8,26 @@ use std::{collections::BTreeMap, net::IpAddr};
 /// The invariant's name.
 pub const NAME: &str = "route_is_never_crossed";
 
-/// Follows every address in every stored plan to the process that has it.
+/// Checks that no address in a machine's plans leads to a process of another environment.
 pub(crate) fn check(machines: &[Machine]) -> Result<(), Violation> {
     let running = machines.iter().flat_map(|machine| machine.processes.values());
     let listeners: BTreeMap<IpAddr, &InstanceSpec> =
         running.map(|process| (process.spec.address.into(), &process.spec)).collect();
 
     for machine in machines {
-        let routed = machine
-            .routes
-            .routes
-            .values()
-            .flat_map(|route| route.backends.iter().map(|backend| (route.env, backend.address.ip())));
-        let named = machine.plan.iter().flat_map(|plan| &plan.remote.envs).flat_map(|(env, remote)| {
-            remote.instances.iter().map(|instance| (*env, IpAddr::from(instance.address)))
-        });
+        // Collect each address in the edge's and the agent's plan, with the environment that it should belong to.
+        let mut addresses = Vec::new();
+        for route in machine.routes.routes.values() {
+            addresses.extend(route.backends.iter().map(|backend| (route.env, backend.address.ip())));
+        }
+        if let Some(plan) = &machine.plan {
+            for (env, remote) in &plan.remote.envs {
+                addresses
+                    .extend(remote.instances.iter().map(|instance| (*env, IpAddr::from(instance.address))));
+            }
+        }
 
-        for (env, address) in routed.chain(named) {
+        for (env, address) in addresses {
             if let Some(listener) = listeners.get(&address)
                 && listener.env_id != env
             {

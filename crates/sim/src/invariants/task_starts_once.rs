@@ -42,14 +42,15 @@ fn is_same_cause(one: &NewRun, other: &NewRun) -> bool {
 }
 
 impl Starts {
-    /// Notes an instance that was just placed.
+    /// Records what later checks need to know about an instance that was just placed.
     pub(crate) fn place(&mut self, state: &State, id: InstanceId) {
         let instance = &state.instances[&id];
         let tasks = state.releases[&instance.release].manifest.tasks.iter();
         let mut migrations = tasks.filter(|(_, task)| task.when == Some(When::Deploy)).map(|(name, _)| name);
 
         let Some(run) = state.runs.get(id) else {
-            // An instance needs the migrations of its release only if the release changes its process.
+            // This is a replica of a process. It must wait for the release's migrations, unless the release leaves
+            // the process unchanged.
             let is_unchanged = state.replicas_of(instance.env).any(|(_, other)| {
                 other.process == instance.process
                     && other.deploy != instance.deploy
@@ -62,6 +63,7 @@ impl Starts {
             return;
         };
 
+        // This is a run of a task.
         if migrations.any(|name| *name == run.of.name) {
             self.migrations.insert(id);
         }
@@ -74,7 +76,7 @@ impl Starts {
         self.runs.insert(id, run.of.clone());
     }
 
-    /// Checks an instance that a machine has just started, regardless of the control plane's state.
+    /// Checks that an instance which a machine has just started does not repeat a task, and does not start too early.
     pub(crate) fn check(&mut self, machines: &[Machine], id: InstanceId) -> Result<(), Violation> {
         self.check_migrations_succeeded(machines, id)?;
         let Some(run) = self.runs.get(&id) else { return Ok(()) };
@@ -92,6 +94,7 @@ impl Starts {
             }
         }
 
+        // An environment runs only one migration at a time.
         if self.is_counted_migration(id) {
             for other in machines.iter().flat_map(|machine| machine.processes.keys()) {
                 if *other != id && self.is_counted_migration(*other) && self.runs[other].env == run.env {
