@@ -62,8 +62,8 @@ pub fn render(shared: &EdgeState, audience: Audience) -> String {
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
     page.gauge("http_buffered_bytes", "Disk space that buffered bodies take.", shared.bodies.used());
     page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
-    if audience == Audience::Operator
-        && let Some((address, env)) = shared.slots.crowded_by()
+    if let Some((address, env)) = shared.slots.crowded_by()
+        && audience == Audience::Operator
     {
         let address = address.to_string();
         let env = env.map(|env| env.to_string()).unwrap_or_default();
