@@ -191,7 +191,8 @@ impl ForeignBackups {
 
 /// Refuses a store whose backups of other logs all have another key, and warns of those with this key.
 async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Option<String>> {
-    let key = catalog::key_of(store).map_err(|error| invalid("password", error.to_string()))?.id().to_string();
+    let key =
+        catalog::key_of(store).map_err(|error| invalid("password", error.to_string()))?.id().to_string();
     let Ok(listing) = timeout_at(deadline, catalog::logs(store)).await else { return Ok(None) };
     let mut logs = listing.map_err(|error| invalid("url", error.to_string()))?;
 
