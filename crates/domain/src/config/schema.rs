@@ -150,7 +150,7 @@ impl Schema {
     pub fn parse(text: &Arc<str>) -> Result<Self, SchemaError> {
         let ready = Arc::new(OnceLock::from(Some(Compiled::read(text)?)));
         // Checked only for new schemas: those set before this rule stay valid.
-        let whole = whole(text).unwrap_or_default();
+        let whole = parse_root(text).unwrap_or_default();
         check_single_key(&whole, "#", &whole)?;
         Ok(Self { ready, ..Self::stored(text.clone()) })
     }
@@ -175,11 +175,13 @@ impl Schema {
         Some(Violation { key: key.clone(), why })
     }
 
+    /// Validates the value of one key, and describes the violation if there is one.
     fn why_invalid(&self, key: &ConfigKey, value: &Value) -> Option<String> {
         let Some(compiled) = self.ready() else {
             return Some("the schema cannot be read by this Holdfast; set it again".to_owned());
         };
 
+        // The schema describes an object of all keys, so the value is wrapped in an object with only its key.
         let mut fields = serde_json::Map::new();
         fields.insert(key.as_str().to_owned(), value.json()?);
         let object = serde_json::Value::Object(fields);
@@ -190,13 +192,14 @@ impl Schema {
             return None;
         }
 
-        // An error holds those of every tried branch for every part, which for a large value would fill the memory.
-        let is_short = compiled.steps(key, value) <= CONFIG_SCHEMA_EXPLAIN_STEPS;
-        if is_short && let Err(error) = compiled.validator.validate(&object) {
-            // The path begins with the key, which the violation names anyway.
+        // A detailed error records every branch that was tried, so for a large value it could fill the memory.
+        let is_cheap_to_explain = compiled.steps(key, value) <= CONFIG_SCHEMA_EXPLAIN_STEPS;
+        if is_cheap_to_explain && let Err(error) = compiled.validator.validate(&object) {
+            // The path has the form `/key/rest`. The key is left out, because the caller names it.
             let path = error.instance_path().to_string();
+            let path_inside_value = path.splitn(3, '/').nth(2);
             let message = shortened(error.masked());
-            return Some(match path.splitn(3, '/').nth(2) {
+            return Some(match path_inside_value {
                 Some(rest) => format!("{message} (at /{rest})"),
                 None => message,
             });
@@ -220,7 +223,7 @@ impl Schema {
     /// The keys that must have a value.
     pub fn required(&self) -> &BTreeSet<ConfigKey> {
         self.required.get_or_init(|| {
-            let whole = whole(&self.text).unwrap_or_default();
+            let whole = parse_root(&self.text).unwrap_or_default();
             parse_required(whole.get("required")).unwrap_or_default()
         })
     }
@@ -249,7 +252,7 @@ impl Compiled {
         if text.len() > CONFIG_SCHEMA_BYTES {
             return Err(SchemaError::new("its end", "it is longer than 256 KiB"));
         }
-        let mut schema = whole(text).map_err(|error| SchemaError {
+        let mut schema = parse_root(text).map_err(|error| SchemaError {
             location: format!("line {} column {}", error.line(), error.column()),
             why: format!("it is not JSON: {error}"),
         })?;
@@ -261,10 +264,10 @@ impl Compiled {
             return Err(SchemaError::new("#/$schema", "only JSON Schema 2020-12 is supported"));
         }
 
-        // The validator sees one key at a time, so it must not get `required`. That list is only checked here, and
-        // [`Schema::required`] reads it later.
+        // The validator sees one key at a time, so `required` is removed from its schema. Here the list is only checked
+        // for errors. [`Schema::required`] parses it again when it is needed.
         let required_list = fields.remove("required");
-        parse_required(required_list.as_ref())?;
+        let _required_keys = parse_required(required_list.as_ref())?;
         draft202012::meta::validate(&schema).map_err(|error| meta_schema_error(&error))?;
 
         let mut walk = Walk { root: &schema, within: Vec::new(), costs: BTreeMap::new(), patterns: 0 };
@@ -273,16 +276,17 @@ impl Compiled {
             return Err(SchemaError::new("#", "it is too complex once its references are resolved"));
         }
 
-        // The cost that all keys share is the total without the properties, which each apply to one key, and without
-        // the definitions, which are counted where they are referred to.
-        let own = walk.costs_under("properties");
-        let definitions = walk.costs_under("$defs");
-        let mut separate = Cost::default();
-        for cost in own.values().chain(definitions.values()) {
-            separate = separate.and(*cost);
+        // Work out the cost that all keys have in common. Properties are left out, because each applies to one key.
+        // Definitions are left out, because they are counted wherever they are referred to.
+        let cost_per_key = walk.costs_under("properties");
+        let definition_costs = walk.costs_under("$defs");
+        let mut left_out = Cost::default();
+        for cost in cost_per_key.values().chain(definition_costs.values()) {
+            left_out = left_out.and(*cost);
         }
-        let common = total.without(separate);
+        let common = total.without(left_out);
 
+        // The patterns share one memory budget, and no pattern gets more than a quarter of it.
         let pattern_bytes = CONFIG_SCHEMA_PATTERN_BYTES / walk.patterns.max(4);
         let patterns = PatternOptions::regex().size_limit(pattern_bytes).dfa_size_limit(pattern_bytes);
         let options = draft202012::options().with_pattern_options(patterns);
@@ -292,13 +296,13 @@ impl Compiled {
             location: format!("#{}", error.schema_path()),
             why: format!("{}: patterns allow no lookaround and at most 32 MiB in total", shortened(&error)),
         })?;
-        Ok(Self { validator, own, common })
+        Ok(Self { validator, own: cost_per_key, common })
     }
 }
 
 /// The JSON of a schema. Generators put the whole schema into a definition that the root only refers to; that
 /// definition becomes the root.
-fn whole(text: &str) -> serde_json::Result<serde_json::Value> {
+fn parse_root(text: &str) -> serde_json::Result<serde_json::Value> {
     let mut schema: serde_json::Value = serde_json::from_str(text)?;
     let mut root = &schema;
     // Cycles are refused when references are followed.
@@ -332,7 +336,7 @@ fn sole_reference(schema: &serde_json::Value) -> Option<&str> {
 ///
 /// The recursion ends, because [`Compiled::read`] has already refused cyclic references.
 fn check_single_key(
-    whole: &serde_json::Value,
+    root: &serde_json::Value,
     location: &str,
     schema: &serde_json::Value,
 ) -> Result<(), SchemaError> {
@@ -353,15 +357,15 @@ fn check_single_key(
             // These keywords apply other schemas to the same object, so those are checked too.
             "$ref" => {
                 let reference = value.as_str().unwrap_or_default();
-                if let Some(target) = reference.strip_prefix('#').and_then(|pointer| whole.pointer(pointer)) {
-                    check_single_key(whole, reference, target)?;
+                if let Some(target) = reference.strip_prefix('#').and_then(|pointer| root.pointer(pointer)) {
+                    check_single_key(root, reference, target)?;
                 }
             }
-            "not" | "if" | "then" | "else" => check_single_key(whole, &child, value)?,
+            "not" | "if" | "then" | "else" => check_single_key(root, &child, value)?,
             "allOf" | "anyOf" | "oneOf" => {
                 let Some(parts) = value.as_array() else { continue };
                 for (index, part) in parts.iter().enumerate() {
-                    check_single_key(whole, &format!("{child}/{index}"), part)?;
+                    check_single_key(root, &format!("{child}/{index}"), part)?;
                 }
             }
             _ => {}
@@ -401,11 +405,13 @@ struct Walk<'s> {
 }
 
 impl<'s> Walk<'s> {
-    /// Computes the cost of the part of the schema at a location, with its references followed.
+    /// Computes the worst-case cost of validating against the subschema at `location`, following its references.
     fn cost(&mut self, location: &str, schema: &'s serde_json::Value) -> Result<Cost, SchemaError> {
         if let Some(cost) = self.costs.get(location) {
             return Ok(*cost);
         }
+
+        // `within` is the stack of the locations that are being visited.
         if self.within.iter().any(|outer| outer == location) {
             return Err(SchemaError::new(location, "it refers to itself, so validation might never end"));
         }
@@ -418,14 +424,14 @@ impl<'s> Walk<'s> {
         match schema {
             serde_json::Value::Object(fields) => {
                 for (name, value) in fields {
+                    let is_data = DATA_KEYWORDS.contains(&name.as_str());
+                    let is_schema_map = SCHEMA_MAP_KEYWORDS.contains(&name.as_str());
                     let field_cost = match value {
                         serde_json::Value::Array(options) if name == "enum" => {
-                            Cost { steps: compared(options), pattern_size: 0 }
+                            Cost { steps: comparison_count(options), pattern_size: 0 }
                         }
-                        _ if DATA_KEYWORDS.contains(&name.as_str()) => Cost::default(),
-                        serde_json::Value::Object(schemas)
-                            if SCHEMA_MAP_KEYWORDS.contains(&name.as_str()) =>
-                        {
+                        _ if is_data => Cost::default(),
+                        serde_json::Value::Object(schemas) if is_schema_map => {
                             self.map_cost(location, name, schemas)?
                         }
                         _ => self.field_cost(location, name, value)?,
@@ -517,18 +523,21 @@ impl<'s> Walk<'s> {
     }
 }
 
-/// With how many of these a value is compared: texts are found at once, others one after another.
-fn compared(options: &[serde_json::Value]) -> usize {
+/// Counts the comparisons that checking an `enum` takes. Strings are looked up at once, and other options are compared
+/// one after another.
+fn comparison_count(options: &[serde_json::Value]) -> usize {
     if options.iter().all(|option| option.is_string() || option.is_null()) { 1 } else { options.len() }
 }
 
-/// Counts the positions of a pattern with its repetitions expanded: `a[ab]{900}c` has 902. That is an upper bound on
-/// the attempts per character. Returns `None` for a pattern with the flag `x`, which has another syntax.
+/// Counts the character positions of a regular expression with its repetitions expanded: `a[ab]{900}c` has 902.
+///
+/// The count bounds the work of matching one character. Returns `None` if the pattern sets the flag `x`, because that
+/// flag changes the syntax.
 pub fn pattern_size(pattern: &str) -> Option<usize> {
-    // A repetition multiplies only the last piece, so that is counted apart from the rest of its group.
+    // A repetition such as `{900}` multiplies only the character or group before it, so that piece is counted apart.
     let mut last_piece = 0usize;
     let mut earlier_pieces = 0usize;
-    // For each group that is still open, this has the count of the positions before it.
+    // This stack holds, for each open group, the number of positions before the group.
     let mut open_groups = Vec::new();
 
     let mut chars = pattern.chars().peekable();

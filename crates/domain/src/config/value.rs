@@ -202,7 +202,7 @@ pub fn control_character(text: &str) -> Option<usize> {
 /// objects are sorted by key. Other kinds stay as they are.
 ///
 /// # Errors
-/// The bytes are not of that kind, or are too many.
+/// Fails if the bytes are not a valid value of this kind, or if the value is too large.
 pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, InvalidValue> {
     if bytes.len() > limits::CONFIG_VALUE_BYTES {
         return Err(InvalidValue::new("at most 1 MiB", format!("it has {} bytes", bytes.len())));
@@ -211,29 +211,29 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, InvalidValue>
     match kind {
         ValueKind::Binary => {}
         ValueKind::String => {
-            let wanted = "a string";
-            let text = as_text(bytes, wanted)?;
+            let expected = "a string";
+            let text = as_text(bytes, expected)?;
             if let Some(index) = control_character(text) {
                 let why = format!("character {index} is a control character; use type text for newlines");
-                return Err(InvalidValue::new(wanted, why));
+                return Err(InvalidValue::new(expected, why));
             }
         }
         ValueKind::Text => {
-            let wanted = "text";
-            let text = as_text(bytes, wanted)?;
+            let expected = "text";
+            let text = as_text(bytes, expected)?;
             if text.contains('\0') {
-                return Err(InvalidValue::new(wanted, "it contains a NUL character"));
+                return Err(InvalidValue::new(expected, "it contains a NUL character"));
             }
         }
         ValueKind::Secret => {
-            let wanted = "a secret";
-            let text = as_text(bytes, wanted)?;
+            let expected = "a secret";
+            let text = as_text(bytes, expected)?;
             if text.contains('\0') {
                 let why = "it contains a NUL character; encode binary data, for example in base64";
-                return Err(InvalidValue::new(wanted, why));
+                return Err(InvalidValue::new(expected, why));
             }
             if text.len() > limits::SECRET_VALUE_BYTES {
-                return Err(InvalidValue::new(wanted, "it has more than 64 KiB"));
+                return Err(InvalidValue::new(expected, "it has more than 64 KiB"));
             }
         }
         ValueKind::Number | ValueKind::Boolean | ValueKind::Json => return canonical_json(kind, bytes),

@@ -53,7 +53,7 @@ struct BuildHost {
 
 /// Chooses the host for a pending build, and the limits that it gets there.
 ///
-/// The host that can give it the most memory wins. Of equal hosts, the one that has the environment's cache wins.
+/// Hosts are ranked by how much memory they can give the build, and then by whether they have the environment's cache.
 pub(super) fn choose_host(
     state: &State,
     observed: &Observed,
@@ -70,12 +70,12 @@ pub(super) fn choose_host(
     let earlier_builds = state.runs.of(env).filter(|(_, other)| other.of.build.is_some());
     let cache_node = earlier_builds.rev().find_map(|(_, other)| other.node);
 
-    // The build of a preview leaves room for a waiting build of any other environment.
+    // The build of a preview must leave room for a pending build of an environment that is not a preview.
     let must_yield = state.is_preview(env) && has_pending_lasting_build(state);
     let is_deploying = has_deploy_ahead(state, run, now);
 
     let mut candidates = Vec::new();
-    let mut can_wait = false;
+    let mut has_busy_host = false;
     let mut why = NO_BUILDER.to_owned();
     for node in observed.nodes.keys().copied() {
         let Some(limits) = observed.agent(node).and_then(|agent| agent.builds) else { continue };
@@ -85,17 +85,19 @@ pub(super) fn choose_host(
             continue;
         };
 
-        // A build would rather wait for the memory of another build than fail for lack of it.
+        // If a deploy or another build holds memory for now, it is better to wait than to run with a lower limit.
         let has_other_builds = state.envs_building_on(node).next().is_some();
         let full_memory = limits.memory.bytes().max(memory.bytes());
         let is_crowded = (is_deploying || has_other_builds) && slot.free < full_memory;
         let lacks_room_for_two = must_yield && slot.free < 2 * limits.memory.bytes();
+        let is_busy = is_crowded || lacks_room_for_two || state.is_building_for(node, env);
 
-        let obstacle = slot.obstacle(&ask, 0);
+        let sibling_instances = 0;
+        let obstacle = slot.obstacle(&ask, sibling_instances);
         if let Some(Obstacle::Runtime(obstacle)) = obstacle {
             why = format!("the host that builds {obstacle}");
-        } else if is_crowded || lacks_room_for_two || state.is_building_for(node, env) {
-            can_wait = true;
+        } else if is_busy {
+            has_busy_host = true;
         } else if obstacle.is_some() {
             why = format!(
                 "no host has {} of memory left for a build; make room with: holdfast memory fit",
@@ -105,13 +107,14 @@ pub(super) fn choose_host(
             let limits = BuildLimits { memory: cap, ..limits };
             candidates.push(BuildHost { node, limits, has_cache: cache_node == Some(node) });
         } else {
-            can_wait = true;
+            // Even the smallest build would take memory that a deploy or a task needs.
+            has_busy_host = true;
         }
     }
 
     let best_host = candidates.into_iter().max_by_key(|host| (host.limits.memory, host.has_cache, host.node));
     let Some(host) = best_host else {
-        return Err(if can_wait { BuildWait::Turn } else { BuildWait::NoHost(why) });
+        return Err(if has_busy_host { BuildWait::Turn } else { BuildWait::NoHost(why) });
     };
     if next_in_line(state, run) != Some(build) {
         return Err(BuildWait::Turn);
@@ -228,8 +231,7 @@ fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Op
     None
 }
 
-/// Says why a running build has to stop: a deploy, a task or a more urgent build needs its memory. `None` if it may go
-/// on.
+/// Returns the reason to stop a running build, if a deploy, a task or a more urgent build needs its memory.
 pub(super) fn displacement(
     state: &State,
     observed: &Observed,
@@ -249,31 +251,36 @@ pub(super) fn displacement(
     }
     let free_without_builds = ByteSize::from_bytes(free.bytes() + build_bytes);
 
-    // The build stops only if that helps: the rival lacks room now, and would have it without the node's builds.
+    // Rivals are the environments that compete with the build for memory. A deploy that has just begun stops no build.
     for rival in rivals(state, build.env) {
         let rolling = state.envs[&rival].rolling.and_then(|deploy| state.deploys.get(&deploy));
         if rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE) {
             continue;
         }
-        if is_held_up(state, rival, build.env, node, free)
-            && !is_held_up(state, rival, build.env, node, free_without_builds)
-        {
+
+        // Stopping helps only if the rival lacks room now, and would have room without the node's builds.
+        let lacks_room = is_held_up(state, rival, build.env, node, free);
+        if lacks_room && !is_held_up(state, rival, build.env, node, free_without_builds) {
             let is_deploy = lacks_instances(state, rival);
             return Some(if is_deploy { "a deploy needed its memory" } else { "a task needed its memory" });
         }
     }
 
-    // Builds of previews also make way for other builds, but only on a node that builds nothing else. Otherwise the
-    // waiting build would still have to wait.
-    if !state.envs_building_on(node).all(|env| state.is_preview(env)) {
+    // The build of a preview also makes way for the builds of other environments. That helps only on a node that builds
+    // nothing but previews.
+    let builds_only_previews = state.envs_building_on(node).all(|env| state.is_preview(env));
+    if !builds_only_previews {
         return None;
     }
+
     let limits = observed.agent(node)?.builds?;
-    for (waiting, run) in pending_lasting_builds(state) {
-        let has_turn = next_in_line(state, run) == Some(waiting) && free < limits.memory;
-        if has_turn
-            && matches!(choose_host(state, observed, fleet, now, (waiting, run)), Err(BuildWait::Turn))
-        {
+    let lacks_room_for_build = free < limits.memory;
+    for (pending, run) in pending_lasting_builds(state) {
+        let is_next = next_in_line(state, run) == Some(pending);
+        if !is_next || !lacks_room_for_build {
+            continue;
+        }
+        if let Err(BuildWait::Turn) = choose_host(state, observed, fleet, now, (pending, run)) {
             return Some("the build of an environment that is no preview needed its memory");
         }
     }

@@ -70,12 +70,13 @@ fn missing_password(state: &State, route: &Route) -> Option<RouteClosure> {
     Some(RouteClosure { cause: ClosureCause::NoPassword, detail })
 }
 
-/// Why an edge does not open the port of a TCP or UDP route.
+/// Explains why an edge does not open the port of a TCP or UDP route. Returns `None` if the port is free.
 fn port_error(state: &State, observed: &Observed, route: &Route, listen: u16) -> Option<String> {
-    if HOLDFAST_PORTS.contains(&listen)
-        || of_servers(state, observed).contains(&listen)
-        || is_own_udp(state, &route.matches)
-    {
+    let server_ports = of_servers(state, observed);
+    let is_reserved_everywhere = HOLDFAST_PORTS.contains(&listen)
+        || server_ports.contains(&listen)
+        || is_own_udp(state, &route.matches);
+    if is_reserved_everywhere {
         return Some(format!(
             "port {listen} is used by Holdfast itself, so edges do not open it: choose another one"
         ));

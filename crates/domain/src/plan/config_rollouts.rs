@@ -39,11 +39,18 @@ pub struct ClientReport {
     pub stays: bool,
 }
 
+/// An actor's claim to a client id. The smallest claim wins, so a node owns its name, and otherwise the first actor to
+/// report does.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    is_not_node: bool,
+    since: Timestamp,
+    actor: Actor,
+}
+
 impl ClientReport {
-    /// The priority among reports for one client id in related namespaces; the lowest wins. A node owns its name;
-    /// otherwise the first reporter does.
-    fn claim(&self) -> (bool, Timestamp, Actor) {
-        (!matches!(self.by, Actor::Node(_)), self.since, self.by)
+    fn claim(&self) -> Claim {
+        Claim { is_not_node: !matches!(self.by, Actor::Node(_)), since: self.since, actor: self.by }
     }
 
     /// Whether an expected heartbeat is overdue. None is expected of a node that is out of use, or on which nothing
@@ -103,8 +110,9 @@ struct Window {
     now: Timestamp,
 }
 
-/// Counts the clients that have the release of a rollout, and those of them that are unhealthy. Clients of inheriting
-/// namespaces count too. Reports from before the `window` are ignored.
+/// Counts the clients that have the release of a rollout, and how many of them are unhealthy.
+///
+/// Clients of descendant namespaces count too. Reports from before the start of `window` are ignored.
 fn health(
     state: &State,
     clients: &ClientReports,
@@ -114,8 +122,8 @@ fn health(
 ) -> Health {
     let Window { since, now } = window;
 
-    // Gather the reports of the namespace and its descendants. If several actors report under one client id, the one
-    // with the best claim owns that id.
+    // Gather the reports of the namespace and its descendants. If several actors report under one client id, the actor
+    // with the smallest claim owns that id.
     let mut reports = Vec::new();
     let mut claims = BTreeMap::new();
     let mut pending = vec![id];
@@ -131,19 +139,20 @@ fn health(
 
     let mut health = Health::default();
     for (namespace, client, report) in reports {
-        let is_owner = claims.get(client).is_some_and(|(_, _, owner)| *owner == report.by);
+        let is_owner = claims.get(client).is_some_and(|claim| claim.actor == report.by);
         let Some(reached_at) = rollout.reached(id, client.as_str()) else { continue };
 
+        // The release may have crashed a client before it could report it. So a missing client counts as having the
+        // release, unless its heartbeat was already overdue when the rollout reached it.
         let is_missing = report.is_missing(state, namespace, now);
-        let has_release = if is_missing {
-            // A missing client may have died of the release before it could report it. That is ruled out only if it was
-            // already silent when the release reached it.
-            report.at.plus(CONFIG_HEARTBEAT_DEADLINE) >= reached_at
-        } else {
-            report.event >= rollout.begun
-        };
+        let next_heartbeat_due = report.at.plus(CONFIG_HEARTBEAT_DEADLINE);
+        let has_release =
+            if is_missing { next_heartbeat_due >= reached_at } else { report.event >= rollout.begun };
+
+        // A client is noticed to be missing only once its silence has lasted for the whole timeout.
         let noticed_at = if is_missing { report.at.plus(CONFIG_HEARTBEAT_TIMEOUT) } else { report.at };
-        if !is_owner || !has_release || noticed_at < since {
+        let is_counted = is_owner && has_release && noticed_at >= since;
+        if !is_counted {
             continue;
         }
 
@@ -187,7 +196,7 @@ pub fn staging(state: &State, clients: &ClientReports, now: Timestamp) -> Vec<St
     steps.take(PLAN_STEPS).collect()
 }
 
-/// Pauses or promotes the rollout of one namespace; none if it has to wait.
+/// Returns the step that pauses or promotes the rollout of a namespace, or `None` if there is nothing to do yet.
 fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now: Timestamp) -> Option<Step> {
     let rollout = state.config.rollout(namespace)?;
     if rollout.paused.is_some() {
@@ -196,8 +205,7 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
     let release = rollout.release;
     let cause = rollout.changed;
 
-    // Only reports since the stage began or was resumed can pause the rollout, or old ones would pause it again at
-    // once.
+    // Only reports since the stage began or was resumed count here. Older ones would pause a resumed rollout again.
     let recent_health = health(state, clients, namespace, rollout, Window { since: rollout.since, now });
     if recent_health.is_bad() {
         let why = recent_health.describe();
@@ -206,19 +214,25 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
         return Some(Step { command, cause, why });
     }
 
-    // A stage without a bake time is promoted only by a user.
-    let bake = rollout.now()?.bake?;
-    let has_listened = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
-    if now.since(rollout.since) < bake || !has_listened {
+    // The bake time is how long a stage lasts. A stage without one is promoted only by a user.
+    let stage = rollout.now()?;
+    let bake = stage.bake?;
+    let is_baked = now.since(rollout.since) >= bake;
+
+    // This server must also have collected reports for long enough to know how the clients are.
+    let has_enough_reports = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
+    if !is_baked || !has_enough_reports {
         return None;
     }
 
+    // Older reports of trouble do not pause the rollout, but they do hold up its promotion.
     let overall_health = health(state, clients, namespace, rollout, Window { since: Timestamp::ZERO, now });
     if overall_health.is_bad() {
         return None;
     }
 
-    let why = format!("release {release} was in stage {} for {bake}", rollout.stage + 1);
+    let stage_number = rollout.stage + 1;
+    let why = format!("release {release} was in stage {stage_number} for {bake}");
     let step = RolloutStep::Promote { stage: rollout.stage };
     let command = Command::Config(ConfigCommand::Rollout { namespace, release, step });
     Some(Step { command, cause, why })

@@ -221,7 +221,9 @@ impl<'a> Inventory<'a> {
         Self::with_edges(state, env_id, observed, now, Arc::new(Edges::new(state, observed, now)))
     }
 
-    /// Takes the inventory of an environment, with a survey of the edges that several environments share.
+    /// Takes the inventory of an environment: picks the deploy to work towards, and groups the instances by process.
+    ///
+    /// `edges` is passed in so that the inventories of many environments can share it.
     pub(super) fn with_edges(
         state: &'a State,
         env_id: EnvId,
@@ -233,11 +235,12 @@ impl<'a> Inventory<'a> {
         let rolling = deploy_with_id(state, env.rolling);
         let serving = deploy_with_id(state, env.serving);
 
-        // A deploy that lacks secrets is not the target yet, so the one that serves is kept running.
-        let waiting = rolling.filter(|(_, deploy)| state.awaits_secrets(deploy));
-        let (mode, target) = if let Some((id, deploy)) = rolling
-            && waiting.is_none()
-        {
+        // While a deploy waits for secrets, it is not rolled out, and the serving deploy stays the target.
+        let (rolling, waiting) = match rolling {
+            Some((_, deploy)) if state.awaits_secrets(deploy) => (None, rolling),
+            _ => (rolling, None),
+        };
+        let (mode, target) = if let Some((id, deploy)) = rolling {
             (Mode::Rolling(id, deploy), Some(deploy))
         } else if let Some((id, deploy)) = serving {
             (Mode::Steady(id), Some(deploy))
@@ -269,24 +272,26 @@ impl<'a> Inventory<'a> {
         Some(inventory)
     }
 
-    /// Adds a group without instances for each process of the target.
+    /// Adds a group, still without instances, for each process that the target release declares.
     fn add_declared_groups(&mut self) {
         let Self { state, env, env_id, .. } = *self;
         let Some(release) = self.release else { return };
-        let wanted = state.wanted(env);
+        let replica_counts = state.wanted(env);
         let is_before_cutover = self.is_rolling() && !self.is_cut_over();
 
         for (name, process) in &release.manifest.processes {
-            let desired = wanted.get(name).copied().unwrap_or(process.replicas);
+            let desired = replica_counts.get(name).copied().unwrap_or(process.replicas);
             let max = if env.stopped.contains(name) {
                 0
             } else if is_before_cutover && env.serving.is_some() {
+                // A deploy that scales down may still fail, so the previous number may stay until its cutover.
                 let previous_count = env.scale.get(name).copied().unwrap_or(0);
                 desired.max(previous_count)
             } else {
                 desired
             };
 
+            // A `unique` process must never run twice, so an instance that may still run blocks new ones.
             let blocker = state.blocking_instance(env_id, release, name);
             let group = Group {
                 desired,
@@ -303,7 +308,7 @@ impl<'a> Inventory<'a> {
         }
     }
 
-    /// Sorts an instance into the group of its process, by what the planner will do with it.
+    /// Adds an instance to the group of its process, in the list that says what the planner will do with it.
     fn add_replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
         let replica = self.describe_replica(id, instance);
 
@@ -331,8 +336,11 @@ impl<'a> Inventory<'a> {
                 return;
             }
             _ => {
+                // If the new instances do not answer all routes of this one, the old ones are held until the cutover.
                 let has_other_routes = !replica.routes.is_subset(&group.routes);
-                group.held |= is_rolling && group.declared && has_other_routes;
+                if is_rolling && group.declared && has_other_routes {
+                    group.held = true;
+                }
                 group.old.push(replica);
             }
         }
@@ -371,7 +379,7 @@ impl<'a> Inventory<'a> {
         Replica { id, instance, index, available, stable, routes: routes.clone() }
     }
 
-    /// Whether a live instance needs no replacement.
+    /// Returns whether a live instance can stay, or has to be replaced.
     fn may_stay(&self, replica: &Replica<'_>) -> bool {
         let Replica { id, instance, .. } = *replica;
         let target = match self.mode {
@@ -384,27 +392,32 @@ impl<'a> Inventory<'a> {
             return false;
         }
 
-        // An outdated memory cap calls for a replacement, unless there is no target to make one from.
+        // An instance with an outdated memory cap is replaced, provided that there is a deploy to replace it from.
         if target.is_some() && self.state.has_outdated_cap(instance) {
             return false;
         }
 
-        // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
+        // An instance that matches the target stays if it is ready. If it belongs to the serving or the rolling deploy,
+        // it also stays while it is not ready, because it may recover.
         let is_viable = replica.ready() || self.is_wanted(instance);
         if is_viable && target.is_some_and(|deploy| self.state.is_as_of(instance, deploy)) {
             return true;
         }
 
-        // An instance of a failed deploy that serves is kept until the next deploy, if it can stand in for the
-        // target's.
+        // Any other instance is replaced while a deploy is under way.
+        if self.is_rolling() {
+            return false;
+        }
+
+        // Between deploys, a ready instance that a failed deploy has left may stand in for an instance of the target.
+        // That is ruled out if it has to stop before an instance of the target can start.
         let group = &self.groups[&instance.process];
         let stops_before_target = self.strategy == Strategy::Recreate || replica.index.is_some();
-        let must_recreate = group.unique || group.has_volumes || (target.is_some() && stops_before_target);
-        !self.is_rolling()
-            && !must_recreate
-            && replica.ready()
-            && group.routes.is_subset(&replica.routes)
-            && self.has_mounts_of_target(instance)
+        if group.unique || group.has_volumes || (target.is_some() && stops_before_target) {
+            return false;
+        }
+        let answers_all_routes = group.routes.is_subset(&replica.routes);
+        replica.ready() && answers_all_routes && self.has_mounts_of_target(instance)
     }
 
     /// Whether an instance mounts what it would mount under the target; true if either release is unknown.
@@ -492,7 +505,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// Until when nothing is placed, because too much failed just before.
-    pub(super) fn held_until(&self) -> Option<Timestamp> {
+    pub(super) fn backoff_until(&self) -> Option<Timestamp> {
         let until = self.env.last_failed.plus(backoff(self.env.failed_in_a_row));
         (self.env.failed_in_a_row > 0 && until > self.now).then_some(until)
     }

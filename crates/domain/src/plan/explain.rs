@@ -7,7 +7,7 @@ use super::{
     explain_placement::{Shortfalls, spare_host_lines},
     explain_volumes::{snapshots_text, volume_lines},
     node_liveness::{move_hold, suspicion},
-    waits::{LISTED_INSTANCES_MAX, group_waits, secrets_wait, waiting},
+    waits::{LISTED_INSTANCES_MAX, describe_waits, group_waits, secrets_wait},
 };
 use crate::{
     event::DeployKind,
@@ -142,30 +142,30 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let deploy = inventory.state.deploys.get(&id)?;
     let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
     let seconds_left = deploy.deadline.since(inventory.now).as_ms() / 1000;
-    let awaits_secrets = inventory.waiting.is_some_and(|(waiting, _)| waiting == id);
+    let awaits_secrets = inventory.waiting.is_some_and(|(waiting_id, _)| waiting_id == id);
 
-    let (state, detail) = match deploy.state {
+    let (fault, detail) = match deploy.state {
         DeployState::Succeeded => return None,
         DeployState::Failed => {
             let mut parts = Vec::from_iter(deploy.failure_description());
             parts.extend(rollback_hint(inventory.state, id));
             (DeployFault::Failed, parts.join("; "))
         }
-        DeployState::Cutover => (DeployFault::CutOver, waiting(inventory)),
+        DeployState::Cutover => (DeployFault::CutOver, describe_waits(inventory)),
         _ if awaits_secrets => {
             let wanted = secrets_wanted(inventory.state, deploy);
             (DeployFault::NeedsSecrets, format!("{wanted}; the deploy gives up in {seconds_left}s"))
         }
-        state => {
-            let mut text = waiting(inventory);
+        _ => {
+            let mut text = describe_waits(inventory);
             if deploy.failures > 0 {
                 text.push_str(&format!("; {} of {} attempts failed", deploy.failures, deploy.attempts));
             }
             if !inventory.is_deadline_paused() {
                 text.push_str(&format!("; the deploy gives up in {seconds_left}s"));
             }
-            let fault =
-                if state == DeployState::Started { DeployFault::Started } else { DeployFault::Rolling };
+            let has_only_started = deploy.state == DeployState::Started;
+            let fault = if has_only_started { DeployFault::Started } else { DeployFault::Rolling };
             (fault, text)
         }
     };
@@ -175,7 +175,7 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
         DeployState::Failed => Degraded,
         _ => Deploying,
     };
-    let line = inventory.line(health, EnvFault::Deploy { deploy: id, release: number, state, detail });
+    let line = inventory.line(health, EnvFault::Deploy { deploy: id, release: number, state: fault, detail });
     Some(Difference { severity: inventory.severity_of_deploy(), ..line })
 }
 
@@ -187,11 +187,12 @@ pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
     format!("{}: {command}", secrets_wait(state, deploy))
 }
 
-/// Describes the instances that do not have the newest secrets, and whether a deploy is bringing them those.
+/// Reports that some instances run with an outdated version of the secrets, and whether a deploy is updating them.
 fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let bundle = inventory.state.secrets.bundles.get(&inventory.env_id)?;
     let newest = bundle.newest();
 
+    // Count the live instances by the version of the secrets that they run with.
     let mut counts = BTreeMap::<Option<u32>, u32>::new();
     for (_, instance) in inventory.state.replicas_of(inventory.env_id) {
         if instance.is_live() {
@@ -202,11 +203,12 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
         return None;
     }
 
-    // The line of a failed deploy has the next step for its values too. A restart would give them to the old release.
+    // If a deploy of a release failed with the newest secrets, the report on that deploy already says what to do.
+    // Advising a restart here would give those secrets to the old release.
     let latest = inventory.env.latest.and_then(|id| inventory.state.deploys.get(&id));
-    let failed =
+    let failed_deploy =
         latest.filter(|deploy| deploy.state == DeployState::Failed && deploy.secrets == Some(newest));
-    if failed.is_some_and(|deploy| deploy.kind != DeployKind::Secrets) {
+    if failed_deploy.is_some_and(|deploy| deploy.kind != DeployKind::Secrets) {
         return None;
     }
 
@@ -214,7 +216,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let rollout = match rolling {
         Some(deploy) if deploy.secrets == Some(newest) && deploy.state.is_active() => SecretsRollout::Rolling,
         Some(_) => SecretsRollout::Pending,
-        None if failed.is_some() => SecretsRollout::Failed,
+        None if failed_deploy.is_some() => SecretsRollout::Failed,
         None => SecretsRollout::Stopped,
     };
 
@@ -224,7 +226,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
-/// Tells a user what to do about a deploy that failed, or whose instances crash; none for a healthy one.
+/// Tells a user what to do about a deploy that failed, or whose instances crash. Returns `None` for any other deploy.
 pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
@@ -259,13 +261,13 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     Some(hint)
 }
 
-/// Says in words which releases of an environment have ready instances, and how many.
+/// Describes which releases of an environment have ready instances, and how many.
 pub fn serves(state: &State, env_id: EnvId) -> String {
     let Some(env) = state.envs.get(&env_id) else { return "nothing serves".to_owned() };
     if env.stopped.is_everything() {
         return "the environment is stopped".to_owned();
     }
-    let serving = state.release_of(env.serving).map(|release| release.number);
+    let serving_number = state.release_of(env.serving).map(|release| release.number);
     let wanted: u32 = state.wanted(env).values().sum();
 
     let mut ready_by_release = BTreeMap::<u32, u32>::new();
@@ -273,9 +275,11 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
         if instance.state != InstanceState::Ready {
             continue;
         }
-        let is_serving = env.serving.is_some_and(|id| state.is_as_of(instance, id));
-        let number = match serving {
-            Some(number) if is_serving => number,
+
+        // An instance that a deploy had no need to replace keeps its older release, but counts for the serving one.
+        let matches_serving = env.serving.is_some_and(|id| state.is_as_of(instance, id));
+        let number = match serving_number {
+            Some(number) if matches_serving => number,
             _ => state.releases.get(&instance.release).map_or(0, |release| release.number),
         };
         *ready_by_release.entry(number).or_default() += 1;
@@ -283,7 +287,7 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
 
     // The release that is meant to serve is named first.
     let mut texts = Vec::new();
-    if let Some(number) = serving {
+    if let Some(number) = serving_number {
         let count = ready_by_release.remove(&number).unwrap_or(0);
         if count >= wanted {
             texts.push(format!("release {number} still serves"));
@@ -323,11 +327,11 @@ fn processes_down(state: &State, env: EnvId, wanted: &BTreeMap<Name, u32>) -> St
     }
 }
 
-/// Describes how a process differs from what is declared; none if it is healthy and has not crashed recently.
+/// Describes how a process differs from its declaration. Returns `None` if it is as declared and has not crashed lately.
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let waits = group_waits(inventory, name, group);
-    let is_healthy =
-        waits.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
+    let has_no_target = matches!(inventory.mode, Mode::Idle);
+    let is_as_declared = waits.is_empty() && (group.is_rolled(inventory.now) || has_no_target);
 
     let mut crashes = Vec::new();
     for replica in group.ready() {
@@ -335,7 +339,7 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
             crashes.push((replica, crash));
         }
     }
-    if is_healthy && crashes.is_empty() {
+    if is_as_declared && crashes.is_empty() {
         return None;
     }
 
@@ -353,9 +357,12 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     } else {
         process_health(inventory, group)
     };
-    let is_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
-    let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
 
+    // A single crash that the process has recovered from is only worth a note.
+    let is_crash_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
+    let severity = if is_as_declared && !is_crash_looping { Severity::Info } else { Severity::Problem };
+
+    // Unlike `crashes`, this also covers the instances that are not ready.
     let mut live = group.keep.iter().chain(&group.old);
     let has_crashed = live.any(|replica| replica.instance.recent_crash(inventory.now).is_some());
     let fault = EnvFault::Process {
@@ -496,37 +503,38 @@ fn nodes_of(inventory: &Inventory<'_>) -> BTreeSet<NodeId> {
     nodes
 }
 
-/// Describes what is wrong with a node that matters to an environment; none if the node is well.
+/// Describes what is wrong with a node, as it affects one environment. Returns `None` if nothing is wrong.
 fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
     let Inventory { state, observed, env_id, now, .. } = *inventory;
     let node = state.nodes.get(&id)?;
     let pressure = observed.agent(id).and_then(|agent| agent.pressure);
-    let apart = observed.nodes.get(&id).and_then(|status| status.apart.clone());
+    let apart_reason = observed.nodes.get(&id).and_then(|status| status.apart.clone());
     let contact = observed.contact(state, id, NodeRole::Agent, now);
 
     let has_volumes =
         state.volumes.of_env(env_id).any(|(_, volume)| volume.node == id && volume.is_current());
-    let (health, severity, fault) = if node.is_revoked {
+
+    let (health, severity, host_fault) = if node.is_revoked {
         let is_needed = has_volumes || has_live_instance(inventory, id);
         let severity = if is_needed { Severity::Problem } else { Severity::Info };
         (Degraded, severity, HostFault::Revoked { is_needed })
-    } else if let Some(detail) = apart {
+    } else if let Some(detail) = apart_reason {
         (Unknown, Severity::Problem, HostFault::Apart { detail })
     } else if node.health == NodeHealth::Offline {
-        if has_volumes || has_live_instance(inventory, id) {
+        let is_needed = has_volumes || has_live_instance(inventory, id);
+        if is_needed {
             let hold = move_hold(state, observed, env_id, id, now);
-            (Degraded, Severity::Problem, HostFault::Offline { is_needed: true, hold })
+            (Degraded, Severity::Problem, HostFault::Offline { is_needed, hold })
         } else {
-            // The node may stay offline for good.
-            (Healthy, Severity::Info, HostFault::Offline { is_needed: false, hold: None })
+            // The environment has nothing on this node, so it does not matter whether the node returns.
+            (Healthy, Severity::Info, HostFault::Offline { is_needed, hold: None })
         }
     } else {
         match (node.state, contact) {
             (NodeState::Disabled, _) => (Deploying, Severity::Problem, HostFault::Disabled),
             (_, Contact::Expected) => (Unknown, Severity::Problem, HostFault::Silent),
             (_, Contact::Silent) => (Degraded, Severity::Problem, HostFault::Silent),
-            // Instances with volumes never leave, so such a drain is only a note. The other instances have their own
-            // lines.
+            // Instances with volumes never leave a draining node, so the drain is only worth a note here.
             (NodeState::Draining, _) if has_volumes => (Healthy, Severity::Info, HostFault::Draining),
             (NodeState::Draining, _) => (Deploying, Severity::Problem, HostFault::Draining),
             _ => {
@@ -536,8 +544,9 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
         }
     };
 
-    let pins_volumes = has_volumes && (node.health == NodeHealth::Offline || node.state != NodeState::Active);
-    let fault = EnvFault::Node { node: node.name.to_string(), state: fault, pins_volumes };
+    let is_out_of_service = node.health == NodeHealth::Offline || node.state != NodeState::Active;
+    let pins_volumes = has_volumes && is_out_of_service;
+    let fault = EnvFault::Node { node: node.name.to_string(), state: host_fault, pins_volumes };
     Some(Difference { health, severity, fault, since: node.changed })
 }
 

@@ -30,10 +30,10 @@ pub struct Candidate {
     pub why: String,
 }
 
-/// Explains for each process of an environment how the nodes rank as places for it.
+/// Lists, for each process of an environment, the nodes that it could be placed on, with the reasons for and against.
 ///
-/// The nodes that run it come first, then those that could, then the others. At most [`limits::EXPLAINED_NODES`] are
-/// listed.
+/// Nodes that already run the process come first, then nodes that could run it, then the rest. At most
+/// [`limits::EXPLAINED_NODES`] nodes are listed per process.
 pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
     let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
     let Some(release) = inventory.release else { return Vec::new() };
@@ -47,12 +47,12 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
             running.entry(replica.instance.node).or_default().push(replica.id);
         }
 
-        // Each node keeps its index in the planner's ranking, although those that run the process are listed first.
+        // List the nodes that run the process first, but remember each node's rank in the planner's own order.
         let verdicts = fleet.verdicts_for(state, &release.manifest, &ask);
         let mut ranking: Vec<_> = verdicts.into_iter().enumerate().collect();
-        ranking.sort_by_key(|(_, (id, _))| !running.contains_key(id));
+        ranking.sort_by_key(|(_rank, (id, _obstacle))| !running.contains_key(id));
 
-        for (index, (id, obstacle)) in ranking.into_iter().take(limits::EXPLAINED_NODES) {
+        for (rank, (id, obstacle)) in ranking.into_iter().take(limits::EXPLAINED_NODES) {
             let node = &state.nodes[&id];
             let runs_here = running.contains_key(&id);
             let mut why = label_remarks(state, node, &ask);
@@ -60,12 +60,13 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
                 why.push("has the volumes of its instances".to_owned());
             }
 
+            let runs_only_elsewhere = !running.is_empty() && !runs_here;
             if let Some(obstacle) = obstacle {
                 why.push(obstacle);
-            } else if group.shares_volumes && !running.is_empty() && !runs_here {
+            } else if group.shares_volumes && runs_only_elsewhere {
                 why.push("does not have its shared volumes".to_owned());
             } else {
-                let choice = index + 1;
+                let choice = rank + 1;
                 let cpu = format!("{} of {} CPU allocated", node.cpu_used, node.capacity.cpu);
                 why.push(format!("choice {choice} for another instance: {} free, {cpu}", node.free()));
             }

@@ -57,7 +57,7 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
     Some(format!("to undo what release {number} wrote: {}", commands.join(", and ")))
 }
 
-/// Describes each volume of a wanted replica that cannot be used, or does not have its declared size.
+/// Reports each volume of an environment that is missing, cannot be used, or is smaller than its declared size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     let mut lines = Vec::new();
     if let Some((name, detail)) = inventory.unplaced_shared_volume() {
@@ -66,20 +66,17 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
         lines.push(inventory.line(EnvHealth::Degraded, fault));
     }
 
-    for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
+    let Some(release) = inventory.release else { return lines };
+    for declared in &release.manifest.volumes {
         let Some((process, _)) = declared.users().next() else { continue };
-        for replica in 0..declared.count(&inventory.state.wanted(inventory.env)) {
+        let replica_counts = inventory.state.wanted(inventory.env);
+        for replica in 0..declared.count(&replica_counts) {
             let Some((id, volume)) = inventory.state.volumes.named(inventory.env_id, &declared.name, replica)
             else {
                 continue;
             };
 
-            let size = declared.size.max(volume.size);
-            let (kind, detail) = if let Some(problem) = unusable(inventory, id, volume, process) {
-                problem
-            } else if let Some(why) = growth_obstacle(inventory, volume, size) {
-                (VolumeFault::TooSmall { desired: size, actual: volume.report.size }, why)
-            } else {
+            let Some((kind, detail)) = volume_fault(inventory, id, volume, process, declared.size) else {
                 continue;
             };
 
@@ -92,7 +89,24 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     lines
 }
 
-/// Says why a process cannot use its volume, and what the user can do about it; `None` if the volume is usable.
+/// Returns what is wrong with a volume, and a text that explains it. Being unusable outweighs being too small.
+fn volume_fault(
+    inventory: &Inventory<'_>,
+    id: VolumeId,
+    volume: &Volume,
+    process: &Name,
+    declared_size: ByteSize,
+) -> Option<(VolumeFault, String)> {
+    if let Some(fault) = unusable(inventory, id, volume, process) {
+        return Some(fault);
+    }
+
+    let desired = declared_size.max(volume.size);
+    let why = growth_obstacle(inventory, volume, desired)?;
+    Some((VolumeFault::TooSmall { desired, actual: volume.report.size }, why))
+}
+
+/// Says why a process cannot use its volume, and what the user can do about it. Returns `None` for a usable volume.
 fn unusable(
     inventory: &Inventory<'_>,
     id: VolumeId,
@@ -105,19 +119,20 @@ fn unusable(
     if !state.is_reachable(volume.node) {
         let is_lost = state.scheduler.is_lost(volume.node);
         let fault = if is_lost { VolumeFault::OnLostNode } else { VolumeFault::OnOfflineNode };
-        let way_back = way_back(inventory, id, volume);
+        let recovery_advice = recovery_advice(inventory, id, volume);
         let detail = format!(
-            "{process} is not started elsewhere, and resumes when {node} returns; if that host is gone, {way_back}"
+            "{process} is not started elsewhere, and resumes when {node} returns; if that host is gone, {recovery_advice}"
         );
         return Some((fault, detail));
     }
 
     Some(match &volume.report.condition {
-        Condition::Damaged(why) => {
-            (VolumeFault::Damaged, format!("{why}; it is kept as it is; {}", way_back(inventory, id, volume)))
-        }
+        Condition::Damaged(why) => (
+            VolumeFault::Damaged,
+            format!("{why}; it is kept as it is; {}", recovery_advice(inventory, id, volume)),
+        ),
         Condition::Failed(why) if !volume.report.damage.is_empty() => {
-            (VolumeFault::NotCreated, format!("{why}; {}", way_back(inventory, id, volume)))
+            (VolumeFault::NotCreated, format!("{why}; {}", recovery_advice(inventory, id, volume)))
         }
         Condition::Failed(why) => {
             (VolumeFault::NotCreated, format!("{why}; the agent of {node} tries again"))
@@ -127,14 +142,14 @@ fn unusable(
         }
         Condition::Deleted => (
             VolumeFault::Gone,
-            format!("nothing of it is left on {node}; {}", way_back(inventory, id, volume)),
+            format!("nothing of it is left on {node}; {}", recovery_advice(inventory, id, volume)),
         ),
         Condition::Ready => return None,
     })
 }
 
 /// How far the restore of a lost or damaged volume has got, or how to start one.
-fn way_back(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String {
+fn recovery_advice(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String {
     let state = inventory.state;
     let advice = state.recovery_advice(id, volume, &Rooms::of(inventory.observed));
     let Some((_, new)) = state.volumes.replacement(id) else { return advice.to_string() };

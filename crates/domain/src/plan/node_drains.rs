@@ -33,7 +33,7 @@ pub struct Drain {
     pub stuck: Vec<String>,
 }
 
-/// The progress of a node's drain; none if it is not draining.
+/// Reports how many instances are left on a draining node, and why any are stuck. Returns `None` for any other node.
 pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> Option<Drain> {
     let node = state.nodes.get(&id).filter(|node| node.state == NodeState::Draining)?;
     let mut left = 0;
@@ -43,7 +43,8 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
         envs.insert(instance.env);
     }
 
-    if left > 0 && (node.health == NodeHealth::Offline || !fresh(observed.agent(id), now)) {
+    let is_unreachable = node.health == NodeHealth::Offline || !fresh(observed.agent(id), now);
+    if left > 0 && is_unreachable {
         let why = "its agent is unreachable and cannot stop instances; if the host is gone, disable and remove \
              the node";
         return Some(Drain { left, stuck: vec![why.to_owned()] });
@@ -65,11 +66,13 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
     Some(Drain { left, stuck })
 }
 
-/// Says why the instances of a process are stuck on a draining node; none if they are leaving as planned.
+/// Says why the instances of a process are stuck on a draining node. Returns `None` if they are leaving as planned.
 fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
+    // A draining instance is stuck once it is well past the time that its open connections are given.
     for replica in group.draining.iter().filter(|replica| replica.instance.node == node) {
-        let open_wait = inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
-        if inventory.now >= replica.instance.since.plus(open_wait).plus(DRAIN_STUCK) {
+        let connection_grace = inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
+        let stuck_at = replica.instance.since.plus(connection_grace).plus(DRAIN_STUCK);
+        if inventory.now >= stuck_at {
             return Some(instance_wait(inventory, replica).to_string());
         }
     }
@@ -77,8 +80,8 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
         return Some(text);
     }
 
-    // The other obstacles are about instances that wait for a replacement.
-    if !group.old.iter().any(|replica| replica.instance.node == node) {
+    let awaits_replacement = group.old.iter().any(|replica| replica.instance.node == node);
+    if !awaits_replacement {
         return None;
     }
     if matches!(inventory.mode, Mode::Idle) {
@@ -90,9 +93,11 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
         return Some(wait.to_string());
     }
 
+    // A replacement exists. It is an obstacle if it has reported a problem, or takes too long to become available.
     let failing = group.keep.iter().find(|replica| {
+        let has_problem = replica.instance.reason.is_some();
         let is_late = inventory.now >= replica.instance.since.plus(DRAIN_STUCK);
-        !replica.available && (replica.instance.reason.is_some() || is_late)
+        !replica.available && (has_problem || is_late)
     })?;
     Some(format!("its replacement {}", instance_wait(inventory, failing)))
 }

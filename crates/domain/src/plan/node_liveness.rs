@@ -52,8 +52,10 @@ pub(super) fn is_offline(observed: &Observed, id: NodeId, node: &Node, now: Time
     node.health == NodeHealth::Offline && !has_live_lease(observed, id, now)
 }
 
-/// Returns a warning if most nodes are silent at once. This server may then be the one that is cut off, so no instance
-/// is replaced. Disabled nodes, and those that an operator has confirmed as lost, do not count.
+/// Returns a warning if most nodes are silent at once.
+///
+/// In that case this server may be the one that is cut off from the network, so no instance is replaced. Disabled nodes
+/// do not count, nor do nodes that an operator has confirmed as lost.
 pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
     let counted = state.nodes.iter().filter(|(id, node)| {
         node.roles.contains(&NodeRole::Agent)
@@ -76,7 +78,8 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
         has_expired_lease |= is_offline || now >= expiry;
     }
 
-    let is_suspicious = has_expired_lease && all >= 2 && silent * 2 > all;
+    let is_majority_silent = all >= 2 && silent * 2 > all;
+    let is_suspicious = has_expired_lease && is_majority_silent;
     if !is_suspicious {
         return None;
     }
@@ -99,7 +102,8 @@ pub(super) fn move_limit(state: &State, now: Timestamp) -> Option<String> {
     ))
 }
 
-/// Why the instances that an environment has on an offline node are not replaced now; none if they are.
+/// Says why the instances that an environment has on an offline node are not replaced yet. Returns `None` if they may
+/// be replaced now.
 pub(super) fn move_hold(
     state: &State,
     observed: &Observed,
@@ -124,10 +128,12 @@ pub(super) fn move_hold(
         return Some(format!("it is being upgraded, and gets {UPGRADE_GRACE} to return"));
     }
 
-    // Nodes return one by one after a suspicion, and the last ones get a whole lease for it.
+    // When most nodes were silent at once (a "suspicion"), they come back one by one. The last ones get a whole lease
+    // to do so.
+    let has_suspicion_alert = scheduler.alerts.contains_key(&Alert::Suspicion);
     let suspicion_just_ended =
         scheduler.suspicion_ended.is_some_and(|ended| ended <= now && now < ended.plus(observed.lease()));
-    if scheduler.alerts.contains_key(&Alert::Suspicion) || suspicion_just_ended || now < lease_end {
+    if has_suspicion_alert || suspicion_just_ended || now < lease_end {
         return Some("it gets one more lease to return".to_owned());
     }
 

@@ -18,7 +18,7 @@ use super::{
     node_drains::Moves,
     spread::{Crowding, crowding, turn},
     volume_placement::VolumePlacer,
-    waits::{cutover_waits, waiting},
+    waits::{cutover_waits, describe_waits},
 };
 use crate::{
     DeployCommand, InstanceCommand,
@@ -137,16 +137,18 @@ impl Pass<'_, '_> {
         );
     }
 
-    /// Releases the draining instances that are no longer in use, and those whose time to drain is up.
+    /// Lets draining instances stop once they are no longer in use, or once their time to drain is up.
     fn release_drained(&mut self) {
         let inventory = self.inventory;
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
             let id = replica.id;
             let instance = replica.instance;
 
-            // An instance that was never ready was in no edge's plan.
+            // Edges route to an instance that has been ready until they acknowledge a plan without it. The same goes
+            // for the agents of services that call it directly.
             let edges_may_route = instance.was_ready && !inventory.edges.acknowledged(instance.routed);
-            let may_get_traffic = edges_may_route || !inventory.callers_behind(instance).is_empty();
+            let callers_may_route = !inventory.callers_behind(instance).is_empty();
+            let may_get_traffic = edges_may_route || callers_may_route;
             let is_in_use = may_get_traffic || inventory.is_connected(id);
             if !is_in_use {
                 let release = InstanceCommand::Release { instance: id, forced: false };
@@ -154,15 +156,16 @@ impl Pass<'_, '_> {
                 continue;
             }
 
-            // If most edges seem dead at once, they may still route to it from a stored plan, so it is not forced out.
+            // If most edges seem dead at once, they may only be cut off from this server, and still be routing to the
+            // instance. So it is not forced to stop.
             if edges_may_route && inventory.edges.is_suspicious() {
                 continue;
             }
 
-            // Open connections get no time if another instance waits for this one's volumes.
             let wait = if may_get_traffic {
                 DRAIN_WAIT.max(inventory.request_wait(replica))
             } else if inventory.state.is_awaited(id) {
+                // Another instance waits for this one's volumes, so open connections get no time.
                 DurationMs::from_ms(0)
             } else {
                 inventory.open_wait(replica)
@@ -260,7 +263,7 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Adds the steps that bring one process to its desired instances.
+    /// Adds the steps that start and stop instances, to bring one process closer to its desired state.
     fn reconcile(&mut self, name: &Name, group: &Group<'_>) {
         let is_stopped = self.inventory.env.stopped.contains(name);
         for replica in &group.evicted {
@@ -288,7 +291,7 @@ impl Pass<'_, '_> {
             return self.reconcile_volumes(name, group, target);
         }
 
-        // A process that the new release has dropped keeps serving until the cutover.
+        // If the new release no longer declares this process, its instances keep serving until the cutover.
         let is_before_cutover = self.inventory.is_rolling() && !self.inventory.is_cut_over();
         if !group.declared && is_before_cutover && self.inventory.strategy == Strategy::Rolling {
             return;
@@ -298,15 +301,19 @@ impl Pass<'_, '_> {
         self.drain_surplus(name, group, target, &mut available);
         self.allocate(name, group, target);
         self.lose_stranded(group, &mut available);
-        if self.inventory.strategy == Strategy::Recreate || group.unique {
+
+        let stops_old_first = self.inventory.strategy == Strategy::Recreate || group.unique;
+        let keeps_old_until_cutover = group.held;
+        if stops_old_first {
             self.clear_old(group);
-        } else if !group.held {
+        } else if !keeps_old_until_cutover {
             self.drain_old(group, &mut available);
         }
     }
 
-    /// Keeps a process at its count while the deploy waits for a task. Lost instances are replaced with ones of the
-    /// release that serves.
+    /// Replaces the lost instances of a process while a deploy waits for a task, such as a migration.
+    ///
+    /// The new release cannot start yet, so the replacements run the release that is still serving.
     fn keep_serving(&mut self, name: &Name, group: &Group<'_>) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, strategy, .. } = *inventory;
@@ -317,11 +324,14 @@ impl Pass<'_, '_> {
         let manifest = &release.manifest;
         let wanted = state.replicas(Some(inventory.env.as_ref()), manifest)[name];
 
+        // Instances on offline nodes are given up only if enough others are available for both releases: `wanted` is
+        // the count of the serving release, and `group.desired` that of the new one.
         let mut available = group.available();
         available.least = wanted.max(group.desired);
         self.lose_stranded(group, &mut available);
 
-        // With `recreate`, the release that serves must not start beside an instance of another one.
+        // With `recreate`, two releases must not run side by side. So nothing starts while any process that waits for
+        // the task has an instance that may be running and is not a live one of the serving release.
         let would_overlap = state.replicas_of(env).any(|(_, instance)| {
             let may_run = instance.holds_memory() && state.is_reachable(instance.node);
             let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
@@ -329,11 +339,13 @@ impl Pass<'_, '_> {
         });
         let is_blocked = (strategy == Strategy::Recreate && would_overlap)
             || state.blocking_instance(env, release, name).is_some();
-        if is_blocked || inventory.held_until().is_some() {
+        let is_backing_off = inventory.backoff_until().is_some();
+        if is_blocked || is_backing_off {
             return;
         }
 
-        let missing = wanted.saturating_sub(group.live() + inventory.unmoved(group));
+        let not_yet_replaceable = inventory.unmoved(group);
+        let missing = wanted.saturating_sub(group.live() + not_yet_replaceable);
         let count = missing.min(self.steps_left());
         if count == 0 {
             return;
@@ -406,23 +418,24 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Places new instances of the target for a process without volumes of its own.
+    /// Places new instances of the target deploy for a process that has no volumes of its own.
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let inventory = self.inventory;
 
-        // Missing instances are placed at once. An instance beyond those replaces an old one, which is a move, and a
-        // draining node allows only a few moves at a time.
+        // Missing instances can always be placed. Any further instance replaces an old one. That counts as a move if
+        // the old one is on a draining node, and such a node allows only a few moves at a time.
         let mut count = inventory.room(group);
         let missing = group.desired.saturating_sub(group.live());
         if count > missing && self.round.moves.at_limit(inventory, group).is_some() {
             count = missing;
         }
-        if count == 0 || inventory.held_until().is_some() {
+        let is_backing_off = inventory.backoff_until().is_some();
+        if count == 0 || is_backing_off {
             return;
         }
 
-        // Steps beyond the limit of a pass would be dropped, so they must not reserve memory that other environments
-        // need.
+        // One pass of the planner takes a limited number of steps. Placing more instances than that would reserve memory
+        // in vain, which other environments may need.
         count = count.min(self.steps_left());
         let Some(ask) = ask(inventory, name, count) else { return };
 
@@ -470,14 +483,16 @@ impl Pass<'_, '_> {
     /// Drains old instances as new ones replace them.
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
         // Until a new instance is stable, as many instances must stay available as there were before the deploy.
-        let is_proven = group.is_proven(self.inventory.now);
-        available.least = if is_proven { group.desired } else { group.max };
-        let new_one_serves = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
+        let has_stable_new = group.is_proven(self.inventory.now);
+        available.least = if has_stable_new { group.desired } else { group.max };
+        let new_one_serves = has_stable_new && (group.desired == 0 || group.keep.iter().any(Replica::ready));
 
-        // Too many old instances leave no room to try a new one, so the excess is drained, first those that do not
-        // serve. Once a new instance is on trial the old ones stay, since it may fail.
-        let is_untried = group.keep.is_empty();
-        let mut excess = if is_untried { group.live().saturating_sub(group.max) } else { 0 };
+        // Too many old instances leave no room to start the first new one, so that excess has to go. Once a new
+        // instance exists there is no excess: the old ones stay, because the new one may fail.
+        let has_new = !group.keep.is_empty();
+        let mut excess = if has_new { 0 } else { group.live().saturating_sub(group.max) };
+
+        // Old instances that are not ready are drained first.
         for replica in group.old.iter().filter(|replica| !replica.ready()) {
             if new_one_serves {
                 self.drain(replica, "it does not serve and a new one does");
@@ -487,14 +502,16 @@ impl Pass<'_, '_> {
             }
         }
 
-        // Of the ready instances, those of a failed deploy go before those of the deploy that serves.
+        // Ready instances follow, as long as enough others stay available. Those of the serving deploy go last.
         let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
         ready.sort_by_cached_key(|replica| {
             let is_serving = self.inventory.env.serving == Some(replica.instance.deploy);
-            (is_serving, turn(self.inventory, group, replica))
+            let placement_order = turn(self.inventory, group, replica);
+            (is_serving, placement_order)
         });
         for replica in ready {
-            if !is_proven && excess == 0 {
+            let may_drain = has_stable_new || excess > 0;
+            if !may_drain {
                 break;
             }
             if let Some(left) = available.spare(replica) {
@@ -560,7 +577,7 @@ fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailur
         return Some(failure);
     }
     if inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused() {
-        return Some(DeployFailure::Deadline { waiting: waiting(inventory) });
+        return Some(DeployFailure::Deadline { waiting: describe_waits(inventory) });
     }
     None
 }
@@ -570,7 +587,7 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
     since.max(observed.since).plus(wait)
 }
 
-/// Finds the next time at which the plan of an environment can change without any event.
+/// Returns the next time at which an environment must be planned again even if no event arrives, such as a deadline.
 fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     let Inventory { state, observed, now, .. } = *inventory;
     let mut times = Vec::new();
@@ -587,8 +604,9 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         times.extend(staying.filter_map(|replica| replica.stable));
     }
 
+    // If instances are still to be placed, the end of the backoff after a failure matters.
     if inventory.groups.values().any(|group| inventory.room(group) > 0) {
-        times.extend(inventory.held_until());
+        times.extend(inventory.backoff_until());
     }
 
     // Placement is polled, because this environment gets no event when a node gains room.
@@ -605,7 +623,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         times.extend(inventory.callers().iter().map(|caller| caller.expiry));
     }
 
-    // While the environment waits for anything, the end of an edge's lease may end that wait.
+    // Any of these waits may be for an edge, and then it ends when the lease of that edge expires.
     if !times.is_empty() {
         times.extend(edge_nodes(state, observed).map(|(_, _, expiry)| expiry));
     }

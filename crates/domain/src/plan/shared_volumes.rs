@@ -118,8 +118,8 @@ impl<'a> Inventory<'a> {
 
     /// Chooses the node of a new shared volume, and reserves room there.
     ///
-    /// If a process that uses the volume already has volumes, their node is taken. Otherwise the best node is taken
-    /// that has memory and room for all those processes.
+    /// If a process that uses the volume already has other volumes, the new one goes to their node. Otherwise it goes
+    /// to the best node that has memory and disk space for all processes that use it.
     pub(super) fn choose_node(
         &self,
         volume: &manifest::Volume,
@@ -132,22 +132,23 @@ impl<'a> Inventory<'a> {
         let replicas = state.wanted(self.env);
         may_create(state, self.env_id, volume.size)?;
 
-        let VolumeAffinity { node, missing } = users.affinity(state, &replicas)?;
+        let VolumeAffinity { node, missing: disk_needed } = users.affinity(state, &replicas)?;
         if let Some(node) = node {
             placer.reserve(state, node, volume.size)?;
             return Ok(node);
         }
 
-        // The memory that the processes need depends on the node, so it is checked below and not in the ranking.
+        // Rank the nodes without regard to memory. The memory needed differs by node, so the loop below checks it.
         let mut ask = users.ask(state);
-        let spare_bytes = ask.memory.bytes();
+        let largest_instance_bytes = ask.memory.bytes();
         ask.memory = ByteSize::default();
         let mut verdicts = fleet.verdicts_for(state, manifest, &ask);
 
-        // Nodes without memory for one more instance go last.
+        // Prefer nodes that would still have memory for one extra instance.
         if !manifest.sleeps() {
             verdicts.sort_by_cached_key(|(node, _)| {
-                free_bytes(fleet, *node) < users.memory(state, &replicas, *node) + spare_bytes
+                let bytes_with_extra = users.memory(state, &replicas, *node) + largest_instance_bytes;
+                free_bytes(fleet, *node) < bytes_with_extra
             });
         }
 
@@ -165,7 +166,7 @@ impl<'a> Inventory<'a> {
                 reasons.push(format!("has less memory left than the {memory} of all that share the volume"));
                 continue;
             }
-            if let Err(rejection) = placer.reserve(state, node, missing) {
+            if let Err(rejection) = placer.reserve(state, node, disk_needed) {
                 reasons.push(Rooms::obstacle(&rejection));
                 continue;
             }
@@ -230,23 +231,26 @@ impl Pass<'_, '_> {
         self.push(Command::Volume(create), self.inventory.env.changed, "the manifest declares it as shared");
     }
 
-    /// Hands over a volume that has just become shared, once all instances that wait for it are prepared.
+    /// Hands a volume that has just become shared over to its new instances, once all of them are prepared.
     ///
-    /// Returns whether it has added a step. The rest of the pass must then wait, because it would see an outdated
-    /// state.
+    /// Returns whether a step was added. If so, the caller must plan nothing else in this pass, because the step makes
+    /// the state outdated.
     pub(super) fn hand_over_to_sharers(&mut self) -> bool {
         let Inventory { state, env, env_id, .. } = *self.inventory;
         let target = state.placed_for(env);
 
         let mut queued = Vec::new();
         for (id, instance) in state.instances_of(env_id) {
-            let is_waiting =
-                state.predecessors.contains_key(&id) && instance.is_live() && state.replica_of(id).is_none();
-            if !is_waiting {
+            // Instances that have a replica's own volumes are handed over elsewhere.
+            let has_predecessors = state.predecessors.contains_key(&id);
+            let has_own_volumes = state.replica_of(id).is_some();
+            let awaits_shared_volume = instance.is_live() && has_predecessors && !has_own_volumes;
+            if !awaits_shared_volume {
                 continue;
             }
 
-            // A waiting run is not drained: it is placed only once, and has a time limit of its own.
+            // Drain an instance whose predecessor is on an offline node. The run of a task is exempt, because it is
+            // placed only once and has its own time limit.
             if !instance.is_run && awaits_offline_node(state, id, instance) {
                 let drain = Command::Instance(InstanceCommand::Drain { instance: id });
                 self.push(drain, instance.changed, "it waits for an instance on an offline node");
@@ -257,7 +261,8 @@ impl Pass<'_, '_> {
             }
         }
 
-        if queued.iter().any(|(id, instance)| obstacle(state, *id, instance).is_some()) {
+        let are_all_prepared = queued.iter().all(|(id, instance)| obstacle(state, *id, instance).is_none());
+        if !are_all_prepared {
             return false;
         }
         let Some(&(id, instance)) = queued.first() else { return false };

@@ -14,8 +14,9 @@ use std::{
 impl State {
     /// Finds the live instances of an environment that break a hard placement rule of its target.
     ///
-    /// An instance breaks a rule if its node lacks a required label, if it shares its host in spite of `one_per_host`,
-    /// or if it is not on the one host of an environment that may sleep. Instances with volumes are never listed.
+    /// There are three such rules. A node must have the labels that the process requires. A process with `one_per_host`
+    /// may have only one instance on each host. An environment that may sleep must run entirely on its home host.
+    /// Instances with volumes cannot move, so they are never listed.
     pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
         let mut misplaced = BTreeSet::new();
         let Some(target) = self.envs.get(&env).and_then(|env| self.placed_for(env)) else { return misplaced };
@@ -38,14 +39,18 @@ impl State {
                 continue;
             }
 
-            // With `one_per_host` the first instance on a host stays, so the best ones go first.
+            // With `one_per_host`, only the first instance on each host stays. So sort the instances that are most worth
+            // keeping to the front.
             let mut best_first: Vec<_> = self
                 .replicas_of(env)
                 .filter(|(_, instance)| instance.is_live() && instance.process == *name)
                 .collect();
             best_first.sort_by_cached_key(|(_, instance)| {
-                let is_ready = instance.state == InstanceState::Ready;
-                Reverse((self.is_as_of(instance, target), is_ready, instance.deploy == target))
+                Reverse(Worth {
+                    matches_target: self.is_as_of(instance, target),
+                    is_ready: instance.state == InstanceState::Ready,
+                    was_created_by_target: instance.deploy == target,
+                })
             });
 
             let mut taken_nodes = BTreeSet::new();
@@ -61,6 +66,14 @@ impl State {
         }
         misplaced
     }
+}
+
+/// How much an instance is worth keeping. Fields are compared in order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Worth {
+    matches_target: bool,
+    is_ready: bool,
+    was_created_by_target: bool,
 }
 
 /// How badly an instance is placed among the others of its process. Fields are compared in order.

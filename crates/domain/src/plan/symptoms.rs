@@ -37,12 +37,13 @@ pub(super) struct Network {
     /// Nodes in the overlay whose first report this leader still expects.
     unreported: BTreeSet<NodeId>,
     /// Most nodes are silent, so this server may be the one that is cut off.
-    is_suspicious: bool,
+    may_be_cut_off: bool,
 }
 
 impl Network {
-    /// Surveys the edges and the links once, for the verdicts on all environments.
+    /// Collects the status of the edges and of the links between nodes. The result is shared by all environments.
     pub(super) fn new(state: &State, observed: &Observed, links: &DeadLinks, now: Timestamp) -> Self {
+        // Leave out the edges that an operator has taken out of service.
         let mut edges = BTreeMap::new();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Edge)) {
             let contact = observed.contact(state, *id, NodeRole::Edge, now);
@@ -55,6 +56,7 @@ impl Network {
             }
         }
 
+        // A dead link counts only between two live nodes. It is recorded in both directions.
         let mut cuts = DeadLinks::new();
         for (node, peers) in links.iter().filter(|(node, _)| is_live(state, observed, **node, now)) {
             for peer in peers {
@@ -65,6 +67,7 @@ impl Network {
             }
         }
 
+        // A new leader has not yet heard from every node about its links.
         let mut unreported = BTreeSet::new();
         let is_new_leader = now < observed.since.plus(limits::LEASE_OFFLINE);
         if is_new_leader {
@@ -72,7 +75,8 @@ impl Network {
             unreported.extend(in_overlay.filter(|id| !links.contains_key(id)));
         }
 
-        Self { edges, cuts, unreported, is_suspicious: suspicion(state, observed, now).is_some() }
+        let may_be_cut_off = suspicion(state, observed, now).is_some();
+        Self { edges, cuts, unreported, may_be_cut_off }
     }
 
     /// What keeps clients and other processes from the instances of an environment, besides these `differences`.
@@ -109,14 +113,14 @@ impl Network {
 
     fn edge_line(&self, inventory: &Inventory<'_>, id: NodeId, contact: Contact) -> Difference {
         let node = inventory.state.node_name(id);
-        if contact == Contact::Expected || self.is_suspicious {
+        if contact == Contact::Expected || self.may_be_cut_off {
             inventory.note(Unknown, EnvFault::EdgeUnknown { node })
         } else {
             inventory.note(Degraded, EnvFault::EdgeSilent { node })
         }
     }
 
-    /// Finds the reason why no client can reach a route; none if some clients may.
+    /// Finds the reason why no client can reach a route. Returns `None` if some clients may reach it.
     fn unreachable_cause(
         &self,
         inventory: &Inventory<'_>,
@@ -126,7 +130,10 @@ impl Network {
         if self.edges.is_empty() {
             return Some(Unreachable::NoEdge);
         }
-        if !self.is_suspicious && self.edges.values().all(|contact| *contact == Contact::Silent) {
+
+        // Silence says nothing about the edges if this server may be the one that is cut off from the network.
+        let are_all_edges_silent = self.edges.values().all(|contact| *contact == Contact::Silent);
+        if are_all_edges_silent && !self.may_be_cut_off {
             return Some(Unreachable::EdgesSilent);
         }
 
@@ -142,12 +149,13 @@ impl Network {
             return Some(Unreachable::NoReadyInstance { process });
         }
 
-        // The remaining causes are about the way from a live edge to a ready instance, so both must exist.
+        // The remaining causes lie between a live edge and a ready instance, so both must exist.
         let ready: Vec<&Replica<'_>> = group.ready().collect();
         if ready.is_empty() || self.live_edges().next().is_none() {
             return None;
         }
 
+        // This is the note that an instance gets if it does not speak the protocol of the route.
         let mismatch = match route.matches.host() {
             Some(host) => NoteKind::WrongProtocol { host: host.to_string() },
             None => NoteKind::PortClosed { mode: route.matches.mode(), port: route.port.clone()? },
@@ -156,14 +164,16 @@ impl Network {
             return Some(Unreachable::WrongProtocol { process });
         }
 
+        // The route is cut off if no live edge has a working link to any ready instance.
         let is_cut_off = self
             .live_edges()
             .all(|edge| ready.iter().all(|replica| self.is_cut(edge, replica.instance.node)));
         if is_cut_off { Some(Unreachable::CutOff { process }) } else { None }
     }
 
-    /// Describes the dead links between hosts that affect an environment. Those are the links from edges to its routed
-    /// instances, and from its instances to any that they may call.
+    /// Reports the dead links between hosts that affect an environment.
+    ///
+    /// A link matters if an edge needs it to reach a routed instance, or if an instance needs it to call a service.
     fn link_lines(&self, inventory: &Inventory<'_>, routes: &[&Route]) -> Vec<Difference> {
         if self.cuts.is_empty() && self.unreported.is_empty() {
             return Vec::new();
@@ -171,6 +181,7 @@ impl Network {
         let state = inventory.state;
         let env = inventory.env_id;
 
+        // Collect the nodes that calls come from, the nodes that calls go to, and the nodes that edges route to.
         let callers: BTreeSet<NodeId> = state
             .instances_of(env)
             .filter(|(_, instance)| instance.is_live())
@@ -204,8 +215,10 @@ impl Network {
             lines.push(inventory.note(Degraded, EnvFault::LinkDown { nodes }));
         }
 
+        // If the environment spans several nodes, also say when some of them have not reported on their links yet.
         let needs_links = callers.len() > 1 || (!routed.is_empty() && self.edges.len() > 1);
-        if needs_links && !listeners.is_disjoint(&self.unreported) {
+        let has_unreported_listener = listeners.iter().any(|node| self.unreported.contains(node));
+        if needs_links && has_unreported_listener {
             lines.push(inventory.note(Unknown, EnvFault::LinksUnknown));
         }
         lines
@@ -296,8 +309,9 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     Some(inventory.note(Healthy, EnvFault::Symptom { process, symptom: Symptom::CannotSleep, detail }))
 }
 
-/// Describes the alerts of an environment's declared volumes, and their jobs that are held up. Alerts that
-/// [`explain`](super::explain()) reports anyway are left out.
+/// Reports the alerts and the stalled jobs of the volumes that an environment declares.
+///
+/// Alerts that [`explain`](super::explain()) already reports are left out.
 pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
     let state = inventory.state;
     let env = inventory.env_id;

@@ -77,7 +77,7 @@ impl<'a> Inventory<'a> {
         started.any(|(id, run)| {
             let is_back = run.outcome() == Some(Outcome::Unknown)
                 && state.is_open(id, run)
-                && self.silence(run).is_none();
+                && self.why_lost(run).is_none();
             state.is_migration(run) && (run.end.is_none() || is_back)
         })
     }
@@ -122,7 +122,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// Why a run that is placed has to stop at once.
-    fn eviction(&self, id: InstanceId) -> Option<&'static str> {
+    fn why_evicted(&self, id: InstanceId) -> Option<&'static str> {
         let instance = self.state.instances.get(&id).filter(|instance| instance.is_live())?;
         if self.state.is_deleted(self.env_id) {
             Some("its environment is deleted")
@@ -136,7 +136,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// Why the end of a run that is placed cannot be known for now.
-    fn silence(&self, run: &Run) -> Option<String> {
+    fn why_lost(&self, run: &Run) -> Option<String> {
         let Self { state, observed, now, .. } = *self;
         let id = run.node?;
         let node = state.nodes.get(&id)?;
@@ -158,8 +158,8 @@ impl<'a> Inventory<'a> {
         Some(format!("node {} {what}", node.name))
     }
 
-    /// Says why a run that has not started yet must be withdrawn; none if it may still start.
-    fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
+    /// Says why a run that has not started yet must be withdrawn. Returns `None` if it may still start.
+    fn why_expired(&self, id: InstanceId, run: &Run) -> Option<String> {
         if run.of.build.is_some() {
             return self.build_expiry(id, run);
         }
@@ -176,7 +176,7 @@ impl<'a> Inventory<'a> {
             return Some(why.to_owned());
         };
 
-        // A run of an earlier release would wait for its volume in vain, because no process is stopped for it.
+        // A run of an earlier release would wait for its volume forever, because no process will stop to hand it over.
         let is_outdated = self.state.instances.get(&id).is_some_and(|instance| instance.release != release);
         if self.state.is_queued(id) && is_outdated {
             return Some(
@@ -184,6 +184,7 @@ impl<'a> Inventory<'a> {
             );
         }
 
+        // A run that a user has requested gives up sooner if it finds no node.
         let wait = match run.of.cause {
             Cause::Request if run.is_pending() => run.of.start_within.min(REQUEST_PLACEMENT_WAIT),
             _ => run.of.start_within,
@@ -231,7 +232,7 @@ impl<'a> Inventory<'a> {
 }
 
 impl Pass<'_, '_> {
-    /// Adds the next step for each run of the environment, and creates the runs that its schedules call for.
+    /// Adds the next step for each run of a task or build, and starts the scheduled tasks that are due.
     pub(super) fn reconcile_runs(&mut self) {
         let inventory = self.inventory;
         let Inventory { state, env_id: env, now, .. } = *inventory;
@@ -240,22 +241,23 @@ impl Pass<'_, '_> {
         }
 
         for (id, run) in state.runs.of(env) {
-            if let Some(why) = inventory.eviction(id) {
+            let is_build = run.of.build.is_some();
+            let has_ended = run.end.is_some();
+
+            if let Some(why) = inventory.why_evicted(id) {
                 self.push_run(RunCommand::Stop { run: id, why: why.to_owned() }, why);
-            } else if run.end.is_none()
-                && let Some(why) = inventory.silence(run)
-            {
+            } else if !has_ended && let Some(why) = inventory.why_lost(run) {
                 self.push_run(RunCommand::Lose { run: id, why: why.clone() }, why);
             } else if run.is_open_build() && inventory.is_disowned(run) {
                 self.stop_build(id, run, DISOWNED);
             } else if run.may_start()
-                && let Some(why) = inventory.expiry(id, run)
+                && let Some(why) = inventory.why_expired(id, run)
             {
                 self.push_run(RunCommand::Withdraw { run: id, why: why.clone() }, why);
             } else if run.is_pending() {
                 self.place_run(id, run);
-            } else if run.of.build.is_some() && run.end.is_none() {
-                self.make_way(id, run);
+            } else if is_build && !has_ended {
+                self.stop_build_if_displaced(id, run);
             } else if is_due_for_hand_over(state, id) {
                 let command = Command::Instance(InstanceCommand::HandOver { instance: id });
                 let why = "it is prepared, and waits for the volumes of its process";
@@ -294,7 +296,7 @@ impl Pass<'_, '_> {
     }
 
     /// Stops a build that holds up a deploy or a more urgent build.
-    fn make_way(&mut self, id: InstanceId, run: &Run) {
+    fn stop_build_if_displaced(&mut self, id: InstanceId, run: &Run) {
         let Inventory { state, observed, now, .. } = *self.inventory;
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         if let Some(why) = displacement(state, observed, fleet, now, id) {
@@ -330,6 +332,11 @@ fn is_due_for_hand_over(state: &State, id: InstanceId) -> bool {
         && state.instances.get(&id).is_some_and(|instance| obstacle(state, id, instance).is_none())
 }
 
+/// Returns the wait before this attempt of a run. It skips the two shortest waits that a crashed instance would get.
+fn retry_backoff(attempt: u32) -> DurationMs {
+    backoff(attempt + 1)
+}
+
 /// Chooses the node for a pending run. The error tells the user what the run waits for.
 fn choose_node(
     state: &State,
@@ -339,9 +346,10 @@ fn choose_node(
     id: InstanceId,
     run: &Run,
 ) -> Result<NodeId, String> {
-    // A retry waits for its backoff, which is one second for the first one.
-    let earliest = run.created.plus(backoff(run.of.attempt + 1));
-    if run.of.attempt > 1 && now < earliest {
+    // The first attempt starts at once. The second waits for one second, and the wait doubles from there.
+    let is_retry = run.of.attempt > 1;
+    let earliest = run.created.plus(retry_backoff(run.of.attempt));
+    if is_retry && now < earliest {
         return Err(format!("attempt {} starts at {earliest}", run.of.attempt));
     }
 
@@ -361,14 +369,18 @@ fn choose_node(
     let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
 
     if let Some(loan) = Loan::of(&run.of, manifest) {
-        // The run borrows the volumes of a process and gives them back, so it goes to the node that the process would
-        // get.
+        // This run borrows the volumes of a process, so it goes to the node that the process would be placed on.
         let inventory = Inventory::new(state, run.of.env, observed, now).ok_or("it is not declared")?;
         let mut placer = VolumePlacer::new(observed);
-        let node = placer.take(&inventory, fleet, loan.lender, &[]).map_err(|error| error.to_string())?;
+        let already_placed = [];
+        let node = placer
+            .take(&inventory, fleet, loan.lender, &already_placed)
+            .map_err(|error| error.to_string())?;
 
-        // The run must also be able to take over from the instances that have the volumes now.
-        loan.predecessors(state, node).map_err(|rejection| rejection.to_string())?;
+        // Check that the run can take the volumes over from the instances that have them now.
+        if let Err(rejection) = loan.predecessors(state, node) {
+            return Err(rejection.to_string());
+        }
         return Ok(node);
     }
 

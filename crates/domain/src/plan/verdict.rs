@@ -65,7 +65,7 @@ impl<'a> Verdicts<'a> {
         Self { state, observed, now, edges, network, shortfalls: Shortfalls::new() }
     }
 
-    /// Judges how an environment is doing; none if there is no such environment.
+    /// Judges the health of an environment, and lists the reasons. Returns `None` if the environment does not exist.
     pub fn of(&self, env: EnvId) -> Option<EnvVerdict> {
         let inventory =
             Inventory::with_edges(self.state, env, self.observed, self.now, Arc::clone(&self.edges))?;
@@ -87,14 +87,17 @@ impl<'a> Verdicts<'a> {
             reasons.retain(|reason| !is_about_serving(&reason.fault));
         }
 
-        // An environment counts as down only if this server leads, and no part of the environment answers.
+        // "Down" is softened to "degraded" if some part of the environment still answers, or if this server is not the
+        // leader and so cannot be sure.
+        let is_leader = self.network.is_some();
         let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
-        if has_down && (self.network.is_none() || serves(&inventory, &reasons)) {
+        if has_down && (!is_leader || serves(&inventory, &reasons)) {
             for reason in reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down) {
                 reason.health = EnvHealth::Degraded;
             }
         }
 
+        // The worst reason comes first and determines the health.
         reasons.sort_by_key(|reason| Reverse((reason.health, reason.severity)));
         let mut health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
         if is_stopped {

@@ -112,7 +112,9 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Stops the instances of a process with volumes that no hand-over will replace. Their volumes are kept.
+    /// Stops the instances of a process with volumes that are no longer needed. Their volumes are kept.
+    ///
+    /// An instance that a successor is waiting for is left alone, because the hand-over of its volumes stops it.
     fn retire(&mut self, group: &Group<'_>) {
         let Inventory { state, now, .. } = *self.inventory;
         for replica in &group.keep {
@@ -123,7 +125,7 @@ impl Pass<'_, '_> {
             }
         }
 
-        // Until the new instances have replaced the old ones, as many may stay as there were before.
+        // The previous number of instances may stay until enough new ones are available and one is stable.
         let serving =
             group.keep.iter().filter(|replica| replica.available && !is_surplus(replica, group.desired));
         let is_replaced = serving.count() as u32 >= group.desired && group.is_proven(now);
@@ -143,8 +145,11 @@ impl Pass<'_, '_> {
             }
         }
 
-        for replica in group.stranded.iter().filter(|replica| !state.is_pinned(replica.id, replica.instance))
-        {
+        // Give up instances on offline nodes, unless volumes pin them there.
+        for replica in &group.stranded {
+            if state.is_pinned(replica.id, replica.instance) {
+                continue;
+            }
             let why = if state.scheduler.is_lost(replica.instance.node) {
                 "its node is confirmed as lost"
             } else if available.spare(replica).is_some() {
@@ -157,11 +162,13 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Places an instance of the target for each replica that lacks one.
+    /// Places an instance of `deploy` for each replica of a process with volumes that has no such instance yet.
     fn fill(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, .. } = *inventory;
-        if group.held_back.is_some() || inventory.held_until().is_some() || inventory.awaits_others() {
+        let must_wait =
+            group.held_back.is_some() || inventory.backoff_until().is_some() || inventory.awaits_others();
+        if must_wait {
             return;
         }
 
@@ -175,7 +182,7 @@ impl Pass<'_, '_> {
             let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
             let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
             let Ok(node) = placer.take(inventory, fleet, replica_slot, &chosen) else {
-                // If a replica that has no volumes yet finds no node, the following ones find none either.
+                // A replica without volumes could go to any node. If it finds none, the later replicas will not either.
                 if replica_slot.volumes(state).is_empty() {
                     return;
                 }
@@ -191,9 +198,11 @@ impl Pass<'_, '_> {
                 format!("replica {replica} of {name} is wanted"),
             );
 
-            // The new replica may take over from an old instance without volumes. Only the next pass knows which ones
-            // are left for the other replicas.
-            if group.old.iter().any(|old| old.index.is_none() && !state.is_awaited(old.id)) {
+            // An old instance without volumes may become the predecessor of the new replica. Stop here, so that the
+            // next pass can see which old instances are left for the other replicas.
+            let has_unclaimed_old =
+                group.old.iter().any(|old| old.index.is_none() && !state.is_awaited(old.id));
+            if has_unclaimed_old {
                 return;
             }
         }

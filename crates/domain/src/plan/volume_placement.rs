@@ -56,8 +56,9 @@ impl VolumePlacer {
         Self { rooms: Rooms::of(observed), promised: BTreeMap::new() }
     }
 
-    /// Chooses the node of a replica with volumes, and reserves memory and room there. `chosen` has the index and the
-    /// node of each replica that this pass has placed already.
+    /// Chooses the node for a replica with volumes, and reserves memory and disk space there.
+    ///
+    /// `chosen` lists the index and the node of each replica that the caller has already placed in this pass.
     pub(super) fn take(
         &mut self,
         inventory: &Inventory<'_>,
@@ -70,6 +71,7 @@ impl VolumePlacer {
         let affinity = replica_slot.affinity(state)?;
         replica_slot.check_mounts(state)?;
 
+        // The replica needs both its own volumes and the shared ones intact.
         let mut volumes = replica_slot.volumes(state);
         volumes.extend(replica_slot.sharer().volumes(state));
         for (_, volume) in &volumes {
@@ -77,7 +79,8 @@ impl VolumePlacer {
                 return Err(PlacementError::Damaged { volume: volume.short_name() });
             }
         }
-        if affinity.missing.bytes() > 0 {
+        let needs_new_volumes = affinity.missing.bytes() > 0;
+        if needs_new_volumes {
             may_create(state, env, limits::VOLUME_MIN)?;
         }
 
@@ -95,11 +98,13 @@ impl VolumePlacer {
                 .map_err(|why| unfit_node(&volumes, format!("{} {why}", state.node_name(node))));
         }
 
+        // A replica without volumes may go to any node.
         let blockers = replica_slot.blockers(state)?;
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
         ask.kept = nodes_of_replicas(state, replica_slot, chosen).into_values().collect();
 
-        // The ranking leaves memory out, because a replica needs less on a node where it takes over from a predecessor.
+        // Rank the nodes without regard to memory, which `reserve_on` checks. A replica needs less memory on a node
+        // where it takes over from an old instance.
         ask.memory = ByteSize::default();
 
         let mut reasons = Vec::new();
@@ -213,13 +218,14 @@ fn check_agent(
     }
 }
 
-/// Checks that the nodes have room for the volumes of a manifest, by their latest reports.
+/// Checks that the nodes have disk space for the volumes of a manifest, according to their latest reports.
 ///
 /// Volumes that are already declared with the same size are not checked again. A node without a report is assumed to
 /// have room.
 ///
 /// # Errors
-/// A size is below what is used, a node has no room, or the volumes of a replica are on different nodes.
+/// Fails if a volume would be smaller than its contents, if no node has room for it, or if the volumes of one replica
+/// are on different nodes.
 pub fn check_volumes(
     state: &State,
     observed: &Observed,
@@ -227,10 +233,12 @@ pub fn check_volumes(
     env_name: &Name,
     manifest: &Manifest,
 ) -> Result<(), Rejection> {
-    // A new environment gets an id that no volume belongs to.
+    // If the environment does not exist yet, the id 0 stands in for it, so that every lookup below finds no volumes.
     let app = state.app_names.get(&(org, manifest.app.clone()));
     let existing_env = app.and_then(|app| state.env_names.get(&(*app, env_name.clone()))).copied();
     let env = existing_env.unwrap_or(EnvId::from_u128(0));
+
+    // The checks see the volumes under the names that the manifest gives them.
     let state = &state.with_renames(env, manifest);
     let counts = state.replicas(state.envs.get(&env).map(Arc::as_ref), manifest);
 
@@ -241,10 +249,11 @@ pub fn check_volumes(
         }
     }
 
-    // Processes that shared volumes tie together need room for all their volumes on one node.
+    // Processes that share a volume run on one node, which needs room for all their volumes.
     let mut colocated = BTreeSet::new();
     for declared in manifest.volumes.iter().filter(|volume| volume.is_shared()) {
-        if declared.users().all(|(user, _)| !colocated.contains(user)) {
+        let is_already_checked = declared.users().any(|(user, _)| colocated.contains(user));
+        if !is_already_checked {
             let colocation = Colocation::of(env, manifest, declared);
             let affinity = colocation.affinity(state, &counts)?;
             placer.check_room(state, observed, affinity, &colocation.ask(state).rules)?;
@@ -266,6 +275,7 @@ pub fn check_volumes(
 }
 
 impl VolumePlacer {
+    /// Checks that an existing volume can be resized: its contents must fit, and its node must have room for any growth.
     fn check_size(
         &mut self,
         state: &State,

@@ -59,7 +59,7 @@ pub(super) fn secrets_wait(state: &State, deploy: &Deploy) -> DeployWait {
 }
 
 /// What the deploy that is rolling out waits for, as a text of bounded length.
-pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
+pub(super) fn describe_waits(inventory: &Inventory<'_>) -> String {
     let mut text = wait::joined(&rollout_waits(inventory));
     if let Some((cut, _)) = text.char_indices().nth(limits::DETAIL_CHARS) {
         text.truncate(cut);
@@ -121,18 +121,20 @@ pub(super) fn cutover_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
     waits
 }
 
-/// Everything that keeps a process from being as wanted.
+/// Lists everything that a process is waiting for before it reaches its desired state.
 pub(super) fn group_waits(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<ProcessWait> {
-    let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
-    let old = group.old.iter().filter(|replica| !replica.ready());
-    let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
-    let mut named: Vec<&Replica<'_>> = unready.chain(others).collect();
-    named.sort_by_key(|replica| replica.instance.reason.is_none());
+    let starting =
+        group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
+    let unready_old = group.old.iter().filter(|replica| !replica.ready());
+    let leaving = unready_old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
+    let mut unsettled: Vec<&Replica<'_>> = starting.chain(leaving).collect();
 
-    let listed = named.iter().take(LISTED_INSTANCES_MAX);
+    // Only a few instances are listed, so those that have reported a problem come first.
+    unsettled.sort_by_key(|replica| replica.instance.reason.is_none());
+    let listed = unsettled.iter().take(LISTED_INSTANCES_MAX);
     let mut waits: Vec<ProcessWait> = listed.map(|replica| instance_wait(inventory, replica)).collect();
-    if named.len() > LISTED_INSTANCES_MAX {
-        waits.push(ProcessWait::MoreInstances { count: (named.len() - LISTED_INSTANCES_MAX) as u32 });
+    if unsettled.len() > LISTED_INSTANCES_MAX {
+        waits.push(ProcessWait::MoreInstances { count: (unsettled.len() - LISTED_INSTANCES_MAX) as u32 });
     }
 
     waits.extend(placement_wait(inventory, name, group));
@@ -151,35 +153,40 @@ pub(super) fn group_waits(inventory: &Inventory<'_>, name: &Name, group: &Group<
     waits
 }
 
-/// Says why the missing instances of a process are not placed; none if they can be.
+/// Says why the missing instances of a process cannot be placed. Returns `None` if they can be.
 pub(super) fn placement_wait(
     inventory: &Inventory<'_>,
     name: &Name,
     group: &Group<'_>,
 ) -> Option<ProcessWait> {
-    if group.held_back.is_some() && (group.keep.len() as u32) < group.desired {
+    let lacks_instances = (group.keep.len() as u32) < group.desired;
+    if lacks_instances && group.held_back.is_some() {
         return group.held_back.clone();
     }
 
+    // If the old instances have to stop first, what matters is whether the new ones would fit after that.
     let stops_old_first = inventory.strategy == Strategy::Recreate || group.unique;
     if stops_old_first && !group.has_volumes && !group.old.is_empty() {
         let unplaced = inventory.unplaced_without_old()?;
         return Some(ProcessWait::RoomWithoutOld { detail: unplaced.to_string() });
     }
 
-    if inventory.room(group) == 0 {
+    let count_to_place = inventory.room(group);
+    if count_to_place == 0 {
         return None;
     }
-    if let Some(until) = inventory.held_until() {
+    if let Some(until) = inventory.backoff_until() {
         return Some(ProcessWait::Backoff { failures: inventory.env.failed_in_a_row, until });
     }
     if group.has_volumes {
         return replica_wait(inventory, name, group);
     }
 
+    // Try the placement to learn why it fails.
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let ask = ask(inventory, name, inventory.room(group))?;
-    let detail = inventory.place(&mut fleet, &ask).unplaced?.to_string();
+    let ask = ask(inventory, name, count_to_place)?;
+    let unplaced = inventory.place(&mut fleet, &ask).unplaced?;
+    let detail = unplaced.to_string();
 
     // A rolling deploy may lack room only because the old instances still run.
     let is_cramped = inventory.strategy == Strategy::Rolling

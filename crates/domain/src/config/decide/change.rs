@@ -2,7 +2,7 @@
 
 use super::{
     author_of, check_length, check_text, event, find_change, find_namespace, one_event,
-    release::{check_org_room, may_release, outdated, prepare_edits},
+    release::{check_org_room, outdated_edits, prepare_edits, prepare_release},
     review::{
         approved, caller_is_writer, is_reviewer, is_writer, may_approve, needed, require_reviewer,
         require_writer,
@@ -132,12 +132,14 @@ impl ChangeContext<'_> {
     }
 
     fn check_base(&self) -> Result<(), Rejection> {
-        let moved = outdated(self.namespace, self.edits().into_iter());
+        let moved = outdated_edits(self.namespace, self.edits().into_iter());
         if moved.is_empty() { Ok(()) } else { Err(ConfigRefusal::BaseMoved(moved).into()) }
     }
 
-    /// Changes the title or the edits of a change, which makes it a draft again. With `rebase`, its earlier edits are
-    /// based on the current versions of their keys.
+    /// Changes the title or the edits of a change, which makes it a draft again.
+    ///
+    /// `dropped` lists the keys whose earlier edits are removed from the change. If `rebase` is set, the remaining
+    /// earlier edits are rebased onto the current versions of their keys.
     fn edit(
         &self,
         title: Option<&Arc<str>>,
@@ -149,8 +151,8 @@ impl ChangeContext<'_> {
         if let Some(title) = title {
             check_text("the title of a change", title)?;
         }
-        let edit_count = u64::from(self.change.steps) + 1;
-        at_most("edits of one change", edit_count, u64::from(CONFIG_CHANGE_REVISIONS_MAX))?;
+        let revisions_with_this_edit = u64::from(self.change.steps) + 1;
+        at_most("edits of one change", revisions_with_this_edit, u64::from(CONFIG_CHANGE_REVISIONS_MAX))?;
         let keys_max = limits::CONFIG_KEYS_PER_WRITE_MAX as u64;
         at_most("keys removed from one change", dropped.len() as u64, keys_max)?;
 
@@ -170,11 +172,14 @@ impl ChangeContext<'_> {
 
         let mut rebased = Vec::new();
         if rebase {
-            for mismatch in outdated(self.namespace, untouched.into_iter()) {
-                rebased.push((mismatch.key, mismatch.found));
+            for mismatch in outdated_edits(self.namespace, untouched.into_iter()) {
+                let current_version = mismatch.found;
+                rebased.push((mismatch.key, current_version));
             }
         }
-        if edits.is_empty() && dropped.is_empty() && rebased.is_empty() && title.is_none() {
+
+        let keeps_all_edits = edits.is_empty() && dropped.is_empty() && rebased.is_empty();
+        if keeps_all_edits && title.is_none() {
             return Ok(done(Vec::new(), "nothing to change"));
         }
 
@@ -323,7 +328,7 @@ impl ChangeContext<'_> {
             });
         };
 
-        self.may_publish(self.by)?;
+        self.check_publishable(self.by)?;
         let now = self.context.now;
         if at <= now || at > now.plus(CONFIG_SCHEDULE_DELAY_MAX) {
             let why = "is not in the future, or more than a year ahead";
@@ -351,7 +356,7 @@ impl ChangeContext<'_> {
     }
 
     /// Checks that the change may be published now by `by`.
-    fn may_publish(&self, by: Author) -> Result<(), Rejection> {
+    fn check_publishable(&self, by: Author) -> Result<(), Rejection> {
         self.check_publisher(by)?;
         self.check_reviewed("be published")?;
         // Settings and reviewers may have changed since the approvals were given.
@@ -365,7 +370,7 @@ impl ChangeContext<'_> {
     }
 
     fn publish(&self, stages: &Stages) -> Result<Decision, Rejection> {
-        self.may_publish(self.by)?;
+        self.check_publishable(self.by)?;
         self.release(self.by, None, stages)
     }
 
@@ -388,7 +393,7 @@ impl ChangeContext<'_> {
         break_glass: Option<Confirmed>,
         stages: &Stages,
     ) -> Result<Decision, Rejection> {
-        let reopened = may_release(self.state, self.namespace_id(), &self.edits(), Some(self.id))?;
+        let reopened = prepare_release(self.state, self.namespace_id(), &self.edits(), Some(self.id))?;
 
         let change = self.id;
         let namespace = self.namespace_id();
@@ -408,7 +413,8 @@ impl ChangeContext<'_> {
         Ok(done(events, summary))
     }
 
-    /// Publishes a scheduled change in the name of the user who scheduled it, or suspends it with the reason.
+    /// Publishes a scheduled change that is due, in the name of the user who scheduled it. If publishing is refused,
+    /// the change is suspended and the refusal is recorded as the reason.
     fn publish_due(&self) -> Decision {
         let Some(schedule) = self.change.schedule.filter(|schedule| schedule.at <= self.context.now) else {
             return done(Vec::new(), "is not due");
@@ -422,7 +428,9 @@ impl ChangeContext<'_> {
         }
 
         let by = schedule.by;
-        let outcome = self.may_publish(by).and_then(|()| self.release(by, None, &self.policy.stages));
+        let break_glass = None;
+        let outcome =
+            self.check_publishable(by).and_then(|()| self.release(by, break_glass, &self.policy.stages));
         match outcome {
             Ok(published) => published,
             // Compiling the schemas can take several attempts. The planner tries again shortly.

@@ -32,7 +32,7 @@ pub const CONFIG_SCHEMA_COMPILE_BYTES: u64 = super::CONFIG_SCHEMA_BYTES as u64;
 /// Required values that one command checks, when it sets a schema or removes something inherited.
 pub const CONFIG_REQUIRED_CHECKS_MAX: u64 = 50_000;
 
-/// Decides a command about configuration.
+/// Passes a configuration command to the function that checks it and produces its events.
 pub(crate) fn decide(
     state: &State,
     command: &ConfigCommand,

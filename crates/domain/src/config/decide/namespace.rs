@@ -22,6 +22,8 @@ use std::sync::Arc;
 const CONFIG_NAMESPACES: usize = 10_000;
 /// People that a namespace names as reviewers, and as writers.
 const CONFIG_REVIEWERS: usize = 64;
+/// How many inheriting namespaces the refusal of a deletion names.
+const NAMED_DEPENDENTS_MAX: usize = 4;
 
 /// A namespace to create.
 pub(super) struct NewNamespace<'a> {
@@ -43,18 +45,21 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
         return Err(ConfigRefusal::PathTaken(path.clone()).into());
     }
 
-    // The parent path must exist even if the namespace inherits from another one.
+    // By default a namespace inherits from the one at its parent path, so `a/b` inherits from `a`. That one must exist
+    // even if another parent is named.
     let default_parent = default_parent(state, org, path)?;
     let parent = match inherits {
         Inherits::Front => default_parent,
         Inherits::From(id) => Some(named_parent(state, org, id)?),
     };
-    let ancestors = parent.map_or(0, |parent| state.config.chain(parent).count());
-    check_depth(ancestors + 1)?;
+    let ancestor_count = parent.map_or(0, |parent| state.config.chain(parent).count());
+    check_depth(ancestor_count + 1)?;
 
+    // The org's limit is on the number of namespaces, so each namespace counts as 1.
     let namespace_count = state.config.usage.get(&org).map_or(0, |usage| usage.namespaces);
     let usage = OrgUsage { used: u64::from(namespace_count), more: 1, max: CONFIG_NAMESPACES as u64 };
-    check_share(state, (org, path), "namespaces", usage, |_| 1)?;
+    check_share(state, (org, path), "namespaces", usage, |_namespace| 1)?;
+
     check_length("a description", description, limits::CONFIG_DESCRIPTION_BYTES)?;
     check_settings(state, org, settings, writers)?;
 
@@ -73,17 +78,24 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
     Ok(done(events, format!("created namespace {path}")))
 }
 
-/// Gives a namespace another parent, description or settings.
+/// Changes the parent, the description, the settings or the writers of a namespace.
 pub(super) fn set(
     state: &State,
     namespace: NamespaceId,
     change: &NamespaceChange,
 ) -> Result<Decision, Rejection> {
     let record = find_namespace(state, namespace)?;
-    let NamespaceChange { inherits, description, settings, writers, inherit, expect } = change;
+    let NamespaceChange {
+        inherits: new_parent,
+        description,
+        settings,
+        writers,
+        inherit: settings_to_reset,
+        expect,
+    } = change;
     check_unchanged(record, expect.as_deref())?;
 
-    let parent = match *inherits {
+    let parent = match *new_parent {
         None => record.parent,
         Some(Inherits::Front) => default_parent(state, record.org, &record.path)?,
         Some(Inherits::From(id)) => Some(named_parent(state, record.org, id)?),
@@ -95,18 +107,19 @@ pub(super) fn set(
     let description = description.as_ref().unwrap_or(&record.description).clone();
     check_length("a description", &description, limits::CONFIG_DESCRIPTION_BYTES)?;
 
-    // Unchanged settings are not checked again: a reviewer named there may have left the org.
+    // Only the changed settings are checked. The others may name a reviewer who has left the org since.
     let changed_settings = settings.as_deref().cloned().unwrap_or_default();
     check_settings(state, record.org, &changed_settings, writers.as_ref())?;
-    let settings = Arc::new(record.settings.with(&changed_settings, inherit));
+    let settings = Arc::new(record.settings.with(&changed_settings, settings_to_reset));
     let writers = match writers {
         Some(writers) => Some(writers.clone()),
-        None if inherit.contains(&Setting::Writers) => None,
+        None if settings_to_reset.contains(&Setting::Writers) => None,
         None => record.writers.clone(),
     };
 
     let old_rules = rules(state, record.parent, &record.settings);
-    let is_looser = rules(state, parent, &settings).are_looser_than(&old_rules);
+    let new_rules = rules(state, parent, &settings);
+    let is_looser = new_rules.are_looser_than(&old_rules);
 
     let mut events = Vec::new();
     if parent != record.parent || description != record.description || settings != record.settings {
@@ -151,7 +164,9 @@ fn rules(state: &State, parent: Option<NamespaceId>, own: &Settings) -> Rules {
     Rules::of(parent, &chain)
 }
 
-/// Deletes a namespace that no other inherits from.
+/// Deletes a namespace, unless another namespace inherits from it or an environment uses it.
+///
+/// `shown` describes the namespace as the user saw it. The deletion is refused if the namespace has changed since.
 pub(super) fn delete(
     state: &State,
     namespace: NamespaceId,
@@ -164,14 +179,17 @@ pub(super) fn delete(
     }
     Content::of_namespace(state, namespace).unchanged_since(shown)?;
 
+    // The refusal names only a few of the namespaces that inherit from this one.
     let path = record.path.clone();
     let mut dependents: Vec<&str> =
-        state.config.dependents_of(namespace).take(4).map(|path| path.as_str()).collect();
+        state.config.dependents_of(namespace).take(NAMED_DEPENDENTS_MAX).map(|path| path.as_str()).collect();
     dependents.sort_unstable();
     dependents.dedup();
     if !dependents.is_empty() {
         return Err(ConfigRefusal::Inherited { path, children: dependents.join(", ") }.into());
     }
+
+    // Environments that use the namespace block its deletion, and so do deleted ones that can still be brought back.
     if let Some(env) = requirements::has_config(state, record.org, &path) {
         return Err(ConfigRefusal::Named { path, env }.into());
     }
@@ -179,9 +197,12 @@ pub(super) fn delete(
         return Err(ConfigRefusal::NamedByDeleted { path, label: state.env_label(env), env }.into());
     }
 
-    if confirmed.is_none() && (record.values > 0 || state.config.open_of(namespace).next().is_some()) {
+    let has_open_changes = state.config.open_of(namespace).next().is_some();
+    let loses_data = record.values > 0 || has_open_changes;
+    if loses_data && confirmed.is_none() {
         return Err(Rejection::Unconfirmed { what: format!("namespace {path}") });
     }
+
     let deleted = ConfigEvent::NamespaceDeleted { namespace, confirmed: confirmed.cloned() };
     Ok(one_event(deleted, format!("deleted namespace {path}")))
 }

@@ -47,12 +47,15 @@ pub(super) fn write(
         return Ok(done(Vec::new(), "nothing to change"));
     }
 
-    let by = author_of(state, context.actor);
+    // Other changes under review that touch the same keys lose their approvals.
     let borrowed_edits: Vec<&VersionedEdit> = edits.iter().collect();
-    let reopened = may_release(state, namespace, &borrowed_edits, None)?;
+    let proposing_change = None;
+    let reopened_events = prepare_release(state, namespace, &borrowed_edits, proposing_change)?;
+
+    let by = author_of(state, context.actor);
     let rollout_started = rollout_event(record, namespace, by, stages.unwrap_or(&policy.stages));
     if rollout_started.is_some() {
-        // The older values are kept until all clients have the new ones.
+        // During a rollout the old values are kept too, so the org needs room for the full size of the new ones.
         check_org_room(state, record, edits.iter().map(VersionedEdit::size).sum())?;
     }
 
@@ -66,7 +69,7 @@ pub(super) fn write(
 
     let mut events = Vec::from_iter(rollout_started);
     events.push(event(ConfigEvent::Written { namespace, by, release, edits, note: note.clone() }));
-    events.extend(reopened);
+    events.extend(reopened_events);
     Ok(done(events, summary))
 }
 
@@ -79,17 +82,19 @@ pub(super) fn prepare_edits(
 ) -> Result<Vec<VersionedEdit>, Rejection> {
     at_most("keys of one change", edits.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
 
-    let mut keys = BTreeSet::new();
+    let mut seen_keys = BTreeSet::new();
     let mut mismatches = Vec::new();
     let mut versioned_edits = Vec::with_capacity(edits.len());
     for Edit { key, put, expect } in edits {
-        if !keys.insert(key) {
+        if !seen_keys.insert(key) {
             return Err(Rejection::Invalid { what: format!("the key {key}"), why: "is given twice" });
         }
+
+        // Wrong versions are collected, so that one error can list them all.
         match expect {
-            Some(Expect::Version(wanted)) => mismatches.extend(version_mismatch(record, key, *wanted)),
-            None => {}
+            Some(Expect::Version(version)) => mismatches.extend(version_mismatch(record, key, *version)),
             Some(expect) => check_expected(state, namespace, key, expect)?,
+            None => {}
         }
         match put {
             Put::Set(value) => {
@@ -178,7 +183,7 @@ fn changes_something(entry: Option<&Entry>, put: &Put) -> bool {
 }
 
 /// The edits whose base version is no longer current.
-pub(super) fn outdated<'e>(
+pub(super) fn outdated_edits<'e>(
     record: &Namespace,
     edits: impl Iterator<Item = &'e VersionedEdit>,
 ) -> Vec<Mismatch> {
@@ -193,7 +198,7 @@ pub(super) fn outdated<'e>(
 }
 
 /// Checks these edits against limits and schemas. Returns the events for other changes that are based on the same keys.
-pub(super) fn may_release(
+pub(super) fn prepare_release(
     state: &State,
     namespace: NamespaceId,
     edits: &[&VersionedEdit],
@@ -209,7 +214,7 @@ pub(super) fn may_release(
     schema::check(state, namespace, edits)?;
 
     let keys: Vec<&ConfigKey> = edits.iter().map(|edit| &edit.key).collect();
-    Ok(reopened(state, namespace, record.release + 1, &keys, own))
+    Ok(reopen_changes(state, namespace, record.release + 1, &keys, own))
 }
 
 /// Checks that an org has room for this many more bytes.
@@ -259,13 +264,13 @@ fn top_level_name(path: &NamespacePath) -> &str {
     path.as_str().split('/').next().unwrap_or_default()
 }
 
-/// Checks that a namespace and its org have room for these edits. `own` is the change that proposed them, if any.
+/// Checks that a namespace and its org have room for these edits. `proposed_in` is `None` for a direct write.
 fn check_limits(
     state: &State,
     namespace: NamespaceId,
     record: &Namespace,
     edits: &[&VersionedEdit],
-    own: Option<ChangeId>,
+    proposed_in: Option<ChangeId>,
 ) -> Result<(), Rejection> {
     let policy = state.config.policy(namespace);
 
@@ -288,7 +293,7 @@ fn check_limits(
         }
     }
 
-    // A reduction is always allowed, even above the limit.
+    // The limits on values and bytes apply only to growth, so that a namespace above its limit can still shrink.
     if values > record.values {
         at_most(format!("values of {}", record.path), u64::from(values), u64::from(policy.entries))?;
     }
@@ -300,15 +305,17 @@ fn check_limits(
     if bytes > record.bytes {
         at_most(format!("bytes of values of {}", record.path), bytes, policy.bytes)?;
 
-        // The values of a change have counted towards the org's limit since they were proposed.
-        let proposed = own.and_then(|id| state.config.changes.get(&id)).map_or(0, |change| change.bytes);
-        check_org_room(state, record, (bytes - record.bytes).saturating_sub(proposed))?;
+        // The bytes of a proposed change already count towards the org's limit, so they are not counted again.
+        let change = proposed_in.and_then(|id| state.config.changes.get(&id));
+        let already_counted = change.map_or(0, |change| change.bytes);
+        let growth = bytes - record.bytes;
+        check_org_room(state, record, growth.saturating_sub(already_counted))?;
     }
     Ok(())
 }
 
 /// Voids the approvals of changes under review that are based on the same keys.
-pub(super) fn reopened(
+pub(super) fn reopen_changes(
     state: &State,
     namespace: NamespaceId,
     release: u32,

@@ -2,7 +2,7 @@
 
 use super::{
     author_of, check_length, check_text, event, find_namespace, one_event,
-    release::reopened,
+    release::reopen_changes,
     review::{caller_is_operator, caller_is_writer, require_reviewer},
 };
 use crate::{
@@ -63,8 +63,8 @@ pub(super) fn step(
         return Err(stage_mismatch(record, rollout, format!("release {release}")));
     }
 
-    // A rollout blocks all other publications, even by break-glass, so operators must be able to stop it. That needs no
-    // review, because it gives no client new values.
+    // Controlling a rollout normally takes a reviewer. Operators may also stop one, because a rollout blocks every
+    // other publication, and stopping it gives no client new values.
     let policy = state.config.policy(namespace);
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
     let is_stop_by_operator = is_stop && caller_is_operator(state, &policy, context.actor);
@@ -93,6 +93,7 @@ pub(super) fn step(
         }
         RolloutStep::Resume if rollout.paused.is_none() => Ok(done(Vec::new(), "not paused")),
         RolloutStep::Resume => {
+            // A resume is recorded as a pause without a reason.
             let resumed = ConfigEvent::RolloutPaused { namespace, by, release, why: None };
             Ok(one_event(resumed, format!("resumed release {release} of {path}")))
         }
@@ -139,8 +140,8 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, 
     Ok(one_event(advanced, format!("release {release} of {path} is in stage {}", stage + 1)))
 }
 
-/// Ends a rollout with a release that restores the previous values. Those satisfied the limits and schemas before, so
-/// they are not checked.
+/// Ends a rollout with a new release that restores the previous values. The restored values are not checked again,
+/// because they satisfied the limits and schemas before.
 fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
     let ActiveRollout { namespace, record, rollout } = active;
     let release = record.release + 1;
@@ -148,18 +149,21 @@ fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, n
     let mut events =
         vec![event(ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() })];
 
+    // Changes under review that touch the restored keys become drafts again.
     let restored_keys: Vec<&ConfigKey> = rollout.before.keys().collect();
-    events.extend(reopened(state, namespace, release, &restored_keys, None));
+    let proposing_change = None;
+    events.extend(reopen_changes(state, namespace, release, &restored_keys, proposing_change));
 
-    // Changes scheduled to follow the aborted release are suspended until a user looks at them.
+    // The other changes that were waiting for the end of this rollout are suspended until a user looks at them.
     let aborted = rollout.release;
     let reason: Arc<str> = format!(
         "release {aborted}, which it waited for, was aborted: publish the change or schedule it again"
     )
     .into();
     for (id, change) in state.config.open_of(namespace) {
-        let is_reopened = change.edits.keys().any(|key| rollout.before.contains_key(key));
-        if !is_reopened && state.config.blocking_rollout(change, now).is_some() {
+        let touches_restored_keys = change.edits.keys().any(|key| rollout.before.contains_key(key));
+        let waits_for_rollout = state.config.blocking_rollout(change, now).is_some();
+        if waits_for_rollout && !touches_restored_keys {
             events.push(event(ConfigEvent::Suspended { change: id, namespace, why: reason.clone() }));
         }
     }

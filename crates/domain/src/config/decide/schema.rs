@@ -47,6 +47,9 @@ impl Content {
 }
 
 /// Sets a namespace's schema, or removes it so that the inherited one applies.
+///
+/// The current values must satisfy the schema that will apply. `forced` overrides that check: it holds the violations
+/// that the user was shown, and the user's confirmation.
 pub(super) fn set(
     state: &State,
     namespace: NamespaceId,
@@ -59,13 +62,15 @@ pub(super) fn set(
         return Ok(done(Vec::new(), "nothing to change"));
     }
 
-    let own_schema = text.map(Schema::parse).transpose().map_err(ConfigRefusal::InvalidSchema)?;
+    let own_schema = match text {
+        Some(text) => Some(Schema::parse(text).map_err(ConfigRefusal::InvalidSchema)?),
+        None => None,
+    };
     let new_bytes = text.map_or(0, |text| text.len() as u64);
     if new_bytes > record.schema_bytes() {
         check_org_room(state, record, new_bytes - record.schema_bytes())?;
     }
 
-    // The present values must satisfy the schema that will apply, unless the user has confirmed their violations.
     let inherited_schema =
         record.parent.and_then(|parent| state.config.schema(parent)).map(|(_, schema)| schema);
     let mut confirmed = None;
@@ -95,24 +100,25 @@ fn listed(violations: &[SchemaViolation]) -> String {
     texts.join("; ")
 }
 
-/// Finds the values that would violate a schema in a namespace and in its descendants. If there are too many to check
-/// or to list, the last entry says so.
+/// Finds the values that would violate a schema in a namespace and in its descendants.
+///
+/// The search gives up if there are too many values or violations. It then adds a last entry that says so.
 fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<SchemaViolation> {
     let mut violations = Vec::new();
     let mut values_checked = 0;
     let mut required_checked = 0;
-    let mut work = 0;
+    let mut steps_taken = 0;
 
     let mut pending = vec![namespace];
     while let Some(id) = pending.pop() {
         let Some(record) = config.namespaces.get(&id) else { continue };
 
-        // Values from above the namespace are checked only once, in the namespace itself.
+        // Inherited values are checked for the topmost namespace only, because its descendants inherit the same ones.
         let inherited = if id == namespace { Some(config.inherited(id)) } else { None };
-        let inherited_values = inherited.into_iter().flatten().map(|(_, key, value)| (key, value));
+        let inherited_values = inherited.into_iter().flatten().map(|(_ancestor, key, value)| (key, value));
         for (key, value) in record.held().chain(inherited_values) {
-            work += schema.work(key, value);
-            if work > CONFIG_SCHEMA_TOTAL_STEPS {
+            steps_taken += schema.work(key, value);
+            if steps_taken > CONFIG_SCHEMA_TOTAL_STEPS {
                 return cut_short(violations, " because it would take too long");
             }
             if values_checked == CONFIG_SCHEMA_VALUES || violations.len() >= CONFIG_VIOLATIONS {
@@ -138,7 +144,8 @@ fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> 
 
         // A child with a schema of its own is not subject to this one.
         for child in config.children_of(id) {
-            if config.namespaces.get(&child).is_none_or(|child| child.schema.is_none()) {
+            let has_own_schema = config.namespaces.get(&child).is_some_and(|record| record.schema.is_some());
+            if !has_own_schema {
                 pending.push(child);
             }
         }
@@ -206,8 +213,9 @@ fn check_new_schema(state: &State, after: &Config, namespace: NamespaceId) -> Re
     Err(ConfigRefusal::BreaksBelow { path, violations: listed(&violations) }.into())
 }
 
-/// Checks edits against the schema of the namespace and those of namespaces that inherit from it. Only values
-/// that become effective are checked, not those that were there before.
+/// Checks edits against the schemas of a namespace and of its descendants.
+///
+/// Only the values that the edits make visible are validated. The edits must also leave every required key a value.
 pub(super) fn check(
     state: &State,
     namespace: NamespaceId,
@@ -219,16 +227,16 @@ pub(super) fn check(
     }
 
     let newly_visible: Vec<_> =
-        edits.iter().flat_map(|edit| shown_by(&state.config, namespace, edit)).collect();
+        edits.iter().flat_map(|edit| values_made_visible(&state.config, namespace, edit)).collect();
     check_values(&state.config, namespace, &newly_visible)?;
 
-    let gone: Vec<&ConfigKey> =
-        edits.iter().filter(|edit| !matches!(edit.put, Put::Set(_))).map(|edit| &edit.key).collect();
-    if gone.is_empty() {
+    let removals = edits.iter().filter(|edit| matches!(edit.put, Put::Delete | Put::Inherit));
+    let removed_keys: Vec<&ConfigKey> = removals.map(|edit| &edit.key).collect();
+    if removed_keys.is_empty() {
         return Ok(());
     }
 
-    // The removals are tried on a copy, to see whether a required value would be lost.
+    // Apply the removals to a copy of the configuration, to see whether a required key would lose its value.
     let mut after = state.config.clone();
     if let Some(record) = after.namespaces.get_mut(&namespace).map(Arc::make_mut) {
         for VersionedEdit { key, base, put } in edits {
@@ -241,11 +249,11 @@ pub(super) fn check(
             record.entries.insert(key.clone(), entry);
         }
     }
-    check_required(state, &after, namespace, Some(&gone))
+    check_required(state, &after, namespace, Some(&removed_keys))
 }
 
 /// The values that an edit makes visible: its own, or the inherited one. There are two during a rollout.
-fn shown_by<'c>(
+fn values_made_visible<'c>(
     config: &'c Config,
     namespace: NamespaceId,
     edit: &'c VersionedEdit,
@@ -310,29 +318,36 @@ impl Steps {
     }
 }
 
-/// Checks newly visible values against the namespace's schema, and those of descendants that do not override them.
+/// Validates new values of a namespace against every schema that applies to them, including those of descendants.
 fn check_values(
     config: &Config,
     namespace: NamespaceId,
-    shown: &[(&ConfigKey, &Arc<Value>)],
+    values: &[(&ConfigKey, &Arc<Value>)],
 ) -> Result<(), Rejection> {
+    // Validating and compiling block other decisions, so both have a budget.
     let mut steps = Steps(0);
-    let mut unread = 0;
+    let mut bytes_to_compile = 0;
+
     for (id, path, schema) in affected_schemas(config, namespace) {
-        steps.take(INHERITANCE_CHECK_STEPS * shown.len() as u64)?;
+        steps.take(INHERITANCE_CHECK_STEPS * values.len() as u64)?;
         let views = config.seen_by_all(id);
 
         let mut violations = Vec::new();
-        for &(key, value) in shown {
-            if !views.iter().any(|view| view.reads(namespace, key)) {
+        for &(key, value) in values {
+            // A descendant that overrides the key never reads the new value.
+            let is_read = views.iter().any(|view| view.reads(namespace, key));
+            if !is_read {
                 continue;
             }
-            unread += schema.unread();
-            if unread > CONFIG_SCHEMA_COMPILE_BYTES {
+
+            bytes_to_compile += schema.unread();
+            if bytes_to_compile > CONFIG_SCHEMA_COMPILE_BYTES {
                 return Err(ConfigRefusal::Unread.into());
             }
             steps.take(schema.work(key, value))?;
-            violations.extend(schema.against(key, value).map(|violation| violation.to_string()));
+            if let Some(violation) = schema.against(key, value) {
+                violations.push(violation.to_string());
+            }
         }
 
         if !violations.is_empty() {

@@ -115,7 +115,7 @@ pub struct Change {
 }
 
 impl Change {
-    pub(super) fn go(&mut self, to: Stage) {
+    pub(super) fn set_stage(&mut self, to: Stage) {
         if self.stage.may_go(to) {
             self.stage = to;
         }
@@ -126,7 +126,7 @@ impl Change {
     }
 
     /// Puts edits in the place of those of the same keys.
-    pub(super) fn take(&mut self, edits: &[VersionedEdit], event: EventId) {
+    pub(super) fn replace_edits(&mut self, edits: &[VersionedEdit], event: EventId) {
         for edit in edits {
             self.drop_key(&edit.key);
             self.bytes += edit.size();

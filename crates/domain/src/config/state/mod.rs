@@ -107,7 +107,7 @@ impl Namespace {
     }
 
     /// Remembers whether the newest value of a key is a secret.
-    fn remember(&mut self, key: &ConfigKey, kind: ValueKind) {
+    fn track_secrecy(&mut self, key: &ConfigKey, kind: ValueKind) {
         if kind == ValueKind::Secret {
             self.secrets.insert(key.clone());
         } else {
@@ -277,6 +277,8 @@ impl Config {
             ConfigEvent::Withdrawn { change, .. } => {
                 self.close(*change);
             }
+
+            // All other events update a change that stays open.
             _ => self.apply_step(event, envelope),
         }
     }
@@ -345,7 +347,7 @@ impl Config {
                 let bytes_after = record.schema_bytes();
 
                 let usage = self.usage.entry(org).or_default();
-                usage.bytes = (usage.bytes + bytes_after) - bytes_before;
+                usage.bytes = usage.bytes + bytes_after - bytes_before;
                 self.index_schemas(*namespace);
             }
             ConfigEvent::StagesSet { namespace, stages } => {
@@ -358,7 +360,7 @@ impl Config {
                     record.writers.clone_from(writers);
                 }
             }
-            ConfigEvent::NamespaceDeleted { namespace, .. } => self.forget(*namespace),
+            ConfigEvent::NamespaceDeleted { namespace, .. } => self.remove_namespace(*namespace),
             _ => {}
         }
     }
@@ -371,7 +373,7 @@ impl Config {
         Some(record)
     }
 
-    fn forget(&mut self, id: NamespaceId) {
+    fn remove_namespace(&mut self, id: NamespaceId) {
         let open: Vec<ChangeId> = self.open_of(id).map(|(change, _)| change).collect();
         for change in open {
             self.close(change);
@@ -416,7 +418,7 @@ impl Config {
         }
     }
 
-    /// Applies the edits of a release to a namespace, and updates what it and its org use.
+    /// Applies the edits of a release to a namespace, and updates the storage usage of the namespace and of its org.
     fn publish<'e>(
         &mut self,
         id: NamespaceId,
@@ -439,7 +441,7 @@ impl Config {
             if let EntryContent::Value(value) = &held {
                 namespace.values += 1;
                 namespace.bytes += value.size();
-                namespace.remember(key, value.kind);
+                namespace.track_secrecy(key, value.kind);
             }
 
             let entry = Entry { version: base + 1, release, event: envelope.id, held };
@@ -450,7 +452,7 @@ impl Config {
                 namespace.bytes -= size;
             }
 
-            // Clients that the rollout has not reached still read the old value.
+            // During a rollout the old value is retained for the clients that the release has not reached yet.
             if let Some(rollout) = namespace.rollout.as_mut().map(Arc::make_mut) {
                 retained_bytes += old_size.unwrap_or(0);
                 rollout.before.insert(key.clone(), old_entry);
@@ -493,7 +495,7 @@ impl Config {
             changed: envelope.id,
             sequence: envelope.sequence,
         };
-        change.take(edits, envelope.id);
+        change.replace_edits(edits, envelope.id);
 
         self.changes.insert(id, Arc::new(change));
         self.open.insert((namespace, id));
@@ -550,7 +552,7 @@ impl Change {
     fn step(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         match event {
             ConfigEvent::Edited { by, title, edits, dropped, rebased, .. } => {
-                self.go(Stage::Draft);
+                self.set_stage(Stage::Draft);
                 self.steps += 1;
                 self.moved = None;
                 self.suspended = None;
@@ -562,7 +564,7 @@ impl Change {
                 for key in dropped {
                     self.drop_key(key);
                 }
-                self.take(edits, envelope.id);
+                self.replace_edits(edits, envelope.id);
                 for (key, base) in rebased {
                     if let Some(proposed) = self.edits.get_mut(key) {
                         proposed.edit.base = *base;
@@ -570,21 +572,21 @@ impl Change {
                 }
             }
             ConfigEvent::Submitted { revision, hash, stage, .. } => {
-                self.go(*stage);
+                self.set_stage(*stage);
                 self.approvals.clear();
                 self.revision = *revision;
                 self.hash = *hash;
             }
             ConfigEvent::Approved { by, stage, .. } => {
-                self.go(*stage);
+                self.set_stage(*stage);
                 self.approvals.push(Approval { by: *by, event: envelope.id });
             }
-            ConfigEvent::Rejected { .. } => self.go(Stage::Rejected),
+            ConfigEvent::Rejected { .. } => self.set_stage(Stage::Rejected),
             ConfigEvent::Reopened { release, .. } => {
                 if self.schedule.is_some() {
                     self.suspended = Some(format!("release {release} moved what it was based on").into());
                 }
-                self.go(Stage::Draft);
+                self.set_stage(Stage::Draft);
                 self.moved = Some(*release);
             }
             ConfigEvent::Commented { .. } => self.comments += 1,

@@ -130,6 +130,8 @@ impl Config {
                 rollout.stage = *stage;
                 rollout.since = envelope.at;
                 rollout.paused = None;
+
+                // `entered` has the start time of each stage, up to and including the new one.
                 rollout.entered.resize(usize::from(*stage) + 1, envelope.at);
             }
             ConfigEvent::RolloutPaused { why, .. } => {
@@ -169,6 +171,7 @@ impl Config {
                 record.bytes -= value.size();
             }
 
+            // A key that had no entry before the rollout inherits its value again.
             let held = match before {
                 Some(entry) => entry.held.clone(),
                 None => EntryContent::Inherited,
@@ -177,7 +180,7 @@ impl Config {
             if let Some(value) = entry.value() {
                 record.values += 1;
                 record.bytes += value.size();
-                record.remember(key, value.kind);
+                record.track_secrecy(key, value.kind);
             }
             record.entries.insert(key.clone(), entry);
         }
