@@ -138,7 +138,7 @@ pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseM
     Ok(ReleaseManifest { release: u64::from(release.number), manifest, are_files_hidden })
 }
 
-/// Describes what an apply would change and what it warns about. It fails as the apply would, and writes nothing.
+/// Returns the changes that an apply would make, with warnings. Fails whenever the apply would, but writes nothing.
 pub(crate) async fn plan(
     http: &Http,
     caller: &Caller,
@@ -148,9 +148,11 @@ pub(crate) async fn plan(
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
+
+    // No digests are given in advance, so each image is resolved now.
     let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;
 
-    // A plan lists the ports that need a confirmation, and then goes on as if they had one.
+    // Ports that are in use need the user's confirmation. The plan lists them, and continues as if they were confirmed.
     let (state, mut ports) = ports::for_manifest(http, &request.manifest).await;
     ports.confirmed = request.take_ports.clone();
     let unconfirmed = UnconfirmedPorts::find(&state, caller, &ports, &request.manifest);
@@ -182,7 +184,7 @@ pub(crate) async fn plan(
     let release_exists =
         !is_masked && env.is_some_and(|env| has_release(&state, env, &declared, &manifest, &images));
 
-    // Two manifests that run alike may still be written differently.
+    // If nothing changes about what runs, show the differences in how the manifest is written.
     let mut changes = manifest_diff::changes(&state, env, &manifest, &images);
     if changes.is_empty()
         && let Some(current) = env.and_then(|env| manifest_diff::target(&state, env))
@@ -207,7 +209,7 @@ pub(crate) async fn plan(
     warnings.extend(given_secret_warnings);
     warnings.extend(variables::warnings(&state, env_id, &declared, &images));
 
-    // An apply without changes starts no second deploy, so it supersedes nothing.
+    // A deploy in progress is superseded only if this apply changes something.
     let rolling = env.and_then(|env| env.rolling);
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());

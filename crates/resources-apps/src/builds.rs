@@ -84,6 +84,7 @@ pub(crate) async fn of_node(
     let state = http.core.state();
     let build = NodeBuild::find(&state, &caller, &path)?;
     let org = build.env.org;
+    // Only a build that a Git push has started has a source.
     let source = BuiltPush::find(&state, &build)?;
 
     match request.json()? {
@@ -127,13 +128,14 @@ pub(crate) async fn of_node(
     }
 }
 
-/// Tells an agent what to build. The preview of a pull request gets its secrets first, unless it comes from a fork.
+/// Describes a build for the agent that runs it.
 async fn describe_job(
     http: &Http,
     build: NodeBuild,
     source: Option<BuiltPush<'_>>,
     path: PathParams,
 ) -> Result<BuildJob> {
+    // The preview of a pull request gets its secrets before it is built, unless the pull request comes from a fork.
     if let Some(BuiltPush { push, .. }) = source
         && push.pull.is_some()
         && !push.is_of_fork()

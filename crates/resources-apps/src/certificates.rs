@@ -65,7 +65,7 @@ pub(crate) fn rows<Q>(read: &Read<Q>, org: OrgId, selection: Selection) -> Vec<C
     owners.into_iter().map(|(name, owner)| row(read, owner, name, &in_use, now)).collect()
 }
 
-/// The host names of routes and of stored certificates that the caller may see, each with the org that owns it.
+/// Returns the host names of routes and stored certificates that the caller may see, each with the org that owns it.
 fn visible_names<Q>(read: &Read<Q>, org: OrgId) -> BTreeMap<&HostPattern, OrgId> {
     let state = &read.state;
 
@@ -95,7 +95,8 @@ fn visible_names<Q>(read: &Read<Q>, org: OrgId) -> BTreeMap<&HostPattern, OrgId>
     owners
 }
 
-/// Describes the certificate of one host name, and its renewal. `in_use` has the fingerprints that are served.
+/// Describes the certificate of one host name, and its renewal. `in_use` has the fingerprints of all served
+/// certificates.
 fn row<Q>(
     read: &Read<Q>,
     org: OrgId,
@@ -123,15 +124,15 @@ fn row<Q>(
         return row;
     }
 
-    let wanted = read.http.acme.wanted(state, org, name);
-    let failure = wanted.renewal.failure();
-    row.last_try = wanted.renewal.last_try.as_ref().map(|attempt| attempt.at);
+    let acme = read.http.acme.wanted(state, org, name);
+    let failure = acme.renewal.failure();
+    row.last_try = acme.renewal.last_try.as_ref().map(|attempt| attempt.at);
     row.error = failure.map(|failure| failure.message.clone());
 
-    // Wrong settings are not tried again until they change.
+    // After a failure that wrong settings have caused, there is no next try until the settings change.
     let has_wrong_settings = failure.is_some_and(|failure| failure.cause == Cause::Setup);
     if !has_wrong_settings {
-        row.next_try = Some(wanted.renewal.due(wanted.certificate.as_ref()).max(now));
+        row.next_try = Some(acme.renewal.due(acme.certificate.as_ref()).max(now));
     }
     row
 }
@@ -185,7 +186,7 @@ pub(crate) async fn renew(write: Write, org: OrgId) -> Result<Command> {
     Ok(Command::Certificate(CertificateCommand::Renew { org, host }))
 }
 
-/// `POST …/certificates/{host}/delete`
+/// `POST …/certificates/{host}/delete`: deletes the certificate of a host, once the user has confirmed.
 pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
     let state = &write.state;
     let host = host_of(&write.path)?;
@@ -253,27 +254,28 @@ pub(crate) async fn of_node(
         return Err(refused(Code::InvalidRequest, why));
     }
 
-    // An edge gets only what its plan names, and the plan of a disabled node is empty.
-    let has_plan = state.nodes.get(&node).is_some_and(|record| record.state != NodeState::Disabled);
-    let mut planned = BTreeMap::new();
-    for (org, _, stored) in state.served() {
+    // An edge gets only certificates that are being served, and a disabled node gets none.
+    let is_enabled = state.nodes.get(&node).is_some_and(|record| record.state != NodeState::Disabled);
+    let mut granted = BTreeMap::new();
+    for (org, _host, stored) in state.served() {
         let fingerprint = stored.facts().fingerprint.as_str();
-        if has_plan && requested.contains(fingerprint) {
-            planned.insert(fingerprint, (org, stored));
+        if is_enabled && requested.contains(fingerprint) {
+            granted.insert(fingerprint, (org, stored));
         }
     }
-    let opened = open_all(&http.core, &planned).await;
+    let decrypted = open_all(&http.core, &granted).await;
 
-    // This server may be behind the plan of the edge, or lack the master key. The leader then answers instead.
-    let is_incomplete = opened.is_err() || planned.len() < requested.len();
+    // A follower may not have the newest certificates yet, or may lack the master key. It then asks the leader to
+    // answer.
+    let is_incomplete = decrypted.is_err() || granted.len() < requested.len();
     if is_incomplete
         && !http.core.leads()
-        && let Some(answer) = forwarding::instead(&http, &request).await
+        && let Some(leader_answer) = forwarding::instead(&http, &request).await
     {
-        return Ok(answer);
+        return Ok(leader_answer);
     }
 
-    let certificates = opened.map_err(Problem::from)?;
+    let certificates = decrypted.map_err(Problem::from)?;
     Ok(Versioned::new(state.head, NodeCertificates { certificates }).into_response())
 }
 

@@ -33,7 +33,7 @@ fn server_of(volume: &Volume) -> Result<&DatabaseServer> {
     })
 }
 
-/// Makes a manifest that runs only the database of a volume, isolated, with this image and version.
+/// Builds a manifest that runs nothing but the database of a volume, isolated and with the given image and version.
 fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -> Result<Manifest> {
     let name = &volume.record.name;
     let Some(release) = release_with_database(state, volume) else {
@@ -43,7 +43,8 @@ fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -
         ));
     };
 
-    // The configuration namespaces stay in the manifest, so that the copy is closed to the same users as the original.
+    // Start from the release's manifest, and remove everything but the database. The configuration namespaces stay,
+    // because they restrict who may use the environment, and the copy must be as restricted as the original.
     let mut manifest = release.declared().clone();
     manifest.processes.retain(|process, _| process == name);
     manifest.volumes.retain(|declared| declared.name == *name);
@@ -141,11 +142,12 @@ pub(crate) async fn restore_beside(
         restore.database(state, &rooms).map_err(|rejection| would_be_refused(&rejection))?;
     let server = restored_server.as_deref().unwrap_or(current_server);
     let manifest = only_database(state, &volume, &server.image.reference, server.database.version)?;
-    let images = Pins::new(&manifest, |_, _| Arc::new(server.image.clone().into()));
+    let images = Pins::new(&manifest, |_workload, _reference| Arc::new(server.image.clone().into()));
 
     let request = ApplyRequest::new(body.into.clone(), manifest);
     let apply = deploy_command::command(http, env.org, request, images).await;
-    let prepared = secrets::with_generated(http, apply, Default::default()).await?;
+    let no_given_secrets = Default::default();
+    let prepared = secrets::with_generated(http, apply, no_given_secrets).await?;
     Ok(prepared.map(|apply| {
         Command::Volume(VolumeCommand::RestoreBeside { apply: Box::new(apply), restore, rooms })
     }))
@@ -160,7 +162,7 @@ pub(crate) async fn upgrade(
     let VolumeRef { env, record, .. } = &volume;
     let old = server_of(record)?;
 
-    // Only for the official image is it known which image has the new version.
+    // The image of the new version can be derived only if the database runs the official image.
     let is_official = old.image.reference == Database::default_image(old.database.version);
     let reference = match &body.image {
         Some(reference) => reference.clone(),
@@ -175,6 +177,8 @@ pub(crate) async fn upgrade(
     };
 
     let manifest = only_database(state, &volume, &reference, body.version)?;
+
+    // No digest is given in advance, so the image is resolved now.
     let images = image_pinning::pin(http, caller, env.org, &manifest, |_| None).await?;
     let new = DatabaseServer {
         database: Database { version: body.version, ..old.database.clone() },
@@ -185,6 +189,7 @@ pub(crate) async fn upgrade(
 
     let restore = restore_of(&volume, Source::Upgrade(Box::new(new.clone())));
     let rooms = rooms(http);
+    // `shown` records what the user confirms, so that the command is refused if that has changed in the meantime.
     let (shown, preview) = match restore.plan(state, &rooms) {
         Ok(planned) => {
             let preview = preview_upgrade(state, record, old.database.version, &new, &planned);
@@ -207,12 +212,12 @@ fn preview_upgrade(
 ) -> ActionPreview {
     let to = new.database.version;
     let has_backups = volume.backup.is_some();
-    let before = if has_backups {
+    let backup_note = if has_backups {
         "It is backed up first, and the"
     } else {
         "It has no backups, so none is made. The"
     };
-    let after = if has_backups { ", a check and a new base backup" } else { " and a check" };
+    let further_steps = if has_backups { ", a check and a new base backup" } else { " and a check" };
 
     ActionPreview {
         will: vec![
@@ -220,8 +225,10 @@ fn preview_upgrade(
                 "This upgrades the database {} from PostgreSQL {from} to {to} ({}).",
                 volume.label, new.image.reference
             ),
-            format!("{before} upgrade is rehearsed on a copy while the database serves."),
-            format!("Then the database stops for pg_upgrade{after}. Your app cannot connect meanwhile."),
+            format!("{backup_note} upgrade is rehearsed on a copy while the database serves."),
+            format!(
+                "Then the database stops for pg_upgrade{further_steps}. Your app cannot connect meanwhile."
+            ),
             format!("If a step fails, PostgreSQL {from} goes on with its data untouched."),
         ],
         irreversible: vec![

@@ -10,8 +10,9 @@ use holdfast_domain::{
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing, read::fresh};
 use holdfast_types::{DeployId, EnvId, Timestamp};
 
-/// `GET …/deploys/{deploy}/timeline`
+/// `GET …/deploys/{deploy}/timeline`: returns the phases of each instance in a deploy, and what the deploy changed.
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeline> {
+    // Wait until the history has caught up with the state.
     fresh(&read.http, Some(read.state.head)).await?;
     let history = read.http.core.with_views(|views| views.deploys().clone());
     // The state is read after the history, so that it has every release and node that the history names.
@@ -26,7 +27,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
         _ => read.http.core.now(),
     };
 
-    // The changes are those since the last deploy that succeeded, as long as both releases are kept.
+    // Compare with the last deploy that succeeded. That is possible only while both releases are still stored.
     let previous = last_success_before(&history, env.id, id);
     let old_release = previous.and_then(|previous| state.releases.get(&previous.release));
     let releases = old_release.zip(state.releases.get(&deploy.release));
@@ -35,7 +36,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
         None => Vec::new(),
     };
 
-    let failed = match &deploy.failure {
+    let failed_instance = match &deploy.failure {
         Some(DeployFailure::Task { run, .. }) => Some(*run),
         Some(DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. }) => deploy.timeline.suspect(),
         Some(DeployFailure::Superseded { .. } | DeployFailure::Deleted) | None => None,
@@ -46,7 +47,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
         to: end,
         bars: deploy.timeline.bars.iter().map(|bar| to_api(&state, bar, end)).collect(),
         is_partial: deploy.timeline.is_partial,
-        failed,
+        failed: failed_instance,
         previous_release: previous_release.map(u64::from),
         are_changes_forgotten: previous.is_some() && releases.is_none(),
         changes: manifest_diff::without_file_hashes(changes),
@@ -67,7 +68,7 @@ fn last_success_before(history: &DeployHistory, env: EnvId, id: DeployId) -> Opt
     earlier.map(AsRef::as_ref).rfind(|deploy: &&DeployRow| deploy.state == DeployState::Succeeded)
 }
 
-/// Converts the bar of one instance. Each phase lasts until the next one begins, and the last one until `end`.
+/// Converts the timeline of one instance for the API. Each phase lasts until the next begins, and the last until `end`.
 fn to_api(state: &State, bar: &Bar, end: Timestamp) -> TimelineBar {
     let InstancePlacement { process, release: release_id, node, .. } = bar.placed.as_ref();
     let release = state.releases.get(release_id);
@@ -88,7 +89,7 @@ fn to_api(state: &State, bar: &Bar, end: Timestamp) -> TimelineBar {
             Phase::Draining => PhaseKind::Draining,
             Phase::Ended => continue,
             Phase::Ready => {
-                // The phase is split at the time when the instance has been ready for long enough to be stable.
+                // Split the phase in two: the instance counts as stable once it has been ready for the settling time.
                 let stable_from = from.plus(settling);
                 if stable_from > from {
                     phases.push(TimelinePhase { name: PhaseKind::Ready, from, to: stable_from.min(to) });

@@ -178,7 +178,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         Some(DeployFailure::Superseded { by }) => Some(by),
         _ => None,
     };
-    let way_back = match superseded_by {
+    let advice = match superseded_by {
         Some(by) => Some(format!("holdfast wait {by}")),
         None => plan::rollback_hint(state, id),
     };
@@ -195,7 +195,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         failures: deploy.failures,
         attempts: deploy.attempts,
         reason,
-        way_back,
+        way_back: advice,
         stable: release.map(|release| release.manifest.deploy.settling()).unwrap_or_default(),
         last_failed: deploy.last_failure.as_ref().map(|last| FailedInstance {
             id: last.instance,
@@ -243,7 +243,7 @@ fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = DeployStep
     })
 }
 
-/// Lists what has happened in a deploy so far, and ends with its next step.
+/// Lists the steps that a deploy has taken so far, followed by its next step.
 fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
     let mut placed = 0;
     let mut ready = 0;
@@ -259,8 +259,11 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
             draining += 1;
         }
     }
+
+    // Stopped processes need no instances.
     let stopped = state.envs.get(&deploy.env).map(|env| env.stopped.clone()).unwrap_or_default();
-    let desired: u32 = stopped.limit(deploy.scale.clone()).values().sum();
+    let replica_counts = stopped.limit(deploy.scale.clone());
+    let desired: u32 = replica_counts.values().sum();
 
     let mut steps = vec![DeployStep::Decided { at: deploy.started }];
     steps.extend(migrations(state, deploy));

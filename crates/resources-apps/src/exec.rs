@@ -44,7 +44,7 @@ const RECONNECT_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The header that names a node when one server asks another to pass an ask on to that node's agent.
 const NODE: &str = "holdfast-node";
 
-/// `GET …/envs/{env}/exec`: opens the WebSocket of a session.
+/// `GET …/envs/{env}/exec`: opens a WebSocket over which the client runs a command or a shell in an instance.
 pub(crate) async fn open(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -52,12 +52,13 @@ pub(crate) async fn open(
     path: PathParams,
     mut parts: Parts,
 ) -> Result<Response> {
+    // If another server has forwarded the request, that server has the client, and this one only notifies the agent.
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return pass_on(&http, by, &parts);
     }
 
-    // Any web page can open a WebSocket with the browser's cookies, but it cannot set this header. A browser must
-    // therefore redeem a grant, which limits it to a shell in one instance.
+    // Any web page can open a WebSocket with the user's cookies, but cannot set the `Authorization` header. A request
+    // without that header must therefore present a grant, which allows only a shell in one instance.
     let is_browser = !parts.headers.contains_key(header::AUTHORIZATION);
     let only_shell_in = if is_browser { Some(shells::redeem(&http.auth, &caller, &parts)?) } else { None };
 
@@ -122,12 +123,13 @@ struct Session {
 }
 
 impl Session {
-    /// Reads the client's request, grants it, and then relays frames until the client or the agent leaves.
+    /// Reads the client's request and authorizes it. Then relays frames until the client or the agent leaves.
     async fn run(&self, client: &mut Socket) -> Result<()> {
         let Some(Frame::Request(request)) = receive(client).await.and_then(Frame::decode) else {
             return Err(refused(Code::InvalidRequest, "the first frame must be a valid request"));
         };
 
+        // While the session is being set up, ping the client, and give up if it leaves or its credential is revoked.
         let granted = tokio::select! {
             biased;
             error = revoked(&self.http, &self.caller) => return Err(error),
@@ -157,8 +159,9 @@ impl Session {
             _ = revoked(&self.http, &node_caller) => return Err(self.agent_lost(node)),
         };
 
-        // The agent is told if the client has left or has lost its credential, but not if this server stops.
-        if outcome.is_ok() || self.caller.still(&self.http).is_err() {
+        // Tell the agent that the client is gone for good. That is not so if this server is merely stopping.
+        let has_client_left = outcome.is_ok();
+        if has_client_left || self.caller.still(&self.http).is_err() {
             send_last(&mut agent, Frame::Left).await;
         }
         outcome
@@ -183,7 +186,7 @@ impl Session {
         Ok((grant, Some(agent)))
     }
 
-    /// Checks a request, and chooses its instance. Returns the grant and the node of that instance.
+    /// Checks a request, and chooses the instance for it. Returns the grant and the node of that instance.
     async fn grant(&self, request: &Request) -> Result<(Grant, NodeId)> {
         let Request { action, terminal, .. } = request.clone();
         if let Some(id) = self.only_shell_in {
@@ -213,10 +216,11 @@ impl Session {
         }
         let state = self.http.core.state();
         if action == Action::Import {
-            // An agent of version 1.0 cannot read this grant.
+            // Agents of version 1.0 do not know this action, so the whole cluster must be newer.
             state.require(Feature::V1_1).map_err(|why| would_be_refused(&why))?;
         }
 
+        // A caller that sends files to its own build needs no further permission.
         let (id, instance) = match self.own_build(&state, request) {
             Some(build) => build,
             None => {
@@ -245,7 +249,8 @@ impl Session {
         if is_own && instance.env == self.env.id { Some((id, instance)) } else { None }
     }
 
-    /// Waits until the instance of a run is prepared. The planner ends a run that takes too long for that.
+    /// Waits until a run has started. A known run needs no timeout here, because the planner ends it if it cannot
+    /// start.
     async fn await_run(&self, id: InstanceId) -> Result<()> {
         let mut applied = self.http.core.applied();
         let deadline = Instant::now() + AGENT_REQUEST_TIMEOUT.into();
@@ -263,7 +268,8 @@ impl Session {
                 _ => {}
             }
 
-            // This server may not have the event of a new run yet, so it waits for an unknown run, but not for long.
+            // Wait for the next event. An unknown run may just not have reached this server yet, so it is waited for
+            // too, but only until the deadline.
             let has_changed = if run.is_some() {
                 applied.changed().await.is_ok()
             } else {
@@ -316,8 +322,7 @@ impl Session {
     }
 }
 
-/// Finds the instance that a request names. Without one, chooses the newest running instance of its process, and
-/// prefers one that is ready.
+/// Finds the instance that a request names. If it names none, chooses the best running instance of the process.
 fn choose<'a>(
     state: &'a State,
     env: &EnvironmentRef,
@@ -325,8 +330,9 @@ fn choose<'a>(
 ) -> Result<(InstanceId, &'a Arc<Instance>)> {
     let label = state.env_label(env.id);
     if let Some(id) = request.instance {
-        let named = state.instances_of(env.id).find(|(other, instance)| {
-            *other == id && request.process.as_ref().is_none_or(|process| *process == instance.process)
+        let named = state.instances_of(env.id).find(|(instance_id, instance)| {
+            let is_of_process = request.process.as_ref().is_none_or(|process| *process == instance.process);
+            *instance_id == id && is_of_process
         });
         let (_, instance) = named.ok_or_else(|| missing(format_args!("instance {id} in {label}")))?;
         if !is_running(instance) {
@@ -340,6 +346,8 @@ fn choose<'a>(
     let running = state
         .instances_of(env.id)
         .filter(|(_, instance)| instance.process == process && !instance.is_run && is_running(instance));
+
+    // Prefer an instance on an online node, then a ready one, then a booting one, and among equals the newest.
     let best = running.max_by_key(|(_, instance)| {
         let is_online =
             state.nodes.get(&instance.node).is_some_and(|node| node.health != NodeHealth::Offline);
@@ -377,8 +385,9 @@ pub(crate) fn process_of(state: &State, env: &EnvironmentRef, name: Option<&Name
         }
     }
 
-    // A database is not the default of an app that has any other process.
-    if name.is_none() && processes.iter().any(|(_, process)| process.database.is_none()) {
+    // Without a name, a database is chosen only if the app has no other process.
+    let has_other_process = processes.iter().any(|(_, process)| process.database.is_none());
+    if name.is_none() && has_other_process {
         processes.retain(|(_, process)| process.database.is_none());
     }
     let candidates: BTreeSet<&Name> = processes.into_iter().map(|(name, _)| name).collect();
@@ -430,7 +439,8 @@ async fn receive<E>(
     (message.is_binary() || message.is_text()).then_some(message)
 }
 
-/// Sends a frame, and waits a while for the other end to close. Closing a socket with unread data would discard the frame.
+/// Sends a frame, and waits a while for the other end to close. Closing a socket with unread data would discard the
+/// frame.
 async fn send_last(to: &mut Socket, frame: Frame) {
     let last = async {
         let _it_has_left = to.send(frame.encode()).await;

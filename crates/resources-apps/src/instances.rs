@@ -61,7 +61,7 @@ pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Insta
     agent.and_then(|agent| agent.notes.get(&id)).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Describes an instance for the API; none if its node, environment or app no longer exists.
+/// Describes an instance for the API. Returns `None` if its node, environment or app no longer exists.
 fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) -> Option<InstanceRow> {
     let state = &read.state;
     let node = state.nodes.get(&instance.node)?;

@@ -82,7 +82,7 @@ impl Keeping {
 }
 
 /// A sentence about a loss, as one about the end of the time for which something is kept.
-pub(crate) fn later(loss: &str) -> String {
+pub(crate) fn after_retention(loss: &str) -> String {
     format!("After {KEPT_HOURS} hours: {loss}")
 }
 

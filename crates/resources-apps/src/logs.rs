@@ -58,13 +58,13 @@ pub(crate) async fn logs(
         return Err(missing(format_args!("instance {id}")));
     };
 
-    // The ask gets its number when it is sent.
+    // `ask` identifies the request to the agent. The 0 is a placeholder that is replaced when the request is sent.
     let LogsQuery { lines, previous, since, until, stream, follow, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, until, stream };
     let tail_lines = query.tail.unwrap_or(TAIL);
     let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
 
-    // Another server has the client, and wants the agent to upload the log there.
+    // If the client is connected to another server, this one only tells the agent to upload the log to that server.
     let forwarded = parts.extensions.get::<Forwarded>().copied();
     if let Some(Forwarded { by }) = forwarded
         && parts.headers.contains_key(remote_agents::ASK)
@@ -79,9 +79,11 @@ pub(crate) async fn logs(
 
     let form = if follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let permit = http.streams.take(&state, &caller)?;
-    let mut upload = send_to_agent(&http, &stopping, node, request, None).await;
+    let agent_must_be_local = None;
+    let mut upload = send_to_agent(&http, &stopping, node, request, agent_must_be_local).await;
 
-    // The agent may be connected to another server. That server can forward a short log; any other is uploaded here.
+    // If the agent is not connected here, try the other servers. A log that is not followed is fetched through one of
+    // them. Failing that, they tell the agent to upload the log here.
     if forwarded.is_none() && matches!(upload, Err(NoAnswer::NotConnected(_))) {
         if !follow && let Some(answer) = from_other_members(&http, parts.clone()).await {
             return Ok(answer);
@@ -173,8 +175,10 @@ async fn send_to_agent(
     Ok(read)
 }
 
-/// `GET …/envs/{env}/logs`: asks all agents that have had an instance of the environment, since they keep the logs of
-/// deleted ones. Agents that are connected to other servers are asked by those.
+/// `GET …/envs/{env}/logs`: lists the instances of an environment that have a log.
+///
+/// Agents keep the logs of deleted instances, so every agent that has hosted the environment is asked. An agent that is
+/// connected to another server is asked through that server.
 pub(crate) async fn list(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -209,7 +213,7 @@ pub(crate) async fn list(
         list.rows.extend(server_list.rows);
     }
 
-    // Node plans of the first version did not name the release, so an agent may not know it.
+    // Older servers did not tell agents the release of an instance, so a missing release is filled in from the state.
     for row in list.rows.iter_mut().filter(|row| row.release.is_none()) {
         let instance = state.instances.get(&row.instance);
         let release = instance.and_then(|instance| state.releases.get(&instance.release));

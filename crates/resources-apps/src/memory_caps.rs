@@ -101,15 +101,17 @@ pub(crate) fn warning(Shortage { process, memory, kind }: &Shortage, unused: &[U
     )
 }
 
-/// The processes of an org that wait for room, or have outgrown a fitted cap.
+/// Lists the memory problems of an org: processes that wait for free memory, and processes that have hit their cap.
 pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
     let now = read.http.core.now();
     let mut faults = Vec::new();
-    let mut most_unused = None;
+
+    // The org's unused memory is computed at most once, and only if a process is waiting.
+    let mut cached_unused = None;
     for (env, id) in visible(&read.state, &read.caller, org) {
         let waiting = waiting_for_room(&read.state, id).or_else(|| run_waiting_for_room(&read.state, id));
         if let Some(Shortage { process, memory, .. }) = waiting {
-            let unused = most_unused.get_or_insert_with(|| unused(&read.http, &read.caller, org)).clone();
+            let unused = cached_unused.get_or_insert_with(|| unused(&read.http, &read.caller, org)).clone();
             faults.push(Fault::Memory {
                 env: env.clone(),
                 process,
@@ -118,14 +120,14 @@ pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
         }
 
         for (process, cap) in &read.state.envs[&id].caps {
-            let state = match cap.state {
+            let fault = match cap.state {
                 CapState::Reached => MemoryFault::CapReached(cap.size),
                 CapState::Restored if now.since(cap.since) < RESTORED_LISTED => {
                     MemoryFault::CapRestored(cap.size)
                 }
                 _ => continue,
             };
-            faults.push(Fault::Memory { env: env.clone(), process: process.clone(), state });
+            faults.push(Fault::Memory { env: env.clone(), process: process.clone(), state: fault });
         }
     }
     faults
@@ -201,27 +203,33 @@ fn rows(
         let cap = env.cap_of(name, process);
         let resize = release.resize(name, process.microvm(state.required_microvm(env_id)));
 
-        // The last moment of an instance that was killed at its cap was not measured, so that cap counts as a peak.
+        // The last moments of an instance that was killed at its cap were not measured, so that cap counts as a peak.
         let samples = needs.get(&Key { owner: env_id.as_u128(), series: Series::Need(name.clone()) });
         let measured_peak = samples.map(|row| ByteSize::from_bytes(row.peaks[0]));
         let reached_cap = own_cap.filter(|own| own.state == CapState::Reached).map(|own| own.size);
         let peak = measured_peak.max(reached_cap);
-        let observed = DurationMs::from_ms(samples.map_or(0, |row| row.samples) * GraphRange::Hour.step_ms());
+        let observed_for =
+            DurationMs::from_ms(samples.map_or(0, |row| row.samples) * GraphRange::Hour.step_ms());
 
-        // A lower cap is only advice if a user has chosen the present one.
+        // A lower cap is suggested only if the process was observed for long enough, and has not hit its cap lately.
         let is_peak_reliable =
-            observed >= OBSERVATION_MIN && own_cap.is_none_or(|own| !was_outgrown(read, own));
-        let lower_cap =
-            peak.map(|peak| fitted(peak, resize)).filter(|fitted| is_peak_reliable && *fitted < cap);
-        let is_chosen = process.memory.is_some() || own_cap.is_some_and(|own| own.state == CapState::Manual);
-        let proposal = if may_deploy && !is_chosen { lower_cap } else { None };
-        let advice = if is_chosen { lower_cap } else { None };
+            observed_for >= OBSERVATION_MIN && own_cap.is_none_or(|own| !was_outgrown(read, own));
+        let cap_for_peak = peak.map(|peak| fitted(peak, resize));
+        let lower_cap = cap_for_peak.filter(|size| is_peak_reliable && *size < cap);
+
+        // If a user has chosen the current cap, the lower one is mere advice. Otherwise it is proposed as a change.
+        let is_user_chosen =
+            process.memory.is_some() || own_cap.is_some_and(|own| own.state == CapState::Manual);
+        let advice = if is_user_chosen { lower_cap } else { None };
+        let proposal = if may_deploy && !is_user_chosen { lower_cap } else { None };
 
         let placed: Vec<&Instance> = state
             .replicas_of(env_id)
             .map(|(_, instance)| instance.as_ref())
             .filter(|instance| instance.process == *name && instance.holds_memory())
             .collect();
+
+        // The cap is still changing if a host has not applied it yet, or if an instance does not run with it yet.
         let host_lags = state.replicas_of(env_id).any(|(id, instance)| {
             instance.process == *name && instance.is_live() && hosts.applies_cap(id, instance) == Some(false)
         });
@@ -240,7 +248,7 @@ fn rows(
             is_declared: process.memory.is_some(),
             state: own_cap.map(|own| own.state),
             peak,
-            observed,
+            observed: observed_for,
             proposal,
             advice,
             resize,

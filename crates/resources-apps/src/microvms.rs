@@ -47,7 +47,8 @@ pub(crate) fn overhead(process: &Process) -> ByteSize {
     ByteSize::from_bytes(host_memory(process.cap()).bytes() - process.cap().bytes())
 }
 
-/// Warns about what microVMs mean for a manifest that is about to be deployed. `env_id` is none for a new environment.
+/// Returns the warnings about microVMs for a manifest that is about to be deployed. `env_id` is `None` for a new
+/// environment.
 pub(crate) fn warnings(
     state: &State,
     observed: &Observed,
@@ -80,6 +81,8 @@ pub(crate) fn warnings(
             ));
         }
 
+        // Warn about each volume that a microVM gets for the first time. A volume that `needs_trust` has had one
+        // before.
         let mut volume_nodes = Vec::<NodeId>::new();
         for declared in manifest.volumes_of(name) {
             let volume = &declared.name;

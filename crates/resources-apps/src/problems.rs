@@ -20,7 +20,7 @@ use holdfast_types::{
 };
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// Adds the problems of an org to a list that may have those of the cluster.
+/// Adds the problems of an org to a list, which may already hold the problems of the cluster.
 pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> {
     let status = org_status::cached(read, org, Freshness::Current).await?;
     let mut entries = org_status::visible(read, org, &status);
@@ -32,7 +32,7 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
     list.problems.extend(memory_caps::problems(read, org).into_iter().map(Into::into));
     list.problems.extend(git::problems(read, org).into_iter().map(Into::into));
 
-    // The certificates are added first, so that closed routes can be counted with them.
+    // Failing certificates are added first, so that the routes which they close can be grouped under them.
     let mut grouping = Grouping::new(list);
     let proxies_end_tls =
         read.http.core.heartbeats().with_leases(|observed| proxies_have_certificates(&read.state, observed));

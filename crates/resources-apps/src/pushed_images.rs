@@ -84,7 +84,7 @@ fn quota(state: &State, repository: &Repository) -> Quota {
     Quota { app: app_limit.unwrap_or(DEFAULT_QUOTA.bytes()), org: org_limit.unwrap_or(u64::MAX) }
 }
 
-/// `GET …/apps/{app}/images`: the images that the caller may pull, newest first.
+/// `GET …/apps/{app}/images`: lists the images that the caller may pull, newest first.
 pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_api::PushedImages> {
     let state = &read.state;
     let org = read.caller.org(state, repository.org.as_str())?;
@@ -96,7 +96,7 @@ pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_
     for (digest, image) in stored.images.iter().filter(|(digest, _)| pullable.contains(digest)) {
         let tags = stored.tags.iter().filter(|(_, tag)| tag.digest == *digest);
 
-        // An image names only those of its environments that the caller may see.
+        // List the environments that use the image, but only those that the caller may see.
         let mut environments = Vec::new();
         for &env in released.get(digest).into_iter().flatten() {
             if read.caller.reaches(state, state.named_env_scope(org, &repository.app, env)) {
@@ -272,9 +272,9 @@ async fn receive(mut upload: Upload, headers: &HeaderMap, body: Body) -> Result<
     let interruption = loop {
         match tokio::time::timeout(UPLOAD_STALL.into(), chunks.next()).await {
             Ok(Some(Ok(chunk))) => buffer.extend_from_slice(&chunk),
-            Ok(None) => break None,
             Ok(Some(Err(error))) => break Some(error.to_string()),
-            Err(_) => break Some(format!("nothing arrived for {UPLOAD_STALL}")),
+            Ok(None) => break None,
+            Err(_elapsed) => break Some(format!("nothing arrived for {UPLOAD_STALL}")),
         }
         if buffer.len() < CHUNK_BYTES {
             continue;
@@ -479,15 +479,17 @@ impl RegistryRequest {
         let Self { images, repository, .. } = self;
         let blob_digests: BTreeSet<Digest> =
             references.blobs.iter().map(|blob| blob.digest.clone()).collect();
-        let closed = self.closed_blobs(blob_digests).await;
+        let hidden_blobs = self.closed_blobs(blob_digests).await;
         for blob in &references.blobs {
-            // Behind a load balancer, another server may have received the blob.
+            // Behind a load balancer, another server may have received the blob, so try to fetch it. A failure shows up
+            // in the size check below.
             let _missing = images.ensure(repository, &blob.digest).await;
 
-            let is_open =
-                !closed.contains(&blob.digest) || images.was_sent_elsewhere(repository, &blob.digest).await;
+            // A blob that is hidden from the caller counts as missing, even if this server has it.
+            let may_use = !hidden_blobs.contains(&blob.digest)
+                || images.was_sent_elsewhere(repository, &blob.digest).await;
             let stored_size =
-                if is_open { images.with_store(repository, &blob.digest, Store::keep).await } else { None };
+                if may_use { images.with_store(repository, &blob.digest, Store::keep).await } else { None };
             if stored_size != Some(blob.size) {
                 let detail = format!("{repository} has no {} of {} bytes", blob.digest, blob.size);
                 return Err(RegistryContent::Blob
@@ -502,7 +504,8 @@ impl RegistryRequest {
             let quota = self.quota();
             let digest = digest.clone();
             blocking(move || {
-                let upload = lock.start(quota, 0)?;
+                let announced_size = 0;
+                let upload = lock.start(quota, announced_size)?;
                 // A crash may have left the beginning of the manifest in this upload.
                 let rest = manifest.get(upload.length as usize..).unwrap_or_default();
                 upload.append(rest)?.finish(&digest)

@@ -31,6 +31,7 @@ pub(crate) fn kept_numbers(state: &State, env: &Environment) -> String {
     ranges.join(", ")
 }
 
+/// Describes a release for the API. Returns `None` if it is no longer stored.
 pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<ReleaseRow> {
     let release = state.releases.get(&id)?;
     let target = env.target().and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
@@ -41,17 +42,26 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         ReleaseState::Superseded => ApiState::Superseded,
         ReleaseState::RolledBack => ApiState::RolledBack,
     };
+
+    // An image counts as changed unless the previous release ran the same image for the same workload.
     let images = release.images.by_workload(&release.manifest);
-    let before =
-        env.releases.iter().take_while(|other| **other != id).last().and_then(|id| state.releases.get(id));
-    let changed = images.iter().filter(|(name, image)| {
-        before.is_none_or(|it| it.manifest.workload(name).is_none() || it.image_of(name) != *image)
-    });
+    let previous_id = env.releases.iter().take_while(|other| **other != id).last();
+    let previous = previous_id.and_then(|id| state.releases.get(id));
+    let mut changed_images = Vec::new();
+    for (name, image) in &images {
+        let is_unchanged = previous.is_some_and(|previous| {
+            previous.manifest.workload(name).is_some() && previous.image_of(name) == image
+        });
+        if !is_unchanged {
+            changed_images.push(name.clone());
+        }
+    }
+
     Some(ReleaseRow {
         id,
         number: u64::from(release.number),
         image: release.images.main().clone(),
-        changed_images: changed.map(|(name, _)| name.clone()).collect(),
+        changed_images,
         images,
         has_only_own_images: !release.manifest.runs_app_image(),
         created: release.created,

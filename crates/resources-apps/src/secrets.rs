@@ -37,7 +37,7 @@ pub(crate) const NEW_VALUE: &str = "(new value)";
 /// Values of secrets by their names.
 type Values = BTreeMap<SecretKey, SecretText>;
 
-/// `GET …/secrets`, with the values of plain variables only.
+/// `GET …/secrets`: lists the secrets and variables of an environment. Only plain variables show their values.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {
     let state = &read.state;
     let variables = variable_rows(&read.http, state, env.org, env.id).await;
@@ -103,7 +103,7 @@ async fn variable_rows(http: &Http, state: &State, org: OrgId, env: EnvId) -> Ve
     let Some(bundle) = state.secrets.bundles.get(&env) else { return Vec::new() };
     let Some(current) = bundle.current() else { return Vec::new() };
     let has_plain = current.values.values().any(SecretValue::is_plain);
-    let key = if has_plain { opened(http, env, &bundle.key).await.ok() } else { None };
+    let key = if has_plain { unwrap_data_key(http, env, &bundle.key).await.ok() } else { None };
     let workloads = variables::target(state, env).map(|release| release.workloads());
 
     let mut rows = Vec::new();
@@ -140,14 +140,14 @@ pub(crate) async fn plain_values(
     values
 }
 
-/// Copies the values of the environment [`VALUES_OF_PREVIEWS`] to a preview. A value that the preview has got later
-/// stays.
+/// Copies the secrets and variables of the environment [`VALUES_OF_PREVIEWS`] to a preview. Where the preview has a
+/// newer value of its own, that value stays.
 pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &EnvironmentRef) -> Result<()> {
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
     let Some(source_env) = state.source_of_preview_values(env.id) else { return Ok(()) };
     let Some(source_bundle) = state.secrets.bundles.get(&source_env) else { return Ok(()) };
-    let source_key = opened(http, source_env, &source_bundle.key).await?;
+    let source_key = unwrap_data_key(http, source_env, &source_bundle.key).await?;
     let Some(source_version) = source_bundle.current() else { return Ok(()) };
     let own_version = state.secrets.bundles.get(&env.id).and_then(|bundle| bundle.current());
 
@@ -160,7 +160,8 @@ pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &Environm
             continue;
         }
 
-        // The author is checked here, because a deploy checks authors only for the namespaces that it newly binds.
+        // The author of a value must be allowed to read all that the preview reads. A deploy would not catch this,
+        // because it checks authors only for the namespaces that it adds.
         if let Some(path) = state.closed_namespaces(value.by, env.id).first() {
             let detail = format!(
                 "this preview reads the namespace {path}, and {name} of the environment {VALUES_OF_PREVIEWS} was set by \
@@ -215,21 +216,22 @@ pub(crate) async fn of_build(
             return Err(refused(Code::NotFound, detail));
         };
 
-        let key = opened(http, env.id, &bundle.key).await?;
+        let key = unwrap_data_key(http, env.id, &bundle.key).await?;
         let value = decrypt(&key, (env.org, env.id), &name, stored)?;
         values.insert(name, value);
     }
     Ok(values)
 }
 
-/// `GET …/secrets/versions`, newest first.
+/// `GET …/secrets/versions`: lists the versions of an environment's secrets, newest first.
 pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<SecretsVersionRow>> {
     let state = &read.state;
     let bundle = state.secrets.bundles.get(&env.id);
 
     let mut rows = Vec::new();
     for (&number, version) in bundle.into_iter().flat_map(|bundle| &bundle.versions) {
-        // A value counts as restored if it is older than this version, and the previous version did not have it.
+        // `since` is the version in which a value was set. An older value that the previous version lacked has been
+        // restored by a rollback.
         let previous = bundle.and_then(|bundle| bundle.versions.get(&(number - 1)));
         let mut set = Vec::new();
         let mut restored = Vec::new();
@@ -257,6 +259,7 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
             back_to: version.back_to,
             instances: instances.count() as u32,
         };
+        // The cursor is padded with zeros, so that it sorts like the number.
         rows.push((format!("{number:010}"), row));
     }
     Ok(page(rows, &read.query, Order::Descending))
@@ -269,7 +272,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     check_values(&secrets)?;
     let has_values = !secrets.is_empty();
 
-    // Writes take turns, because of two that encrypt for the same version, one would be refused.
+    // The lock serializes writes. Without it, two writes could encrypt for the same version, and one would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
     let existing = EnvironmentRef::find(&state, &write.caller, &write.path);
@@ -281,27 +284,33 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         && let Ok(app) = write.path["app"].parse()
         && let Ok(env_name) = write.path["env"].parse()
     {
-        // The scope is checked, so that a role on previews creates no other environment.
+        // Check the scope by name, so that a role that is limited to previews cannot create any other environment.
         write.caller.must_reach(&state, state.named_env_scope(org, &app, &env_name))?;
         write.precondition.check(None)?;
 
-        let next = NextVersion::open(&http, &state, org, None).await?;
-        let variables = variables::choose(&state, None, &secrets, options.as_ref())?;
+        let no_env_yet = None;
+        let next = NextVersion::open(&http, &state, org, no_env_yet).await?;
+        let variables = variables::choose(&state, no_env_yet, &secrets, options.as_ref())?;
         let details = VersionDetails::User { variables };
-        let preparation = next.preparation(&http, EnvLabel { app, env: env_name }, secrets, details, None);
+        let no_apply = None;
+        let preparation =
+            next.preparation(&http, EnvLabel { app, env: env_name }, secrets, details, no_apply);
         return Ok((preparation, lock).into());
     }
 
     let EnvironmentRef { id: env, record, .. } = existing?;
     write.precondition.check(Some(record.changed))?;
 
-    // Only a rotation may change the login of a database. It does so after the database has it, and gives no options.
+    // The login of a database may be changed only by a password rotation, which tells the database first. A rotation
+    // is recognized by its lack of options.
     if options.is_some()
         && let Some(name) = secrets.keys().find(|name| state.is_database_login(env, name))
     {
         let detail = format!("{name} is the login of a database, which would not know the new value");
         return Err(refused(Code::Conflict, detail).with_hint("holdfast db rotate-password"));
     }
+
+    // Older releases may have the same login under another name. It changes too, so that a rollback still works.
     for (name, value) in secrets.clone() {
         for alias in state.logins_under_other_names(env, &name) {
             secrets.entry(alias).or_insert_with(|| value.clone());
@@ -328,6 +337,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     let base = next.base;
     let is_unchanged = only_sets && set.is_empty();
     let command = if is_unchanged {
+        // This creates no version. It only continues a stopped rollout of the current one.
         SecretsCommand::Carry { env, base }
     } else {
         let details = VersionDetails::User { variables };
@@ -336,8 +346,10 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     Ok(Prepared::from((Command::Secrets(command), lock)).with_warnings(warnings))
 }
 
-/// Adds secrets to an apply: the `given` values that differ from the stored ones, and random values for the secrets
-/// that the manifest generates and the environment lacks.
+/// Extends an apply command so that it also sets secrets.
+///
+/// It sets the `given` values that differ from the stored ones. It also sets each secret that the manifest wants
+/// generated and that the environment does not have yet.
 pub(crate) async fn with_generated(http: &Http, command: Command, given: Values) -> Result<Prepared> {
     let Command::Deploy(apply @ DeployCommand::Apply { org, env: env_name, manifest, .. }) = &command else {
         return Ok(command.into());
@@ -373,6 +385,7 @@ pub(crate) async fn with_generated(http: &Http, command: Command, given: Values)
             earlier_value = Some(next.decrypt(name, stored)?);
         }
 
+        // A renamed database keeps its login.
         let renamed_login = next.login_before_rename(&state, manifest, name)?;
         let value = match renamed_login.or(earlier_value) {
             Some(value) => value,
@@ -415,7 +428,7 @@ struct Comparison {
     confirmed: BTreeSet<SecretKey>,
 }
 
-/// Checks the values of an apply, and compares them with those of the environment.
+/// Validates the secrets that an apply brings, and sorts them by how they compare with the stored ones.
 async fn compare(
     http: &Http,
     state: &State,
@@ -432,7 +445,7 @@ async fn compare(
         return Ok(Comparison::default());
     }
 
-    let key = opened(http, env, &bundle.key).await?;
+    let key = unwrap_data_key(http, env, &bundle.key).await?;
     let mut comparison = Comparison::default();
     for (name, value) in given {
         let Some(stored) = bundle.current().and_then(|current| current.values.get(name)) else {
@@ -440,16 +453,20 @@ async fn compare(
             continue;
         };
 
+        // Compare with the current value, and with the value that the last apply brought. Those two differ if a user
+        // has set the secret by hand since.
         let current_text = decrypt(&key, (org, env), name, stored).ok();
         let applied_text =
             stored.last_applied().and_then(|applied| decrypt(&key, (org, env), name, applied).ok());
         let is_current = current_text.as_ref() == Some(value);
         let was_applied = applied_text.as_ref() == Some(value);
 
+        if is_current && was_applied {
+            continue;
+        }
+
         if is_current {
-            if !was_applied {
-                comparison.confirmed.insert(name.clone());
-            }
+            comparison.confirmed.insert(name.clone());
         } else if was_applied {
             comparison.outdated.insert(name.clone());
         } else {
@@ -462,8 +479,10 @@ async fn compare(
     Ok(comparison)
 }
 
-/// Returns the changes that the values of an apply would make, and warnings about values that users have set. New
-/// secrets are added to the required ones of `manifest`, so that the apply can be decided without their values.
+/// Returns the changes that the `given` secrets of an apply would make, and warnings about values that users have set.
+///
+/// Also adds each new secret to the required secrets of `manifest`. That lets the caller check the apply without
+/// storing the values first.
 pub(crate) async fn plan_given(
     http: &Http,
     org: OrgId,
@@ -531,7 +550,9 @@ pub(crate) fn plan(
     (generated, unused_warning(state, env, manifest))
 }
 
-/// Warns of the secrets that instances need or get now, but that no process of a manifest with references names.
+/// Returns a warning about the secrets that no instance would get under this manifest.
+///
+/// Once a manifest refers to any secret by name, each process gets only the secrets that it names.
 fn unused_warning(state: &State, env: Option<EnvId>, manifest: &Manifest) -> Option<String> {
     let named: BTreeSet<SecretKey> = manifest.secret_names().into_values().flatten().collect();
     if named.is_empty() {
@@ -540,12 +561,12 @@ fn unused_warning(state: &State, env: Option<EnvId>, manifest: &Manifest) -> Opt
 
     let mut expected = manifest.needed_secrets();
     if let Some(current) = env.and_then(|env| state.secrets.bundles.get(&env)?.current()) {
-        // If the release that serves has no references, its instances get all secrets.
+        // If the serving release names no secrets, its instances get all of them, and may rely on any.
         let serving = env.and_then(|env| state.release_of(state.envs.get(&env)?.serving));
         if serving.is_some_and(|release| release.secret_names.is_empty()) {
             expected.extend(current.values.keys().cloned());
         }
-        // Variables need no reference.
+        // Variables reach their processes without being named.
         expected.retain(|name| current.values.get(name).is_none_or(|value| value.variable.is_none()));
     }
 
@@ -604,7 +625,7 @@ impl NextVersion {
     async fn open(http: &Http, state: &State, org: OrgId, env: Option<EnvId>) -> Result<Self> {
         let env = env.unwrap_or_else(|| EnvId::from_parts(http.core.now(), http.core.random().u128()));
         if let Some(bundle) = state.secrets.bundles.get(&env) {
-            let key = opened(http, env, &bundle.key).await?;
+            let key = unwrap_data_key(http, env, &bundle.key).await?;
             return Ok(Self { org, env, base: bundle.newest(), key, new_key: None });
         }
 
@@ -698,7 +719,7 @@ fn check(name: &SecretKey, value: &SecretText) -> Result<()> {
         .with_path(format!("secrets.{name}")))
 }
 
-async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
+async fn unwrap_data_key(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
     let keyring = http.core.keyring().map_err(Problem::from)?;
     Ok(keyring.open(Some(env), key).await.map_err(Problem::from)?)
 }
@@ -712,16 +733,17 @@ pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: Environm
     Ok((Command::Secrets(command), lock).into())
 }
 
-/// `POST …/secrets/reveal`: the log has an event of it before the value is shown.
+/// `POST …/secrets/reveal`: returns the value of a secret, after an event has recorded who asked for it.
 pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> Result<Prepared> {
     let http = &write.http;
     let state = &write.state;
     let RevealRequest { name } = write.body;
 
-    // The password of a preview's route is generated for the people who deploy and review it. The login of a database
-    // is open to those who can run commands in it.
-    let is_route_password = state.is_preview(env.id) && state.is_route_password(env.id, &name);
-    if !is_route_password && !state.is_database_login(env.id, &name) {
+    // Two kinds of secrets need no special permission. The password of a preview's route is meant for the people who
+    // deploy and review it. The login of a database is visible anyway to those who can run commands in it.
+    let is_preview_password = state.is_preview(env.id) && state.is_route_password(env.id, &name);
+    let is_exempt = is_preview_password || state.is_database_login(env.id, &name);
+    if !is_exempt {
         write.caller.must_reveal(state)?;
     }
 
@@ -732,7 +754,7 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
         return Err(missing(format_args!("secret {name} of {label}")));
     };
 
-    let key = opened(http, env.id, &bundle.key).await?;
+    let key = unwrap_data_key(http, env.id, &bundle.key).await?;
     let aad = AssociatedData::Secret { org: env.org, env: env.id, version: value.since, name: &name };
     let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
 
@@ -770,7 +792,7 @@ pub(crate) async fn of_node(
 
     let bundle = state.secrets.bundles.get(&env).ok_or_else(|| not_on_node(env, version))?;
     let org = state.org_of(env).ok_or_else(|| not_on_node(env, version))?;
-    let key = match opened(&http, env, &bundle.key).await {
+    let key = match unwrap_data_key(&http, env, &bundle.key).await {
         Ok(key) => key,
         Err(error) => return forwarding::instead(&http, &request).await.ok_or(error),
     };

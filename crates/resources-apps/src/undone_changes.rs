@@ -38,7 +38,7 @@ impl<'a> Applier<'a> {
     }
 }
 
-/// One warning for each change of another author that the differences of a plan undo.
+/// Warns about each recent change by another author that an apply would undo. `differences` are those of its plan.
 pub(crate) fn warnings(state: &State, applier: &Applier<'_>, differences: &[Difference]) -> Vec<String> {
     let Some(env) = applier.env.and_then(|env| state.envs.get(&env)) else { return Vec::new() };
     let project = applier.request.project.as_ref();
@@ -48,7 +48,7 @@ pub(crate) fn warnings(state: &State, applier: &Applier<'_>, differences: &[Diff
     let mut warnings = replaced_secrets(state, applier, differences);
     let Some(oldest_unseen) = unseen.last() else { return warnings };
 
-    // Each setting belongs to the newest change that has touched it.
+    // Go back through the recent changes, and attribute each planned difference to the newest change of that setting.
     let mut unclaimed: Vec<&Difference> = differences.iter().collect();
     for change in env.recent_changes.newest_first().take_while(|change| change.event >= oldest_unseen.event) {
         let mut undone = Vec::new();
@@ -56,8 +56,10 @@ pub(crate) fn warnings(state: &State, applier: &Applier<'_>, differences: &[Diff
             let Some(index) = unclaimed.iter().position(|planned| has_set(&made, planned)) else { continue };
             let planned = unclaimed.remove(index);
 
-            // An author without an earlier apply, such as a user in the console's editor, may well have seen the change.
-            if has_applied || planned.after == made.before {
+            // An author who has never applied, such as a user in the console's editor, has probably seen the change.
+            // Such an author is warned only if the plan reverts it exactly.
+            let is_exact_revert = planned.after == made.before;
+            if has_applied || is_exact_revert {
                 undone.push(planned.path.as_str());
             }
         }
@@ -94,7 +96,8 @@ pub(crate) fn reopened_routes(
     found
 }
 
-/// The routes that another user has closed by removing their password, and whose password comes with the request.
+/// Finds the routes that an apply would open again: another user has closed them by removing their password, and the
+/// request brings that password back.
 fn restored_passwords(
     state: &State,
     applier: &Applier<'_>,
@@ -106,23 +109,25 @@ fn restored_passwords(
     };
     let last_applied = record.recent_changes.last_applied(applier.author, applier.request.project.as_ref());
 
-    let mut found = Vec::new();
+    let mut reopened = Vec::new();
     for route in &manifest.routes {
         let (Some(key), Some(BasicAuth { secret, .. })) = (route.key(), &route.basic_auth) else { continue };
-        if !applier.request.secrets.contains_key(secret) || !state.is_route_password(env, secret) {
+        let sets_password =
+            applier.request.secrets.contains_key(secret) && state.is_route_password(env, secret);
+        if !sets_password {
             continue;
         }
 
-        // The version after the last one with the secret is the one that has removed it.
+        // Find the version that removed the secret. It follows the last version that had it.
         let last_with_secret =
             bundle.versions.iter().rfind(|(_, version)| version.values.contains_key(secret));
-        let Some(removal) = last_with_secret.and_then(|(number, _)| bundle.versions.get(&(number + 1)))
-        else {
-            continue;
-        };
+        let Some((last_number, _)) = last_with_secret else { continue };
+        let Some(removal) = bundle.versions.get(&(last_number + 1)) else { continue };
+
+        let is_by_other = Author::Actor(removal.by) != applier.author;
         let is_unseen = last_applied.is_none_or(|applied| removal.event > applied);
-        if Author::Actor(removal.by) != applier.author && is_unseen {
-            found.push(ReopenedRoute {
+        if is_by_other && is_unseen {
+            reopened.push(ReopenedRoute {
                 route: route_name(&key),
                 effect: format!("the secret {secret} with its password is set again"),
                 closed_by: name_of(state, removal.by),
@@ -130,7 +135,7 @@ fn restored_passwords(
             });
         }
     }
-    found
+    reopened
 }
 
 /// Refuses a request with such a route.
@@ -143,7 +148,8 @@ pub(crate) fn check_routes(state: &State, applier: &Applier<'_>, manifest: &Mani
     }
 }
 
-/// The settings that a change has made. Scaling and memory caps have no values here, and forgotten releases no settings.
+/// The settings that a change has made. Scaling and memory caps have no values here, and forgotten releases no
+/// settings.
 fn differences_of(state: &State, change: &RecentChange) -> Vec<Difference> {
     let path = match &change.target {
         ChangeTarget::Release { before, after } => {
@@ -158,7 +164,8 @@ fn differences_of(state: &State, change: &RecentChange) -> Vec<Difference> {
     vec![Difference { path, before: None, after: None }]
 }
 
-/// Whether the present value of a planned difference is the one that `made` has set. It is not if that deploy has failed.
+/// Whether the present value of a planned difference is the one that `made` has set. It is not if that deploy has
+/// failed.
 fn has_set(made: &Difference, planned: &Difference) -> bool {
     let has_values = made.before.is_some() || made.after.is_some();
     made.path == planned.path && (!has_values || made.after == planned.before)

@@ -30,8 +30,8 @@ pub(crate) fn process_choices(state: &State, env: EnvId) -> Vec<Name> {
 /// Decides which of the values of a request become variables, and for which processes.
 ///
 /// # Errors
-/// A named process does not exist, a plain variable has the name of a secret, or the app has several images and a plain
-/// variable has no processes.
+/// Fails if a named process does not exist, or if a plain variable has the name of a secret. Also fails if a plain
+/// variable names no processes in an app with several images.
 pub(crate) fn choose(
     state: &State,
     env: Option<EnvId>,
@@ -65,8 +65,7 @@ pub(crate) fn choose(
         let recipients = match recipients(name, options, workloads, earlier) {
             Ok(Some(recipients)) => recipients,
             Ok(None) => continue,
-            // No process has to be chosen, because the Compose file in the repository may be the only user of the
-            // value.
+            // With Git, the value may be meant only for the repository's Compose file, so it needs no process.
             Err(_) if is_deployed_from_git => Recipients::Only(BTreeSet::new()),
             Err(error) => return Err(error),
         };
@@ -102,7 +101,9 @@ fn check_processes(workloads: Option<Workloads<'_>>, chosen: &BTreeSet<Name>) ->
     Err(refused(Code::NoSuchProcess, detail))
 }
 
-/// Chooses the processes that get one value as a variable. `None` leaves the delivery of a secret to the manifest.
+/// Chooses the processes that get one value as a variable.
+///
+/// Returns `None` if the value is to be an ordinary secret, which goes wherever the manifest sends it.
 fn recipients(
     name: &SecretKey,
     options: &VariableOptions,
@@ -116,17 +117,19 @@ fn recipients(
         return Ok(Some(Recipients::Builds));
     }
 
-    // A variable keeps its recipients as long as one of them exists.
-    if let Some(earlier) = earlier
-        && workloads.is_none_or(|workloads| !workloads.recipients(name, earlier).is_empty())
-    {
-        return Ok(Some(earlier.recipients.clone()));
+    // A variable that is set again keeps its recipients, unless none of them exists any more.
+    if let Some(earlier) = earlier {
+        let has_lost_all = workloads.is_some_and(|workloads| workloads.recipients(name, earlier).is_empty());
+        if !has_lost_all {
+            return Ok(Some(earlier.recipients.clone()));
+        }
     }
 
+    // Before the first deploy no processes are known, so the value goes to the app as a whole.
     let Some(workloads) = workloads else { return Ok(Some(Recipients::App(OwnImage::default()))) };
     let no_process = Recipients::Only(BTreeSet::new());
     if workloads.places(name) {
-        // The manifest refers to the value, so it is given to no process besides.
+        // The manifest already says where the value goes, so no further process gets it.
         let is_variable = options.plain || earlier.is_some();
         return Ok(if is_variable { Some(no_process) } else { None });
     }
@@ -142,12 +145,15 @@ fn recipients(
         return Err(refused(Code::InvalidRequest, detail).with_hint(hint));
     }
 
-    // The secret is stored without recipients, because the next manifest may refer to it.
+    // A secret that the manifest requires is left to the manifest. Any other is stored without recipients for now,
+    // because the next manifest may refer to it.
     let is_required = workloads.manifest.secrets.required.contains(name);
     Ok(if is_required { None } else { Some(no_process) })
 }
 
-/// Warns of the new values in a manifest that variables override, and of the variables that no process would get.
+/// Returns warnings about the stored variables, for a manifest that is about to be deployed.
+///
+/// A variable gets a warning if it overrides a value that is new in the manifest, or if no process would get it.
 pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, images: &Pins) -> Vec<String> {
     let Some(env) = env else { return Vec::new() };
     let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) else {

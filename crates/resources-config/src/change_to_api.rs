@@ -36,7 +36,7 @@ const fn stage(stage: Stage) -> ChangeStage {
     }
 }
 
-/// The row of a change; none if the view does not have it.
+/// Describes a change for the API. Returns `None` if the history does not have it.
 pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp) -> Option<ChangeRow> {
     let stored = past.changes.get(&id)?;
     let open = state.config.changes.get(&id);
@@ -44,7 +44,8 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
         Some(open) => holdfast_domain::approvals(state, open, now),
         None => (u8::try_from(stored.approvals).unwrap_or(u8::MAX), 0),
     };
-    let awaited = open.and_then(|open| state.config.blocking_rollout(open, now));
+    let blocking_rollout = open.and_then(|open| state.config.blocking_rollout(open, now));
+    let was_submitted = stored.revision > 0;
 
     Some(ChangeRow {
         id,
@@ -53,13 +54,14 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
         author: by_whom(state, stored.author),
         stage: stage(stored.stage),
         revision: stored.revision,
-        hash: (stored.revision > 0).then(|| hex::encode(stored.hash)),
+        hash: was_submitted.then(|| hex::encode(stored.hash)),
         keys: u32::try_from(stored.edits.len()).unwrap_or(u32::MAX),
         approvals,
         needed,
         scheduled: open.and_then(|open| open.schedule).map(|schedule| schedule.at),
         suspended: open.and_then(|open| open.suspended.as_ref()).map(ToString::to_string),
-        waiting: awaited.map(|rollout| format!("until all clients have release {}", rollout.release)),
+        waiting: blocking_rollout
+            .map(|rollout| format!("until all clients have release {}", rollout.release)),
         release: stored.release,
         drafted: stored.drafted.at,
         changed: stored.changed.at,
@@ -147,7 +149,9 @@ pub(crate) fn value_bytes(effect: VersionEffect) -> u64 {
     }
 }
 
-/// Selects the keys of one page: at least one, limited by rows and bytes. Also returns the last key if there are more.
+/// Selects the keys of a change that fit on one page, starting behind `after`. A page always has at least one key.
+///
+/// If more keys follow, the second result is the cursor for the next page.
 fn page<'p>(
     state: &State,
     past: &'p Configs,
@@ -160,7 +164,7 @@ fn page<'p>(
     let mut touched: Vec<Touched<'p>> = Vec::new();
     let mut bytes: u64 = 0;
     for (key, proposed) in stored.edits.range::<_, ConfigKey>((from, Bound::Unbounded)) {
-        // Versions are numbered from 1 without gaps.
+        // Look up the version that the edit is based on. Versions are numbered from 1, and 0 means that there was none.
         let base = match history.and_then(|history| history.keys.get(key)) {
             Some(versions) if proposed.base > 0 => versions.get(proposed.base as usize - 1),
             _ => None,
@@ -170,7 +174,7 @@ fn page<'p>(
         bytes += value_bytes(proposed.became);
         bytes += base.map_or(0, |base| value_bytes(base.became));
         bytes += entry_bytes(current_value(state, stored.namespace, key));
-        bytes += entry_bytes(uncovered_value(state, stored.namespace, key, proposed));
+        bytes += entry_bytes(value_inherited_after(state, stored.namespace, key, proposed));
 
         let is_full = touched.len() >= CONFIG_DIFF_ROWS || bytes > CONFIG_PAGE_BYTES;
         if is_full && let Some(last) = touched.last() {
@@ -197,7 +201,7 @@ fn current_value<'s>(
 }
 
 /// The inherited value that becomes visible if the change removes the namespace's own one.
-fn uncovered_value<'s>(
+fn value_inherited_after<'s>(
     state: &'s State,
     namespace: NamespaceId,
     key: &ConfigKey,
@@ -255,7 +259,7 @@ fn three_way(
 
     let own_entry = state.config.namespaces.get(&namespace).and_then(|record| record.entries.get(key));
     let current = current_value(state, namespace, key);
-    let inherited = uncovered_value(state, namespace, key, proposed);
+    let inherited = value_inherited_after(state, namespace, key, proposed);
     Ok(ThreeWayRow {
         key: key.clone(),
         base_version: proposed.base,

@@ -36,7 +36,7 @@ async fn view(http: &Http, state: &State) -> Configs {
     http.core.with_views(|views| views.config().clone())
 }
 
-/// `GET …/changes`, newest first.
+/// `GET …/changes`: lists the changes of an org, newest first.
 pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<ChangeRow>> {
     let Read { http, caller, state, query, .. } = read;
     let past = view(&http, &state).await;
@@ -50,7 +50,7 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
     let now = http.core.now();
 
-    // The state has only the open changes, which are few, so it is searched instead of the history where possible.
+    // Search the smallest collection that can answer the query. The state has only the open changes, which are few.
     let newest_first: Box<dyn Iterator<Item = ChangeId> + '_> = if query.open || query.mine {
         Box::new(state.config.changes.keys().rev().copied())
     } else if let Some(namespace) = only_namespace {
@@ -64,11 +64,14 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
     for id in newest_first.filter(|id| before.is_none_or(|before| *id < before)) {
         let Some(change) = past.changes.get(&id) else { continue };
         let is_open = !matches!(change.stage, Stage::Published | Stage::Withdrawn);
-        let is_wanted = is_shown(&state, &past, &caller, org, change.namespace)
-            && only_namespace.is_none_or(|namespace| change.namespace == namespace)
-            && (is_open || !query.open)
-            && (!query.mine || awaits_approval_by(&state, &caller, id, now));
-        if !is_wanted {
+        let is_in_namespace = only_namespace.is_none_or(|namespace| change.namespace == namespace);
+        if !is_in_namespace || !is_shown(&state, &past, &caller, org, change.namespace) {
+            continue;
+        }
+        if query.open && !is_open {
+            continue;
+        }
+        if query.mine && !awaits_approval_by(&state, &caller, id, now) {
             continue;
         }
 
@@ -128,12 +131,12 @@ pub(crate) async fn show(
     let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&id_text))?;
 
     let head = state.head;
-    let tag = row.event;
+    let etag = row.event;
     let steps = change_to_api::steps(&state, &stored);
     let open_steps = next_steps::of(&http, &caller, &state, id);
     let affected = state.config.changes.get(&id).map(|open| affected_envs(&state, &caller, org, open));
 
-    // Older values are read from the log, which blocks.
+    // Older values are read from the log on disk, so this runs on a blocking thread.
     let core = http.core.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let change = change_to_api::StoredChange { id, row: &stored };
@@ -142,7 +145,8 @@ pub(crate) async fn show(
     let difference = reading.await.map_err(|error| unreadable(id, error.to_string()))?;
     let (edits, next) = difference.map_err(|error| unreadable(id, error.to_string()))?;
 
-    Ok(Versioned::new(head, ChangeView { change: row, edits, next, steps, open_steps, affected }).tagged(tag))
+    Ok(Versioned::new(head, ChangeView { change: row, edits, next, steps, open_steps, affected })
+        .tagged(etag))
 }
 
 fn unreadable(id: ChangeId, why: String) -> ApiError {

@@ -23,7 +23,9 @@ pub struct Representation<F> {
     pub media: &'static [&'static str],
 }
 
-/// The representation that a client asks for, with its media type; the first by default.
+/// Chooses the representation that a client asks for, and returns it with its media type.
+///
+/// The `format` parameter takes precedence over the `Accept` header. Without either, the first offer is chosen.
 pub fn negotiate<F: Copy>(
     offers: &[Representation<F>],
     format: Option<&str>,
@@ -45,7 +47,7 @@ pub fn negotiate<F: Copy>(
     }
     for range in ranges(&accept) {
         for offer in offers {
-            if let Some(media) = offer.media.iter().find(|media| is_in(media, range)) {
+            if let Some(media) = offer.media.iter().find(|media| matches_range(media, range)) {
                 return Ok((offer.form, media));
             }
         }
@@ -79,7 +81,7 @@ fn ranges(accept: &str) -> Vec<&str> {
     weighted.into_iter().map(|(range, _)| range).collect()
 }
 
-fn is_in(media: &str, range: &str) -> bool {
+fn matches_range(media: &str, range: &str) -> bool {
     match range.strip_suffix("/*") {
         Some("*") => true,
         Some(kind) => media.split('/').next().is_some_and(|own| own.eq_ignore_ascii_case(kind)),

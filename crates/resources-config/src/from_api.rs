@@ -58,11 +58,13 @@ pub(crate) const fn setting(name: SettingName) -> Option<Setting> {
     })
 }
 
-/// Converts and validates edits. Missing descriptions and tags are taken from the current value, and the text of a
-/// secret from the draft or the current value.
+/// Converts the edits of a request, and validates their values.
+///
+/// An edit without a description or tags keeps those of the current value. A secret without a text keeps the text that
+/// it has in the draft, or else its current text.
 ///
 /// # Errors
-/// The first invalid value with its key.
+/// Returns the key of the first invalid value, and what is wrong with it.
 pub(crate) fn edits(
     state: &State,
     namespace: NamespaceId,
@@ -86,7 +88,8 @@ pub(crate) fn edits(
             PutBody::Inherit => Put::Inherit,
         };
 
-        // A secret that keeps its text from the draft does not depend on the current version.
+        // A secret that keeps its current text must expect the current version, or a concurrent update would be lost.
+        // That does not apply if the text comes from the draft.
         let expect = match expected_version {
             Some(version) => Some(Expect::Version(version)),
             None if drafted_secret.is_some() => None,

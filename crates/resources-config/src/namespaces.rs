@@ -20,6 +20,9 @@ use holdfast_server_services::config_to_api;
 use holdfast_types::{NamespaceId, NamespacePath, OrgId};
 use std::{collections::BTreeSet, sync::Arc};
 
+/// How many dependent namespaces the refusal of a deletion names.
+const NAMED_DEPENDENTS_MAX: usize = 4;
+
 /// `GET …/config`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
     let state = &read.state;
@@ -46,7 +49,7 @@ pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result
 
     // By default a namespace inherits from the one at its parent path, which the caller must be allowed to read.
     let inherits = match inherits {
-        Some(parent_path) => from_path(state, &write.caller, org, &parent_path)?,
+        Some(parent_path) => permitted_parent(state, &write.caller, org, &parent_path)?,
         None => {
             if let Some(front) = path.front()
                 && let Some(scope) = state.named_namespace_scope(org, &front)
@@ -69,24 +72,25 @@ pub(crate) async fn show(read: Read, namespace: VersionedNamespace) -> Result<Na
     Ok(config_to_api::namespace(&read.state, id, &record))
 }
 
-/// `POST …/config/{namespace}`
+/// `POST …/config/{namespace}`: changes the parent, the description or the settings of a namespace.
 pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) -> Result<ConfigCommand> {
     let state = &write.state;
     let org = namespace.org;
-    let NamespaceChange { inherits, description, settings, inherit } = write.body;
+    let NamespaceChange { inherits: parent_path, description, settings, inherit: settings_to_reset } =
+        write.body;
     let (settings, writers) = convert_settings(state, org, settings)?;
     must_reach_descendants(state, &write.caller, namespace.id)?;
 
     let mut new_parent = None;
-    if inherit.contains(&SettingName::Inherits) {
+    if settings_to_reset.contains(&SettingName::Inherits) {
         // Going back to the default parent needs the same permissions as naming it.
-        if let Some(front) = namespace.record.path.front() {
-            from_path(state, &write.caller, org, &front)?;
+        if let Some(default_parent_path) = namespace.record.path.front() {
+            let _checked = permitted_parent(state, &write.caller, org, &default_parent_path)?;
         }
         new_parent = Some(Inherits::Front);
     }
-    if let Some(parent_path) = inherits {
-        new_parent = Some(from_path(state, &write.caller, org, &parent_path)?);
+    if let Some(parent_path) = parent_path {
+        new_parent = Some(permitted_parent(state, &write.caller, org, &parent_path)?);
     }
 
     let change = holdfast_domain::config::NamespaceChange {
@@ -94,14 +98,14 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
         description: description.map(Into::into),
         settings: Some(Arc::new(settings)),
         writers,
-        inherit: inherit.into_iter().filter_map(setting).collect(),
+        inherit: settings_to_reset.into_iter().filter_map(setting).collect(),
         expect: expected_change(&write.precondition),
     };
     Ok(ConfigCommand::SetNamespace { namespace: namespace.id, change })
 }
 
 /// Finds a namespace to inherit from, and checks the caller's permission on it and on its ancestors.
-fn from_path(state: &State, caller: &Caller, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
+fn permitted_parent(state: &State, caller: &Caller, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
     caller.must_reach(state, state.named_namespace_scope(org, path))?;
     let (id, _) = state.config.at(org, path).ok_or_else(|| missing(format_args!("namespace {path}")))?;
     must_reach_ancestors(state, caller, id)?;
@@ -138,7 +142,7 @@ fn convert_settings(
     })
 }
 
-/// `POST …/config/{namespace}/delete`
+/// `POST …/config/{namespace}/delete`: deletes a namespace. Unless it is empty, the user has to confirm.
 pub(crate) async fn delete(
     write: Write<ActRequest>,
     VersionedNamespace(namespace_ref): VersionedNamespace,
@@ -148,9 +152,9 @@ pub(crate) async fn delete(
     let shown = Content::of_namespace(state, namespace);
     must_reach_descendants(state, &write.caller, namespace)?;
 
-    // A namespace that is below this one and also inherits from it is found twice, so the set removes repetitions.
+    // The deletion is refused if other namespaces depend on this one. The refusal names a few of them, each once.
     let dependents: BTreeSet<&str> =
-        state.config.dependents_of(namespace).take(4).map(NamespacePath::as_str).collect();
+        state.config.dependents_of(namespace).take(NAMED_DEPENDENTS_MAX).map(NamespacePath::as_str).collect();
     let preview = match dependents.last() {
         None => Ok(preview_deletion(state, namespace, &record, &shown)),
         Some(last) => {

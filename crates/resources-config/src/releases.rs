@@ -344,14 +344,15 @@ fn size(version: Option<view::VersionRow>) -> u64 {
     version.map_or(0, |version| value_bytes(version.became))
 }
 
-/// `POST …/rollback`: writes the values of an earlier release again, or drafts that where changes are reviewed.
+/// `POST …/rollback`: writes the values of an earlier release again. A namespace that requires review gets a draft.
 pub(crate) async fn rollback(
     write: Write<ConfigRollbackRequest>,
     namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
     let ConfigRollbackRequest { release, note, in_steps, stages } = write.body;
 
-    // Steps cannot be staged, since each would have to wait for the rollout of the one before it.
+    // `in_steps` splits a large rollback into several releases. `stages` rolls one release out to more and more
+    // clients. They cannot be combined, because each release would have to wait for the rollout of the previous one.
     let stages = rollouts::check_stages(stages)?;
     if in_steps && !stages.is_empty() {
         return Err(no_stages(
@@ -416,19 +417,22 @@ struct RewrittenKey<'a> {
     old_version: Option<view::VersionRow>,
 }
 
-/// Makes the edits that restore a release, up to the size of one write. Each expects the current version of its key, so
-/// that concurrent writes are not lost. This blocks, because old values are read from the log.
+/// Builds the edits that restore an earlier release, as many as fit in one write.
+///
+/// Each edit expects the current version of its key, so that concurrent writes are not lost. This function blocks,
+/// because it reads old values from the log.
 fn rollback_edits(
     past: &History,
     id: NamespaceId,
     namespace: &Namespace,
     release: u32,
 ) -> Result<RollbackEdits> {
-    let own = history(past, id)?;
-    check_release_exists(own, release)?;
+    let namespace_history = history(past, id)?;
+    check_release_exists(namespace_history, release)?;
 
+    // Find the keys that were written since that release.
     let rewritten = namespace.entries.iter().filter_map(|(key, current)| {
-        let old_version = own.version_at(key, release).copied();
+        let old_version = namespace_history.version_at(key, release).copied();
         let is_rewritten = match old_version {
             Some(old) => old.version != current.version,
             None => current.held != EntryContent::Inherited,
@@ -437,7 +441,8 @@ fn rollback_edits(
     });
     let mut rewritten = rewritten.peekable();
 
-    // A rewritten key may have its old value again and need no edit, so one write may take several batches to fill.
+    // Read the old values in batches. A key that holds its old value again needs no edit, so one batch may not be
+    // enough to fill the write.
     let mut edits = Vec::new();
     let mut bytes = 0;
     while rewritten.peek().is_some() {

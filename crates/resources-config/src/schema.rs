@@ -58,7 +58,7 @@ pub(crate) async fn set(
         Err(fault) => Err(submission::would_be_refused(&ConfigRefusal::from(fault).into())),
     };
 
-    // Without a confirmation the command is decided as it is, and the refusal lists what the schema would break.
+    // Violations can be overridden by a confirmation. Without one, the command is refused, and the refusal lists them.
     let has_violations = violations.iter().next().is_some();
     let confirm = if has_violations { Confirm::IfRequested } else { Confirm::Never };
 

@@ -13,8 +13,9 @@ pub(crate) async fn find(read: Read<SearchQuery>, org: OrgId) -> Result<Page<Val
     search_values(&read.state, &read.caller, org, read.query)
 }
 
-/// A page of matches, sorted by namespace and key, with the same limits as a page of one namespace. The cursor is the
-/// last searched position, like `shop/prod db/pool`.
+/// Searches the values in all namespaces of an org, and returns one page of matches, sorted by namespace and key.
+///
+/// The cursor is the last position that was searched, such as `shop/prod db/pool`.
 fn search_values(state: &State, caller: &Caller, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
     let SearchQuery { cursor, limit, search, tag, at_least: _ } = query;
     let resume_after = match &cursor {
@@ -22,7 +23,7 @@ fn search_values(state: &State, caller: &Caller, org: OrgId, query: SearchQuery)
         None => None,
     };
     let values_query = ValuesQuery { search, tag, ..ValuesQuery::default() };
-    let wanted = ValueFilter::of(&values_query)?;
+    let filter = ValueFilter::of(&values_query)?;
 
     let mut page = PageBuilder::up_to(limit);
     let mut last_scanned = None;
@@ -37,7 +38,8 @@ fn search_values(state: &State, caller: &Caller, org: OrgId, query: SearchQuery)
         }
         let Some(namespace) = state.config.namespaces.get(id) else { continue };
 
-        // The search sees what all clients have, and so nothing of a release that is still being rolled out.
+        // An anonymous reader sees only the values that all clients have, and no release that is still being rolled
+        // out.
         let view = state.config.seen(*id, Reader::Anonymous);
         for (key, _) in namespace.entries.range::<_, str>((after, Bound::Unbounded)) {
             if page.is_full() {
@@ -46,12 +48,14 @@ fn search_values(state: &State, caller: &Caller, org: OrgId, query: SearchQuery)
             }
 
             last_scanned = Some((path, key));
-            page.skip();
-            if let Some((from, entry)) = view.effective(key)
-                && from == *id
+            page.count_scanned();
+
+            // Inherited values are left out, because they are found in their own namespace.
+            if let Some((defined_in, entry)) = view.effective(key)
+                && defined_in == *id
                 && let Some(value) = entry.value()
             {
-                page.add(&wanted, key, value, || row(state, from, key, entry));
+                page.add(&filter, key, value, || row(state, defined_in, key, entry));
             }
         }
     }

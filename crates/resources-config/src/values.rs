@@ -158,7 +158,7 @@ impl PageBuilder {
     }
 
     /// Counts a key, with or without a value.
-    pub fn skip(&mut self) {
+    pub fn count_scanned(&mut self) {
         self.scanned_bytes += SKIPPED_KEY_COST_BYTES;
     }
 

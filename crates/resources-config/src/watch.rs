@@ -84,11 +84,12 @@ struct WatchRequest {
     headers: HeaderMap,
 }
 
-/// Starts a watch after the last change that its client has, and answers with a stream of events or with one page.
+/// Starts watching a namespace from the last change that the client has seen. Answers with a stream of events if the
+/// client accepts one, and otherwise with one page of changes.
 async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchRequest) -> Result<Response> {
     let WatchRequest { org, path, query, headers } = request;
 
-    // The requested event must be in the state, and the state's events in the view.
+    // Wait until the state has the client's last change, and then until the history has caught up with the state.
     let last_change = last_change(&headers, &query)?;
     let mut position = start_position(&http, last_change).await?;
     let state = read::fresh(&http, Some(http.core.state().head)).await?;
@@ -104,14 +105,15 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
     }
 
     // A client starts over if the namespace was deleted and created again since its last change.
-    if let Position::After(event) = position
-        && created.is_none_or(|created| created > event)
+    if let Position::After(last_seen) = position
+        && created.is_none_or(|created| created > last_seen)
     {
         position = Position::Start;
     }
 
+    // Watches are limited per caller, and also per node if the caller is a node.
     let node = caller.node().ok();
-    let share = node.map(|node| http.node_watches.take(node)).transpose()?;
+    let node_permit = node.map(|node| http.node_watches.take(node)).transpose()?;
     let permit = http.watches.take(&state, &caller)?;
     let watch = http.change_feed.watch(
         caller.share_holder(&state),
@@ -128,7 +130,7 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         of_node,
         watch,
         _permit: permit,
-        _share: share,
+        _share: node_permit,
     };
 
     if streams::wants_events(&headers) {

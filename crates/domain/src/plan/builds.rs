@@ -122,7 +122,8 @@ pub(super) fn choose_host(
     Ok((host.node, host.limits))
 }
 
-/// Whether a deploy has a head start on a build. Later deploys have none, or a series of them would hold it up for good.
+/// Whether a deploy has a head start on a build. Later deploys have none, or a series of them would hold it up for
+/// good.
 fn has_deploy_ahead(state: &State, build: &Run, now: Timestamp) -> bool {
     for deploy in state.deploys.values() {
         let is_new = deploy.ended.is_none() && now.since(deploy.started) < DEPLOY_HEAD_START;
@@ -190,8 +191,8 @@ fn rivals(state: &State, builder: EnvId) -> Vec<EnvId> {
     rivals
 }
 
-/// The pending runs of a rival that go before a build for `builder`. Only a preview makes way for all tasks, because a frequent
-/// schedule could keep a long build from ever ending.
+/// The pending runs of a rival that go before a build for `builder`. Only a preview makes way for all tasks, because a
+/// frequent schedule could keep a long build from ever ending.
 fn urgent_runs(state: &State, rival: EnvId, builder: EnvId) -> Vec<InstanceId> {
     let mut urgent = Vec::new();
     for (id, run) in state.runs.of(rival) {
@@ -214,8 +215,8 @@ fn is_held_up(state: &State, rival: EnvId, builder: EnvId, node: NodeId, free: B
         || is_short_with(state, rival, node, free)
 }
 
-/// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if even
-/// the least cap would hold one up.
+/// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if
+/// even the least cap would hold one up.
 fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Option<ByteSize> {
     let free = state.nodes[&node].free();
     let mut rivals = rivals(state, env);

@@ -327,7 +327,8 @@ fn processes_down(state: &State, env: EnvId, wanted: &BTreeMap<Name, u32>) -> St
     }
 }
 
-/// Describes how a process differs from its declaration. Returns `None` if it is as declared and has not crashed lately.
+/// Describes how a process differs from its declaration. Returns `None` if it is as declared and has not crashed
+/// lately.
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let waits = group_waits(inventory, name, group);
     let has_no_target = matches!(inventory.mode, Mode::Idle);

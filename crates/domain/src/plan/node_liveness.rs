@@ -19,8 +19,8 @@ use holdfast_types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRol
 
 /// Between two moves of the horizon, so that it does not fill the log.
 const HORIZON_STEP: DurationMs = DurationMs::from_secs(600);
-/// How much longer than its lease a host may be silent while it installs another version of Holdfast. Its instances run on
-/// meanwhile. This is enough to notice that the version crashes or does not start, and to go back.
+/// How much longer than its lease a host may be silent while it installs another version of Holdfast. Its instances run
+/// on meanwhile. This is enough to notice that the version crashes or does not start, and to go back.
 const UPGRADE_GRACE: DurationMs = DurationMs::from_secs(180);
 
 /// When the last lease of a node's roles ends. A node that has just enrolled gets time to start them.

@@ -434,8 +434,8 @@ impl Pass<'_, '_> {
             return;
         }
 
-        // One pass of the planner takes a limited number of steps. Placing more instances than that would reserve memory
-        // in vain, which other environments may need.
+        // One pass of the planner takes a limited number of steps. Placing more instances than that would reserve
+        // memory in vain, which other environments may need.
         count = count.min(self.steps_left());
         let Some(ask) = ask(inventory, name, count) else { return };
 

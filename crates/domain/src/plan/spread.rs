@@ -39,8 +39,8 @@ impl State {
                 continue;
             }
 
-            // With `one_per_host`, only the first instance on each host stays. So sort the instances that are most worth
-            // keeping to the front.
+            // With `one_per_host`, only the first instance on each host stays. So sort the instances that are most
+            // worth keeping to the front.
             let mut best_first: Vec<_> = self
                 .replicas_of(env)
                 .filter(|(_, instance)| instance.is_live() && instance.process == *name)

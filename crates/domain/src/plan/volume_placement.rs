@@ -188,8 +188,8 @@ fn nodes_of_replicas(
     nodes
 }
 
-/// Rejects an agent that is silent or cannot run the instance, and one under pressure unless the replica is down: it can
-/// run nowhere else.
+/// Rejects an agent that is silent or cannot run the instance, and one under pressure unless the replica is down: it
+/// can run nowhere else.
 fn check_agent(
     inventory: &Inventory<'_>,
     node: NodeId,
@@ -275,7 +275,8 @@ pub fn check_volumes(
 }
 
 impl VolumePlacer {
-    /// Checks that an existing volume can be resized: its contents must fit, and its node must have room for any growth.
+    /// Checks that an existing volume can be resized: its contents must fit, and its node must have room for any
+    /// growth.
     fn check_size(
         &mut self,
         state: &State,

@@ -5,7 +5,7 @@
 //! between confirmation and decision is not lost.
 
 use super::deleted_volumes;
-use crate::keeping::{Choice, Keeping, later};
+use crate::keeping::{Choice, Keeping, after_retention};
 use holdfast_api::{ActRequest, Code};
 use holdfast_domain::{AppCommand, Command, Content, State, state::Environment, undelete::KeptId};
 use holdfast_server_http::{
@@ -77,12 +77,12 @@ fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
     Err(refused(Code::TooMany, detail).with_hint(hint))
 }
 
-/// `POST …/envs/{env}/delete`
+/// `POST …/envs/{env}/delete`: describes the deletion of an environment, and runs it once the user has confirmed.
 pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -> Result<GuardedAction> {
     let state = &write.state;
     let EnvironmentRef { id, app, record, .. } = env;
     if !state.is_preview(id) {
-        // Any other environment needs the permission for guarded actions.
+        // Only previews may be deleted without the permission for guarded actions.
         let guarded_caller = Caller { permission: Permission::Guarded, ..write.caller };
         guarded_caller.must_reach(state, state.env_scope(id))?;
     }
@@ -91,19 +91,20 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     let label = state.env_label(id);
     let what_stays = format!("The app {app} stays, and the name {} can be used again.", record.name);
     let envs = vec![(id, record)];
+    // `keeping` decides whether the environment is kept for a later undelete, or purged at once.
     let keeping = keeping(&write, &envs);
 
-    let allowed = check_volumes(state, &write.caller, &envs)
+    let checks = check_volumes(state, &write.caller, &envs)
         .and_then(|()| keeping.check(&write.http, state, &write.caller));
     let mut preview = preview_deletion(state, &envs, &shown, &keeping);
     preview.will.push(what_stays);
     keeping.explain(state, &label, &mut preview);
-    let explained = allowed.map(|()| preview);
+    let preview_or_refusal = checks.map(|()| preview);
 
-    // A purge needs a confirmation even for an idle environment, because only then is an error in `explained` reported.
-    let loses_nothing = state.is_preview(id) || (state.is_idle(id) && !keeping.purges());
-    let confirm = if loses_nothing { Confirm::Never } else { Confirm::Always };
-    Ok(GuardedAction::with(confirm, format!("envs delete {label}"), explained, move |confirmed| {
+    // A refusal is reported only when a confirmation is asked for. So a purge needs one even for an idle environment.
+    let is_harmless = state.is_preview(id) || (state.is_idle(id) && !keeping.purges());
+    let confirm = if is_harmless { Confirm::Never } else { Confirm::Always };
+    Ok(GuardedAction::with(confirm, format!("envs delete {label}"), preview_or_refusal, move |confirmed| {
         keeping.command(Command::App(AppCommand::DeleteEnvironment { env: id, shown, confirmed }))
     }))
 }
@@ -128,7 +129,8 @@ fn preview_deletion(
             count => format!("{releases}, and its variables and secrets ({count})"),
         };
         let loss = format!("{label} loses {contents}. To get it back, you have to deploy it again.");
-        irreversible.push(if keeping.keeps(KeptId::Env(*id)) { later(&loss) } else { loss });
+        let can_be_undeleted = keeping.keeps(KeptId::Env(*id));
+        irreversible.push(if can_be_undeleted { after_retention(&loss) } else { loss });
 
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
             irreversible.push(format!(
@@ -184,9 +186,10 @@ fn describe_effects(state: &State, id: EnvId, env: &Environment, will: &mut Vec<
         volumes => format!("This deletes {label} with {instances} and {}.", counted(volumes, "volume")),
     });
 
-    let copies = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
-    if copies > 0 {
-        will.push(format!("It also deletes {} from a restore.", counted(copies, "extra volume")));
+    // A restore leaves volumes beside the current ones: the one that it is filling, or the one that it has replaced.
+    let extra_count = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
+    if extra_count > 0 {
+        will.push(format!("It also deletes {} from a restore.", counted(extra_count, "extra volume")));
     }
     if env.rolling.is_some() {
         will.push(format!("The deploy of {label} that is in progress will fail."));

@@ -1,7 +1,7 @@
 //! What the explanation of a deletion says about the volumes that go with an app or an environment.
 
 use crate::{
-    keeping::{Keeping, later},
+    keeping::{Keeping, after_retention},
     volumes::restore_delete::deleted_writes,
 };
 use holdfast_api::Override;
@@ -15,7 +15,8 @@ use holdfast_types::{VolumeId, limits};
 /// The volumes that one explanation describes singly. The others are counted.
 const DESCRIBED_VOLUMES_MAX: usize = 32;
 
-/// Adds what each volume loses, and an acknowledgement for each one that has no proven backup.
+/// Adds to a preview the data that is lost with each volume. The user must acknowledge the loss of each volume that has
+/// no proven backup, which is one that was restored and checked.
 pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown: &mut ActionPreview) {
     if volumes.is_empty() {
         return;
@@ -27,7 +28,7 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown:
     for (id, volume) in unproven.iter().chain(&proven).take(DESCRIBED_VOLUMES_MAX) {
         let loss = describe_loss(*id, volume);
         let is_kept = keeping.keeps(KeptId::Env(volume.env)) && volume.is_worth_keeping();
-        shown.irreversible.push(if is_kept { later(&loss) } else { loss });
+        shown.irreversible.push(if is_kept { after_retention(&loss) } else { loss });
     }
 
     let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
@@ -40,7 +41,8 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown:
         shown.invariants.push(proof(HAS_PROVEN_COPY, "a backup of each volume was restored and checked"));
     }
 
-    // The user types the shortest name that identifies a volume. A fenced volume shares its name with its replacement.
+    // To acknowledge a loss, the user types the shortest name that identifies the volume. A volume that is not current
+    // shares its name with the current one, so it goes by its id.
     let (_, first_volume) = volumes[0];
     let is_one_env = volumes.iter().all(|(_, volume)| volume.env == first_volume.env);
     let mut names = Vec::new();

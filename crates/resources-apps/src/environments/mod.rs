@@ -122,6 +122,8 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
             &target.manifest.routes,
         ));
     }
+
+    // After a deploy that changed only secrets, a user who names no release probably wants to undo just that change.
     if read.query.target.is_none()
         && let Some(command) = secrets_rollback_command(state, &env)
     {

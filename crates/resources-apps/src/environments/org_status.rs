@@ -80,7 +80,7 @@ fn of_org(read: &Read, org: OrgId) -> OrgStatus {
     OrgStatus { envs: envs.collect(), nodes_hash: nodes_hash(snapshot) }
 }
 
-/// Computes the status of one environment; none if it belongs to another org.
+/// Computes the status of one environment. Returns `None` if it does not exist or belongs to another org.
 fn entry(
     read: &Read,
     snapshot: &Snapshot,
@@ -93,6 +93,7 @@ fn entry(
     let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
     let verdict = verdicts.of(id)?;
 
+    // The hash changes whenever the reasons for the environment's health do.
     let mut hasher = DefaultHasher::new();
     for reason in &verdict.reasons {
         (id, reason.health as u8, reason.fault.to_string()).hash(&mut hasher);

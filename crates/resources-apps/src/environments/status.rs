@@ -17,14 +17,15 @@ use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
 use holdfast_types::{Generation, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Everything about one environment.
+/// Gathers the full status of an environment: its release, deploy, processes, routes, volumes and health.
 pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
     let snapshot = &Snapshot::of(read);
     let Snapshot { state, observed, now, .. } = snapshot;
     let verdict = verdict(read, snapshot, env)?;
     let edges = edge_plan(state, &state.cluster);
-    let target = env.record.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
-    let routes = state.routes_of(env.id);
+    let target_deploy = env.record.target().and_then(|id| state.deploys.get(&id));
+    let routes =
+        state.routes_of(env.id).filter_map(|(id, route)| routes::row(state, &edges, observed, id, route));
 
     Ok(EnvStatus {
         id: env.id,
@@ -32,12 +33,12 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         app: env.app.clone(),
         env: env.record.name.clone(),
         expires: state.expires(env.id),
-        release: target.and_then(|id| releases::row(state, &env.record, id)),
+        release: target_deploy.and_then(|deploy| releases::row(state, &env.record, deploy.release)),
         deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
         serving: deploys::serving(snapshot, env.id),
         depends_on: depends_on(snapshot, env),
         processes: processes(snapshot, env, &verdict.reasons),
-        routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
+        routes: routes.collect(),
         volumes: Rows::new(state, observed, *now).of_env(env.id),
         converged: verdict.is_converged(),
         why: verdict.reasons.iter().map(|reason| reason.fault.to_string()).collect(),
@@ -122,7 +123,7 @@ fn processes(snapshot: &Snapshot, env: &EnvironmentRef, reasons: &[plan::Differe
     let release = manifest_diff::target(state, &env.record);
     let wanted = state.wanted(&env.record);
     let waits = plan::process_waits(state, env.id, observed, *now);
-    let edge_generation = acknowledged(observed);
+    let edge_generation = newest_edge_generation(observed);
 
     let mut names: BTreeSet<&Name> =
         state.replicas_of(env.id).map(|(_, instance)| &instance.process).collect();
@@ -133,7 +134,8 @@ fn processes(snapshot: &Snapshot, env: &EnvironmentRef, reasons: &[plan::Differe
     let mut statuses = Vec::new();
     for name in names {
         let declared = release.and_then(|release| release.manifest.processes.get(name));
-        let in_microvm = declared.filter(|process| process.microvm(state.required_microvm(env.id)).is_some());
+        let microvm_process =
+            declared.filter(|process| process.microvm(state.required_microvm(env.id)).is_some());
         let reason = reasons.iter().find(|reason| reason.fault.is_of_process(name));
         let mut status = ProcessStatus {
             process: name.clone(),
@@ -148,7 +150,7 @@ fn processes(snapshot: &Snapshot, env: &EnvironmentRef, reasons: &[plan::Differe
             failing: 0,
             routed: 0,
             waits: waits.get(name).cloned().unwrap_or_default(),
-            microvm_overhead: in_microvm.map(microvms::overhead),
+            microvm_overhead: microvm_process.map(microvms::overhead),
             why: reason.map(|reason| reason.fault.why()),
         };
         count_instances(snapshot, env, edge_generation, &mut status);
@@ -210,7 +212,7 @@ fn is_failing(instance: &Instance) -> bool {
 }
 
 /// The newest plan that an edge has applied.
-fn acknowledged(observed: &Observed) -> Option<Generation> {
+fn newest_edge_generation(observed: &Observed) -> Option<Generation> {
     observed.nodes.values().filter_map(|node| node.edge.as_ref()).map(|edge| edge.generation).max()
 }
 

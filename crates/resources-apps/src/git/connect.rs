@@ -31,13 +31,13 @@ pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Resu
 
     let old = state.env_of(org, &label).and_then(|env| state.git.get(&env)).map(Arc::as_ref);
     let mut settings = merge_settings(&http, old.map(|connection| &connection.settings), &body)?;
-    let same_repository = old.filter(|connection| connection.settings.source.url == settings.source.url);
-    let submodules = submodules(same_repository, &body)?;
+    let old_if_same_url = old.filter(|connection| connection.settings.source.url == settings.source.url);
+    let submodules = submodules(old_if_same_url, &body)?;
     if !http.can_build() {
         return Err(refused(Code::BuildFailed, NO_BUILDER));
     }
 
-    // The remaining steps contact the repository and its forge.
+    // The remaining steps contact the repository and its forge (such as GitHub), so they wait for the app's turn.
     let _turn = http.git.turn(org, &label.app).await;
     let url = keys::parse_url(&settings.source.url)?;
     if let Some(token) = &body.token {
@@ -94,8 +94,9 @@ fn check_forge(source: &GitSource, body: &GitConnectRequest) -> Result<Vec<Strin
     }
 }
 
-/// Applies a request to the old settings of a connection. If the URL changes, the old settings are dropped, so that
-/// credentials never pass to another URL.
+/// Merges a request into the old settings of a connection, and validates the result.
+///
+/// If the URL changes, the old settings are dropped, so that their credentials are never sent to another URL.
 fn merge_settings(http: &Http, old: Option<&Settings>, body: &GitConnectRequest) -> Result<Settings> {
     let old_url = old.map(|settings| &settings.source.url);
     let Some(url_text) = body.url.as_ref().or(old_url) else {
@@ -103,12 +104,13 @@ fn merge_settings(http: &Http, old: Option<&Settings>, body: &GitConnectRequest)
     };
     let url = keys::parse_url(url_text)?.to_string();
 
-    let log = http.core.cluster_id();
+    let cluster_id = http.core.cluster_id();
     let mut settings = match old {
-        Some(old) if old.source.url == url => Settings { log, ..old.clone() },
+        Some(old) if old.source.url == url => Settings { log: cluster_id, ..old.clone() },
         _ => {
             let key_id = format!("{:032x}", http.core.random().u128());
-            Settings { source: GitSource { url, ..GitSource::default() }, sealed: None, key_id, log }
+            let source = GitSource { url, ..GitSource::default() };
+            Settings { source, sealed: None, key_id, log: cluster_id }
         }
     };
 

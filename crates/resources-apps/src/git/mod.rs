@@ -141,7 +141,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     let connection = connection_of(state, &env)?;
     let source = connection.settings.source.clone();
 
-    // Only a connection over SSH has a host key, and only that uses a deploy key.
+    // A deploy key is used only over SSH, which is when the connection has a host key.
     let mut deploy_key = None;
     if source.host_key.is_some()
         && let Ok(key) = keys::deploy_key(http, &connection.settings).await
@@ -151,20 +151,22 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
 
     let paused = state.git_pause(env.id, &http.core.cluster_id(), http.core.now());
     let (observed, now) = http.core.observed();
-    let head = connection.head(None).map(|(number, _)| number);
+    let pull_request = None;
+    let newest_branch_push = connection.head(pull_request).map(|(number, _)| number);
     let serving = state.release_of(env.record.serving).map(|release| release.number);
 
     let mut pushes = Vec::new();
     for (&number, push) in connection.pushes.iter().rev() {
-        let run = push.run.map(|(run, _)| run).filter(|run| state.runs.get(*run).is_some());
-        let is_replaced_head = head == Some(number) && serving != push.release;
+        // The run of an old build may have been removed from the state.
+        let run = push.run.map(|(run, _env)| run).filter(|run| state.runs.get(*run).is_some());
+        let is_replaced_by_hand = newest_branch_push == Some(number) && serving != push.release;
         let why = match push.state {
             PushState::Queued | PushState::Built if paused.is_some() => {
                 Some("deploys from Git are paused".to_owned())
             }
             PushState::Queued | PushState::Built => None,
             PushState::Building => run.and_then(|run| run_wait(state, &observed, now, run)),
-            PushState::Deployed if is_replaced_head => serving.map(|release| {
+            PushState::Deployed if is_replaced_by_hand => serving.map(|release| {
                 format!("a user has since replaced it by release {release}, until the next push")
             }),
             _ => push.why.clone(),
@@ -202,7 +204,8 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     })
 }
 
-/// The connections of an org whose branch is not deployed until a person acts. A client of version 1.0 could not read these.
+/// The connections of an org whose branch is not deployed until a person acts. A client of version 1.0 could not read
+/// these.
 pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
     let state = &read.state;
     let mut faults = Vec::new();

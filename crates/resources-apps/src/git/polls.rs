@@ -90,14 +90,17 @@ async fn poll_pull_requests(
     let client = ForgeClient { egress: &followed.http.git.egress, forge, token };
     let open_pulls = client.open_pulls(&source.branch).await?;
 
-    // A known pull request that the list lacks is either closed or beyond the end of the list.
+    // A known pull request that is missing from the list is either closed or beyond the end of the list.
     let mut unlisted = Vec::new();
-    if followed.pause().is_none() {
-        let known_numbers = connection.heads.keys().flatten().copied();
-        unlisted.extend(known_numbers.filter(|number| open_pulls.iter().all(|open| open.number != *number)));
+    for &number in connection.heads.keys().flatten() {
+        let is_paused = followed.pause().is_some();
+        let is_listed = open_pulls.iter().any(|open| open.number == number);
+        if !is_paused && !is_listed {
+            unlisted.push(number);
+        }
     }
 
-    // Each poll checks a random few, so that those which are still open do not keep the others from being checked.
+    // Ask the forge about a few of them. They are shuffled, so that every one is checked sooner or later.
     unlisted.sort_by_cached_key(|_| followed.http.core.random().u128());
     for pull in unlisted.into_iter().take(CLOSED_CHECKS_MAX) {
         if !client.is_open(pull, &source.branch).await? {
@@ -108,10 +111,11 @@ async fn poll_pull_requests(
         }
     }
 
-    // A failure does not stop the other pull requests. The first one is returned.
+    // Record the commit of each open pull request. After an error the others are still tried, and the first error is
+    // returned.
     let mut result = Ok(());
     for open in &open_pulls {
-        // A forge updates a pull request some time after its branch, so the branch has the newer commit.
+        // The forge's list lags behind the repository, so the commit is taken from the branch where there is one.
         let commit = match &open.own_branch {
             Some(name) => branches.get(name),
             None => Some(&open.commit),

@@ -80,9 +80,10 @@ async fn advance(followed: &Followed, number: u64, push: &Push) -> Result<()> {
             let state = followed.http.core.state();
             let Some(actor) = state.push_actor(followed.env, push.kind()) else { return Ok(()) };
 
-            if push.is_of_fork()
-                && state.approved_questions(followed.env, push, followed.http.core.now()).is_none()
-            {
+            // Code from a fork is neither built nor deployed until a user has approved it.
+            let awaits_approval = push.is_of_fork()
+                && state.approved_questions(followed.env, push, followed.http.core.now()).is_none();
+            if awaits_approval {
                 let review = Review { questions: vec![FORK_QUESTION.to_owned()], ..Review::default() };
                 return hold(followed, number, review).await;
             }
@@ -209,13 +210,14 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         _ => Caller::deploying_as(&state, actor)?,
     };
 
-    // A push from a fork cannot be granted privileges, so it is not reviewed here. Its plan fails if it needs any.
+    // Find the privileges that the manifest needs. A push from a fork can never be granted any, so that is skipped for
+    // it, and its plan fails below instead.
     let mut review = Review::default();
     if !push.is_of_fork() {
         review = review::of_manifest(followed, &caller, env, &request.manifest).await;
     }
 
-    // The plan may fail only for lack of the right to pull an image, which an approval can grant.
+    // If planning is forbidden, the cause may be an image that the caller may not pull. An approval can grant that.
     let planned = plan(followed, &caller, push, &request).await;
     let may_lack_image = planned
         .as_ref()
@@ -234,7 +236,7 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         return hold(followed, number, review).await;
     }
 
-    // The review has settled all that the plan asks about, so the request confirms it.
+    // Nothing is left to approve, so the request confirms everything that the plan asks about.
     notes.extend(plan.build_secret_warnings(&build_secrets));
     notes.extend(plan.warnings);
     request.take_ports = plan.ports_in_use;

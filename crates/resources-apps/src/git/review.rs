@@ -117,7 +117,8 @@ pub(super) async fn closed_images(
     closed
 }
 
-/// A registry refuses a misspelt name as it refuses an image that needs the machine's login. Only the latter is worth a wait.
+/// A registry refuses a misspelt name as it refuses an image that needs the machine's login. Only the latter is worth a
+/// wait.
 async fn maker_can_pull(followed: &Followed, reference: &str) -> bool {
     let state = followed.http.core.state();
     let Some(connection) = followed.connection() else { return false };
@@ -146,11 +147,11 @@ pub(super) fn of_plan(plan: &PlanAnswer) -> Vec<String> {
     questions
 }
 
-/// Lists what a manifest changes that needs no privilege, but that a person has to agree to all the same.
+/// Lists the changes in a manifest that a user must approve although they need no privilege, such as a new public port.
 fn questions(state: &State, env: EnvId, new: &Manifest) -> Vec<String> {
     let mut questions = Vec::new();
 
-    // A grant for a port says nothing about who may connect to it, so these questions are asked even with a grant.
+    // Ports are asked about even if the connection has a grant for them, because a grant does not say who may connect.
     for declared in &new.routes {
         let Some(matches) = declared.key() else { continue };
         let Some(port) = matches.listen() else { continue };
@@ -164,7 +165,8 @@ fn questions(state: &State, env: EnvId, new: &Manifest) -> Vec<String> {
         }
     }
 
-    // The other questions do not apply to a preview: it needs a grant for each peer anyway, and its data is not kept.
+    // The remaining questions are about peers and data. A preview needs a grant for each peer anyway, and its data is
+    // temporary.
     if state.is_preview(env) {
         return questions;
     }
@@ -172,7 +174,8 @@ fn questions(state: &State, env: EnvId, new: &Manifest) -> Vec<String> {
     let current = state.envs.get(&env).and_then(|record| manifest_diff::target(state, record));
     let old = current.map(|release| &*release.manifest);
     for peer in &new.network.allow_from {
-        if !old.is_some_and(|old| old.network.allow_from.contains(peer)) {
+        let was_allowed = old.is_some_and(|old| old.network.allow_from.contains(peer));
+        if !was_allowed {
             questions.push(format!("it lets {peer} connect to its instances"));
         }
     }
@@ -205,7 +208,8 @@ fn volume_question(state: &State, env: EnvId, before: &Volume, new: &Manifest) -
     None
 }
 
-/// The numbers of newest, daily, weekly and monthly backups that a volume keeps, and the milliseconds that the newest span.
+/// The numbers of newest, daily, weekly and monthly backups that a volume keeps, and the milliseconds that the newest
+/// span.
 fn backups_kept(state: &State, env: EnvId, volume: &Volume) -> [u64; 5] {
     let default = if volume.disposable { None } else { state.default_backup(env, &volume.name) };
     let Some(policy) = volume.backup.clone().or(default) else { return [0; 5] };

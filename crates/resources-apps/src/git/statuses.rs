@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often one status is tried.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Posts a status whenever the state of a push has changed, until the environment is disconnected.
+/// Posts a commit status to the forge whenever the state of a push changes, until the environment is disconnected.
 pub(super) async fn run(followed: &Followed) {
     let mut changes = followed.http.core.relevant_changes();
     let Some(initial) = followed.connection() else { return };
@@ -23,10 +23,12 @@ pub(super) async fn run(followed: &Followed) {
         return;
     }
 
-    // The last leader may have missed the end of the newest pushes, so only the older ones count as posted.
+    // Assume that older pushes have their status already. The newest push of the branch and of each pull request is
+    // posted again, because the previous leader may have stopped before posting it.
     let mut posted = BTreeMap::<u64, PushState>::new();
     for (number, push) in &initial.pushes {
-        if !initial.heads.values().any(|head| head == number) {
+        let is_newest = initial.heads.values().any(|head| head == number);
+        if !is_newest {
             posted.insert(*number, state_for_forge(push));
         }
     }
@@ -46,7 +48,8 @@ pub(super) async fn run(followed: &Followed) {
         };
 
         let failure = post(followed, &connection, push).await.err();
-        let should_retry = failure.is_some() && failures + 1 < ATTEMPTS_MAX;
+        let attempts_made = failures + 1;
+        let should_retry = failure.is_some() && attempts_made < ATTEMPTS_MAX;
         followed.http.git.of(connection.since).note("The forge lacks a status or a comment", failure);
         if should_retry {
             failures += 1;
@@ -81,9 +84,9 @@ async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Resu
     let ports = EdgePorts::known(&state, &observed);
     let mut site_url = None;
     if push.state == PushState::Deployed
-        && let Some((_, target)) = push.run
+        && let Some((_run, deployed_env)) = push.run
     {
-        let urls = state.routes_of(target).filter_map(|(_, route)| routes::url(ports, &route.matches));
+        let urls = state.routes_of(deployed_env).filter_map(|(_, route)| routes::url(ports, &route.matches));
         site_url = urls.min_by_key(String::len);
     }
     let console_page = console_url(http).map(|url| format!("{url}/apps/{label}/git"));

@@ -64,8 +64,8 @@ pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
     compare(&old_values, &new_values)
 }
 
-/// The differences as users get them. Of a file they show only the size, because guesses at a password in it could be compared
-/// with its hash.
+/// The differences as users get them. Of a file they show only the size, because guesses at a password in it could be
+/// compared with its hash.
 pub(crate) fn without_file_hashes(mut changes: Vec<Difference>) -> Vec<Difference> {
     for change in changes.iter_mut().filter(|change| leaves::is_file_content(&change.path)) {
         change.before = change.before.as_deref().map(leaves::without_hash);
@@ -100,7 +100,7 @@ fn target_scale(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
     rolling.map_or_else(|| state.scale_of(env), |deploy| deploy.scale.clone())
 }
 
-/// Lists the paths whose values differ, in the order of `after`. A removed path keeps its place among the others.
+/// Lists the paths whose values differ, in the order of `after`. A removed path is listed where it stood in `before`.
 pub fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
     let old_values: BTreeMap<&String, &String> = before.iter().map(|(path, value)| (path, value)).collect();
     let old_positions: BTreeMap<&String, usize> =
@@ -209,7 +209,7 @@ fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manif
     warnings
 }
 
-fn entry(route: &Route) -> String {
+fn route_label(route: &Route) -> String {
     match route.key() {
         Some(RouteMatch::Tcp { listen }) => listen.to_string(),
         Some(key) => key.to_string(),
@@ -285,7 +285,7 @@ pub fn lost_protection_warnings(before: &[Route], after: &[Route]) -> Vec<String
             continue;
         };
 
-        let route = entry(old);
+        let route = route_label(old);
         if old.basic_auth.is_some() && new.basic_auth.is_none() {
             warnings.push(format!("the route {route} loses basic_auth, so clients will need no password"));
         }
@@ -330,7 +330,7 @@ fn copy_warnings(old: Option<&Manifest>, new: &Manifest) -> Vec<String> {
     warnings
 }
 
-/// Lists what a user should know before applying a manifest. `env` is its environment, if that exists.
+/// Lists the warnings to show before a manifest is applied. `env` is `None` if the environment does not exist yet.
 pub(crate) fn warnings(
     state: &State,
     env: Option<&Environment>,
@@ -343,7 +343,7 @@ pub(crate) fn warnings(
     }
     warnings.extend(env.and_then(|env| stop_warning(state, env, manifest)));
 
-    // These warnings are not repeated if they were already true of the current release.
+    // The next warnings are left out if they already apply to the current release.
     let current = env.and_then(|env| target(state, env));
     let current_manifest = current.map(|release| &*release.manifest);
     if current_manifest.is_none_or(|old| old.routes != manifest.routes) {
@@ -370,8 +370,8 @@ pub(crate) fn warnings(
     }
     warnings.extend(scale_warnings(state, env, &current.manifest, manifest));
 
-    let new_routes: BTreeSet<String> = manifest.routes.iter().map(entry).collect();
-    for route in current.manifest.routes.iter().map(entry) {
+    let new_routes: BTreeSet<String> = manifest.routes.iter().map(route_label).collect();
+    for route in current.manifest.routes.iter().map(route_label) {
         if !new_routes.contains(&route) {
             warnings.push(format!("the route {route} is removed"));
         }

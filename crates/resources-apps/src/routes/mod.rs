@@ -98,7 +98,7 @@ fn grant_row(grant: &Grant) -> RouteGrant {
     RouteGrant { host, path, app, env }
 }
 
-/// Describes a route, with the backends that it has in the plan of the edges.
+/// Describes a route for the API, with the backends that the edges send its traffic to.
 pub(crate) fn row(
     state: &State,
     plan: &EdgePlan,
@@ -122,7 +122,7 @@ pub(crate) fn row(
     };
     let backends = plan.routes.get(&id).map(|planned| planned.backends.as_slice()).unwrap_or_default();
 
-    // A route lists the grants that its environment has given for its host name.
+    // List the grants of this environment that overlap the route's host name.
     let host = route.matches.host();
     let mut grants = Vec::new();
     if let Some(host) = &host {

@@ -113,7 +113,8 @@ const fn set_command(org: Option<OrgId>) -> &'static str {
     if org.is_some() { "holdfast volumes store set URL" } else { "holdfast backups enable URL" }
 }
 
-/// Sets or changes a store. Refuses a change that would put existing backups out of reach.
+/// Sets or changes the backup store of an org, or of the cluster if `org` is `None`. Refuses a change that would make
+/// existing backups unreadable.
 async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
     let http = &write.http;
     let mut request = write.body;
@@ -130,7 +131,7 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
     }
 
     let node = request.node.as_ref().map(|text| lookup::node_named(&state, text)).transpose()?;
-    let is_checked = !request.skip_check;
+    let should_check = !request.skip_check;
     let mut new = merged(old.as_ref(), request, node)?;
     let risks = old.as_ref().map(|old| risks(&state, org, old, &new)).unwrap_or_default();
     if !risks.is_empty() {
@@ -139,10 +140,11 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
     }
 
     let mut warnings = Vec::new();
-    if is_checked {
+    if should_check {
         warnings = store_check::run(http, org, old.as_ref(), &mut new, node).await?;
     }
-    Ok(Prepared::from((command(&http.core, org, &new).await?, generated, lock)).with_warnings(warnings))
+    let command = command(&http.core, org, &new).await?;
+    Ok(Prepared::from((command, generated, lock)).with_warnings(warnings))
 }
 
 /// Makes the password of an org's store, or the recovery key of the cluster, which is 32 bytes in base64.
@@ -154,7 +156,8 @@ fn generate_password(core: &Core, org: Option<OrgId>) -> String {
     STANDARD.encode(halves.concat())
 }
 
-/// Changes a store that is in use. The user has to confirm what that means for its backups.
+/// Changes a backup store that is in use, once the user has confirmed the consequences for the existing backups.
+/// Without `org` it is the cluster's store.
 async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
     let http = &write.http;
     let state = &write.state;
@@ -163,7 +166,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
         return Err(missing("the backup store").with_hint(set_command(org)));
     };
     let node = request.node.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
-    let is_checked = !request.skip_check;
+    let should_check = !request.skip_check;
     let mut new = merged(Some(&old), request, node)?;
 
     let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
@@ -177,7 +180,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
                 .to_owned(),
         );
     }
-    if is_checked {
+    if should_check {
         let warnings = store_check::run(http, org, Some(&old), &mut new, node).await?;
         will.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
     }
@@ -275,7 +278,8 @@ fn endpoint(variables: &BTreeMap<String, String>) -> Option<&String> {
     ENDPOINT.iter().find_map(|name| variables.get(*name))
 }
 
-/// Applies a request to the old store, if there is one. No error quotes a value, since any of them may be a secret.
+/// Merges a request into the settings of the old store, if there is one. Errors never quote a value, because it may be
+/// a secret.
 fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
     let url = match (request.url, old) {
         (Some(url), _) => url.trim_end_matches('/').to_owned(),
@@ -295,7 +299,7 @@ fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>
     }
     check_password(&new.password)?;
 
-    // With a node, the access key is for that node alone. An empty key removes the one that it has.
+    // If a node is named, the access key is for that node alone. Empty values remove the node's key.
     let mut given = request.credentials;
     if let Some(node) = node {
         let key: BTreeMap<String, SecretText> =
@@ -342,7 +346,7 @@ fn merge_variables(
         let value = secret.reveal();
         check_variable(name, value)?;
 
-        // Either name of the endpoint replaces both.
+        // The endpoint can be set under two names, so setting one of them removes both.
         variables.remove(name);
         if ENDPOINT.contains(&name.as_str()) {
             variables.retain(|other, _| !ENDPOINT.contains(&other.as_str()));
@@ -352,7 +356,10 @@ fn merge_variables(
         }
     }
 
-    if variables.contains_key("AWS_ACCESS_KEY_ID") != variables.contains_key("AWS_SECRET_ACCESS_KEY") {
+    let has_key_id = variables.contains_key("AWS_ACCESS_KEY_ID");
+    let has_secret_key = variables.contains_key("AWS_SECRET_ACCESS_KEY");
+    let has_half_a_key = has_key_id != has_secret_key;
+    if has_half_a_key {
         return Err(invalid(
             "credentials",
             "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither",

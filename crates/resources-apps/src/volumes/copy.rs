@@ -58,7 +58,7 @@ pub(crate) async fn out(
     Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
 }
 
-/// `POST …/volumes/{volume}/copy-in`: answers when the files are durable.
+/// `POST …/volumes/{volume}/copy-in`: streams the request's files into a volume, and answers once they are durable.
 pub(crate) async fn into(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -75,10 +75,11 @@ pub(crate) async fn into(
     }
 
     let _permit = http.streams.take(&http.core.state(), &caller)?;
-    let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
+    let request_id = copy.ask.ask;
+    let (input, _withdraw_on_drop) = http.log_relay.offer_input(request_id, copy.node);
     let answer = copy.begin(&http, parts).await?;
 
-    // The upload never ends the request: only the agent's last frame says how the copy went.
+    // Only the agent's last frame says how the copy went. So this future stays pending after the upload has ended.
     let upload = async {
         pass_upload(&http, &caller, &mut body, input).await;
         std::future::pending().await
@@ -89,15 +90,16 @@ pub(crate) async fn into(
         () = stopping.stopped() => Err("the server is stopping".into()),
     };
 
-    let again = "completely transferred files are in the volume; the same command copies everything again";
+    let retry_hint =
+        "completely transferred files are in the volume; the same command copies everything again";
     match outcome {
         Ok(Frame::Refused(why)) => Err(refused(Code::Conflict, why)),
-        Ok(Frame::Failed(why)) => Err(refused(Code::VolumeFailed, why).with_hint(again)),
+        Ok(Frame::Failed(why)) => Err(refused(Code::VolumeFailed, why).with_hint(retry_hint)),
         Ok(_) => Ok(StatusCode::NO_CONTENT.into_response()),
         Err(why) => {
             let detail =
                 format!("the agent on node {} did not report the result of the copy: {why}", copy.node_name);
-            Err(refused(Code::UnknownOutcome, detail).with_hint(again))
+            Err(refused(Code::UnknownOutcome, detail).with_hint(retry_hint))
         }
     }
 }
@@ -139,8 +141,8 @@ impl Copy {
         let (volume, source) = source(&state, named.id, &query, direction)?;
         let record = &state.volumes.all[&volume];
 
-        // A deleted volume is still on its node. It must not be read or written, for example with a role that was given
-        // after the deletion.
+        // A deleted volume stays on its node for a while, so that it can be brought back. Until then it must not be
+        // read or written.
         if record.is_kept() {
             let detail = format!("volume {} is deleted; bring it back first", record.label);
             return Err(refused(Code::Conflict, detail).with_hint("holdfast undelete"));
@@ -237,8 +239,8 @@ async fn last_frame(mut answer: mpsc::Receiver<Bytes>) -> std::result::Result<Fr
     }
 }
 
-/// A body that is read for a while longer when it is dropped. Closing the connection would keep a client that still sends
-/// from reading the answer.
+/// A body that is read for a while longer when it is dropped. Closing the connection would keep a client that still
+/// sends from reading the answer.
 struct Draining(Option<BodyDataStream>);
 
 impl Draining {

@@ -223,7 +223,7 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
             return Err(refused(Code::Conflict, detail).with_hint(hint));
         }
     } else {
-        // The volume keeps its policies. The default policy of backups is not written into the manifest.
+        // The volume keeps its backup and snapshot policies. A default backup policy need not be spelled out.
         let has_default_backup = record.backup == state.default_backup(env.id, name);
         manifest.volumes.push(manifest::Volume {
             owner: last_owner(state, &env, name, &process),

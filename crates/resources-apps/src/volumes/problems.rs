@@ -39,6 +39,7 @@ impl Rows<'_> {
         problems
     }
 
+    /// Describes the problem of a volume that is damaged, gone or could not be made, with advice on what to do.
     fn bad_condition(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
         let give_up = Advice::DeleteVolume { volume: id };
         Some(match &volume.report.condition {
@@ -57,7 +58,7 @@ impl Rows<'_> {
                 VolumeProblem::new(what, format!("fix the cause and upgrade again; to give up: {give_up}"))
                     .with_command(give_up)
             }
-            // Another attempt would meet the same damage.
+            // The backup itself is damaged, so trying it again would not help.
             Condition::Failed(why) if !volume.report.damage.is_empty() => {
                 self.to_be_restored(format!("it cannot be restored: {why}"), id, volume)
             }
@@ -131,7 +132,7 @@ impl Rows<'_> {
         if is_full { Some(VolumeProblem::new("it is nearly full", grow)) } else { None }
     }
 
-    /// Lists what is wrong with the backups of a volume, with their verification, and with its archive.
+    /// Lists what is wrong with the backups of a volume, with their verification, and with a database's WAL archive.
     fn backup_problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
         let name = handle(id, volume);
         let report = &volume.report;

@@ -37,7 +37,7 @@ pub(super) async fn access(
     volume: &Volume,
 ) -> Result<RepositoryAccess> {
     let (url, variables) = store.for_node(volume.node);
-    let name = current(store, &lent(state, volume.org), id);
+    let name = current_repository(store, &lent(state, volume.org), id);
     let repository = format!("{url}/{name}");
     let password = derive(&store.password, name).await?;
     let source_passwords = source_passwords(state, store, volume).await?;
@@ -79,7 +79,7 @@ async fn passwords_of(store: &Store, name: RepositoryName) -> Result<Vec<String>
 }
 
 /// The repository for new backups of a volume.
-fn current(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> RepositoryName {
+fn current_repository(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> RepositoryName {
     RepositoryName { volume, generation: store.generation + lent.get(&volume).copied().unwrap_or(0) }
 }
 
@@ -166,7 +166,9 @@ fn cache_password(key: [u8; 32], password: String) {
 
 /// Lists the ways in which one node could read or destroy the backups that other nodes have made for an org.
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
-    let lent = lent(state, org);
+    // A volume's repository gets a new password whenever another node was given the old one for a restore. Find the
+    // volumes that have no backup under their current password yet.
+    let loan_counts = lent(state, org);
     let mut with_former_password = Vec::new();
     let mut nodes = BTreeSet::<NodeId>::new();
     for (id, volume) in state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone())
@@ -174,7 +176,9 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
         nodes.insert(volume.node);
         let newest_repository =
             volume.report.backups.last().and_then(|backup| RepositoryName::of(&backup.repository));
-        if volume.is_current() && newest_repository.is_some_and(|name| name != current(store, &lent, *id)) {
+        let has_former_password =
+            newest_repository.is_some_and(|name| name != current_repository(store, &loan_counts, *id));
+        if volume.is_current() && has_former_password {
             with_former_password.push(volume.label.clone());
         }
     }

@@ -6,7 +6,7 @@ use super::{
     VolumeName, VolumeRef, backup_store, rooms,
     to_api::{handle, node_name},
 };
-use crate::keeping::{Choice, Keeping, later};
+use crate::keeping::{Choice, Keeping, after_retention};
 use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
 use holdfast_domain::{
     Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
@@ -26,15 +26,16 @@ use std::collections::BTreeSet;
 
 const HAS_ONE_WRITER: &str = "one_writer";
 
-/// `POST …/volumes/{volume}/restore`
+/// `POST …/volumes/{volume}/restore`: restores a snapshot or backup into a new volume, once the user has confirmed.
 pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
     let state = &write.state;
     let request = &write.body;
     let VolumeName { env, name, replica, id } = volume;
     let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
 
-    // Two sources need a role on the cluster. A node opens a named repository with the rights of its machine. For a
-    // deleted environment, it is no longer known who may pull the image that filled its volumes.
+    // Two cases need a role on the whole cluster. A repository that the request names is opened with the rights of the
+    // node's machine. And the volume of a deleted environment may hold files from an image that the caller may not
+    // pull.
     let is_of_deleted_env =
         id.and_then(|id| state.volumes.get(id)).is_some_and(|volume| volume.env != env.id);
     if request.repository.is_some() || is_of_deleted_env {
@@ -46,6 +47,7 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
     let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };
     let rooms = rooms(&write.http);
 
+    // `shown` records what the user confirms, so that the command is refused if that has changed in the meantime.
     let (shown, preview) = match restore.plan(state, &rooms) {
         Ok(planned) => {
             let observed = write.http.core.heartbeats().snapshot();
@@ -59,15 +61,16 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
     }))
 }
 
-/// Finds the source that a request names, and refuses options that contradict each other.
+/// Determines what a request wants to restore from, and refuses options that contradict each other.
 fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
-    if request.replay_wal && (request.backup.is_none() || request.repository.is_some()) {
+    let names_own_backup = request.backup.is_some() && request.repository.is_none();
+    if request.replay_wal && !names_own_backup {
         let detail = "replay_wal needs a backup that the cluster knows";
         return Err(refused(Code::InvalidRequest, detail).with_path("replay_wal"));
     }
 
-    let names_copy = request.snapshot.is_some() || request.backup.is_some() || request.repository.is_some();
-    if !names_copy && !request.foreign {
+    let names_source = request.snapshot.is_some() || request.backup.is_some() || request.repository.is_some();
+    if !names_source && !request.foreign {
         return Ok(request.at.map_or(Source::Default, Source::Time));
     }
     if request.at.is_some() {
@@ -83,6 +86,7 @@ fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
         (None, Some(id), None) => Ok(Source::Backup(id)),
         (None, id, Some(url)) => {
             backup_store::check_url("repository", &url)?;
+            // `foreign` also accepts backups that another cluster has made.
             let cluster = if request.foreign { None } else { Some(cluster) };
             Ok(Source::Repository { url, id, cluster })
         }
@@ -92,8 +96,8 @@ fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
     }
 }
 
-/// What a new volume is filled with.
-fn origin(planned: &Restoration) -> String {
+/// Describes the source of a restored volume, to complete the sentence "… and fills it from".
+fn describe_origin(planned: &Restoration) -> String {
     let new = &planned.new;
     match (&new.origin, &planned.copy) {
         (Origin::Empty, _) => "nothing".to_owned(),
@@ -102,12 +106,13 @@ fn origin(planned: &Restoration) -> String {
             let time = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
             format!("snapshot {number}{time} of {volume}")
         }
-        // A newer base backup may be made or proven before the user confirms, which changes nothing of the result.
+        // The base backup is not named, because a newer one may appear before the user confirms. The result is the
+        // same.
         (Origin::Backup { replay: Some(replay), .. }, Some(_)) => match new.as_of {
             Some(at) if !replay.is_open_ended() => format!("a backup and the archived WAL, up to {at}"),
             _ => "a backup and the archived WAL, up to its end".to_owned(),
         },
-        (Origin::Backup { .. }, Some(copy)) => copy.clone(),
+        (Origin::Backup { .. }, Some(description)) => description.clone(),
         (Origin::Backup { id, repository, cluster, replay }, None) => {
             let by = if cluster.is_some() { "if this cluster made it" } else { "whichever cluster made it" };
             let wal = if replay.is_some() { " and the WAL that was archived after it" } else { "" };
@@ -141,12 +146,12 @@ fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) ->
         will: vec![format!(
             "This creates a volume of {} on {node}, and fills it from {}.",
             new.size,
-            origin(planned)
+            describe_origin(planned)
         )],
         touches: vec![format!("Only the volume {}/{name} is affected.", state.env_label(new.env))],
         facts: json!({
             "volume": name,
-            "restores": origin(planned),
+            "restores": describe_origin(planned),
             "integrity": planned.integrity,
             "node": node,
             "lost_from": loss.and_then(|loss| loss.from),
@@ -157,7 +162,7 @@ fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) ->
         ..ActionPreview::default()
     };
 
-    // The repository is shown, because the node that made the backup has reported it, and could have named any.
+    // Show the repository so that the user can check it. Its name was reported by a node, which could have named any.
     if let Some(backup) = &new.source {
         shown.will.push(format!("{node} reads the backup from {}.", backup.repository));
     }
@@ -220,7 +225,7 @@ fn effect_on_processes(state: &State, new: &Restored, node: &str) -> Option<Stri
     let declared = state.declared_volume(new.env, &new.name)?;
     let users: BTreeSet<&str> = declared.users().map(|(user, _)| user.as_str()).collect();
 
-    // An instance needs all its volumes on one node, so find its other volumes that are elsewhere.
+    // An instance needs all its volumes on one node, so look for volumes of the same instances on other nodes.
     let mut elsewhere = Vec::new();
     for (_, other) in state.volumes.of_env(new.env) {
         if !other.is_current() || other.name == new.name || other.node == new.node {
@@ -247,12 +252,13 @@ fn effect_on_processes(state: &State, new: &Restored, node: &str) -> Option<Stri
     })
 }
 
-/// Says which writes a restore loses.
+/// Tells the user which writes a restore loses. `loss` is the time span of those writes.
 fn replaced_writes(new: &Restored, loss: Loss) -> String {
     let Some(from) = loss.from else {
         return "You lose all that was written after that backup. Its time is not known yet.".to_owned();
     };
 
+    // A database that replays its write-ahead log to the end loses only what was not archived.
     let has_all_wal =
         matches!(new.origin, Origin::Backup { replay: Some(replay), .. } if replay.is_open_ended());
     match loss.to {
@@ -277,7 +283,7 @@ fn replaced_writes(new: &Restored, loss: Loss) -> String {
     }
 }
 
-/// Adds what a restore means for the old volume, whose name the new one takes.
+/// Adds to a preview what happens to the old volume when the restored one takes its name.
 fn describe_replacement(
     state: &State,
     (id, old): (VolumeId, &Volume),
@@ -305,7 +311,7 @@ fn describe_replacement(
         "No instance can use the old volume {id} again. It keeps its data and its disk space on {node} until you delete it."
     ));
 
-    // Only a node that is online can be relied on to stop the old instance. For any other, the user has to vouch.
+    // An online node stops the old instance itself. If the node is offline, the user has to vouch that it is off.
     if old.offline.is_none() {
         let why = format!("{node} is online, and stops the old instance before the new one starts");
         shown.invariants.push(proof(HAS_ONE_WRITER, why));
@@ -334,7 +340,7 @@ pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef)
         let mut preview =
             ActionPreview { state: bound(&shown), ..preview_deletion(state, id, &record, loss) };
         if keeping.keeps(KeptId::Volume(id)) {
-            preview.irreversible = preview.irreversible.iter().map(|loss| later(loss)).collect();
+            preview.irreversible = preview.irreversible.iter().map(|loss| after_retention(loss)).collect();
         }
         keeping.explain(state, &id.to_string(), &mut preview);
         Ok(preview)

@@ -43,9 +43,10 @@ const SKIP: &str =
 const SKIP_FOLDER: &str = "create the folder or correct its path, and let the server write to it; \
                            if only the nodes have it, add --skip-check";
 
-/// Tests new settings of a store, and returns warnings. Records in `new` what the test has found out about the store.
+/// Tests the new settings of a backup store, and returns warnings.
 ///
-/// Without `org` it is the cluster's store. With `node`, only that node's key is tested.
+/// What the test learns about the store is recorded in `new`. Without `org`, the store is the cluster's. With `node`,
+/// only that node's access key is tested.
 pub(super) async fn run(
     http: &Http,
     org: Option<OrgId>,
@@ -53,13 +54,13 @@ pub(super) async fn run(
     new: &mut Store,
     node: Option<NodeId>,
 ) -> Result<Vec<String>> {
-    // Other URLs need no test, because the domain refuses them.
+    // Only S3 URLs and absolute paths are tested. Any other URL is refused later, when the command is decided.
     if !new.is_s3() && !new.url.starts_with('/') {
         return Ok(Vec::new());
     }
     let deadline = Instant::now() + CHECK_TIMEOUT.into();
 
-    // This copy has no former passwords, so that the one that is given must be right.
+    // Test with a copy that lacks the former passwords, so that only the given password can open the store.
     let store = Store::new(new.url.clone(), new.password.clone(), new.variables.clone());
     let probed_store = match node {
         Some(node) => store_of_node(new, org, node),
@@ -80,7 +81,7 @@ pub(super) async fn run(
     new.keeps_everything = deletion == Deletion::Forbidden;
     warnings.extend(on_own_machine(http, &new.url).await);
 
-    // The cluster's store has the backups of the log, and those of volumes in a folder of their own.
+    // The cluster's store also holds the backups of the event log, so it keeps those of volumes in a subfolder.
     let is_new_url = old.is_none_or(|old| old.url != new.url);
     let volume_store = if org.is_some() { store.clone() } else { store.of_volumes() };
     if org.is_none() {
@@ -90,14 +91,15 @@ pub(super) async fn run(
         }
     }
 
-    // If the time runs out, the test goes on with the repositories that were read so far.
+    // Look for backups that this cluster has no record of. If time runs out, go on with those that were read so far.
     let state = http.core.state();
     let mut foreign = ForeignBackups::default();
     if let Ok(Err(why)) = timeout_at(deadline, foreign.read(&state, &volume_store)).await {
         return Err(invalid("url", why));
     }
 
-    // A new password for a store that has this cluster's own repositories is a rotation, and need not open the others.
+    // A password that opens none of those backups is probably mistyped. The exception is a rotation: a new password for
+    // the same store, which already holds this cluster's own backups.
     let is_new_password = old.is_none_or(|old| old.password != new.password);
     let must_open_foreign = is_new_url || (is_new_password && !foreign.has_own);
     let opens_none = foreign.closed > 0 && foreign.opened.is_empty();
@@ -114,11 +116,12 @@ pub(super) async fn run(
         ));
     }
 
-    // The newest repository of a name is inserted last, and so wins. Volumes that exist now are left out, which lets a
-    // user dismiss their problem by setting the store again.
+    // Remember the backups that were found, from oldest to newest, so that the newest of each name wins. Backups of
+    // volumes that exist now are left out. That lets a user dismiss the warning about them by setting the store again.
     new.found.clear();
     for ForeignRepository { label, url, size } in foreign.opened.into_iter().rev() {
-        if named(&state, &label).is_none() {
+        let volume_exists = named(&state, &label).is_some();
+        if !volume_exists {
             new.found.insert(label, (url, size));
         }
     }

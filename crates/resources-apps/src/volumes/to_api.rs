@@ -118,7 +118,7 @@ impl<'a> Rows<'a> {
         let node_online =
             state.nodes.get(&volume.node).is_some_and(|node| node.health == NodeHealth::Reachable);
         let usage = self.usage(id, volume);
-        let inodes = usage.filter(|usage| usage.inodes_used > 0);
+        let inode_usage = usage.filter(|usage| usage.inodes_used > 0);
 
         let newest = report.backups.last();
         let newest_proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
@@ -144,8 +144,8 @@ impl<'a> Rows<'a> {
             size: volume.size,
             used: usage.map(|usage| usage.used),
             free: usage.map(|usage| usage.free),
-            inodes_used: inodes.map(|usage| usage.inodes_used),
-            inodes_free: inodes.map(|usage| usage.inodes_free),
+            inodes_used: inode_usage.map(|usage| usage.inodes_used),
+            inodes_free: inode_usage.map(|usage| usage.inodes_free),
             growth_per_day: usage.and_then(|usage| usage.growth_per_day),
             full_at: usage.and_then(|usage| full_at(usage, self.now)),
             attachment: self.attachment(id, volume),

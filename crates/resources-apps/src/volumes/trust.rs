@@ -10,7 +10,7 @@ use serde_json::json;
 
 const HOSTS_MOUNT_NO_GUEST_DATA: &str = "hosts_mount_no_guest_data";
 
-/// `POST …/volumes/{volume}/trust`
+/// `POST …/volumes/{volume}/trust`: lets containers use a volume that a microVM has had, once the user has confirmed.
 pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result<GuardedAction> {
     let state = &write.state;
     let VolumeRef { id, record, .. } = volume;

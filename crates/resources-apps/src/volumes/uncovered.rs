@@ -12,7 +12,9 @@ use holdfast_types::{
 };
 use std::path::Path;
 
-/// Finds the paths outside of volumes whose files a deploy would lose, and that the request has not allowed yet.
+/// Finds the "uncovered" paths of a manifest: paths that are on no volume, so that a deploy would lose their files.
+///
+/// Paths that the request allows to be ephemeral are left out.
 pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Vec<UncoveredPath> {
     let manifest = &request.manifest;
     let env = existing_id(state, org, request);
@@ -39,6 +41,7 @@ pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &
         }
     }
 
+    // Moving the mount point of an existing volume can leave a path uncovered too.
     let Some(env) = env else { return uncovered };
     for volume in &manifest.volumes {
         for moved in moved_mounts(&renamed_state, env, manifest, images, volume) {

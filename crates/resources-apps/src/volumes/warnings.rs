@@ -38,8 +38,9 @@ pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> 
     warnings
 }
 
-/// Lists all warnings about volumes except those about renames. In `state` the volumes have the manifest's names
-/// already.
+/// Lists the warnings about the volumes of a manifest, except for warnings about renames.
+///
+/// The manifest's renames must already have been applied to `state`.
 fn after_renames(
     state: &State,
     observed: &Observed,
@@ -75,7 +76,7 @@ fn after_renames(
         warnings.extend(policy_change(state, env_id, before, volume));
     }
 
-    // Warnings that the deployed release has too are left out, because `status` goes on showing them.
+    // Leave out the warnings that also apply to the current release, because `holdfast status` already shows them.
     let mut data_warnings = manifest.data_warnings(images, &replicas);
     if let (Some(env), Some(release)) = (env, current) {
         let old_warnings = release.manifest.data_warnings(&release.images, &state.scale_of(env));
@@ -91,6 +92,7 @@ fn after_renames(
         }
     }
     if creates_volumes {
+        // A volume on a node that the cluster has no record of may hold the data that the user expects.
         warnings.extend(unknown(state, observed));
     }
     if let Some(release) = current {
