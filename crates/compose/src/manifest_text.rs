@@ -69,12 +69,12 @@ impl Workload<'_> {
     fn resembles(&self, other: &Self) -> bool {
         // A task would get the volumes of the process that it is like, and in Compose it has only its own.
         let takes_volumes = self.service.is_task && !other.service.mounts.is_empty();
-        let shared_variables = other.env.iter().filter(|key| self.env.contains(key)).count();
+        let shared_variables = other.env.iter().filter(|key| self.env.contains(key));
 
         !takes_volumes
             && other.keys.iter().all(|key| self.can_inherit(key))
             && other.env.iter().all(|key| has_key(&self.env, &key.name))
-            && shared_variables >= SHARED_VARIABLES_MIN
+            && shared_variables.count() >= SHARED_VARIABLES_MIN
     }
 
     /// Whether this workload stays the same if it is `like` one that has this key.

@@ -202,11 +202,11 @@ fn app_instructions(
 ) -> Result<String, String> {
     let Installer { install_all, install_production, .. } = installer;
     let needs_source = package.install_needs_source(source)?;
+    let copy_inputs = copy_install_inputs(source, installer);
 
     // Copy the source after the installation, so that the installed dependencies stay cached when the source changes.
     // If the installation reads the source, it must be copied before.
-    let copy_before =
-        if needs_source { COPY_SOURCE.to_owned() } else { copy_install_inputs(source, installer) };
+    let copy_before = if needs_source { COPY_SOURCE } else { &copy_inputs };
     let copy_after = if needs_source { "" } else { COPY_SOURCE };
 
     let has_build = package.script("build").is_some();
