@@ -115,13 +115,14 @@ impl Sessions {
     }
 }
 
+/// Starts the command or shell that `grant` allows in an instance, or attaches to the instance's own program.
 async fn start(shared: &Subsystems, grant: &Grant, spec: &InstanceSpec) -> io::Result<Box<dyn Execution>> {
     let tenant = Tenant::of(spec);
     let commands = match &grant.action {
         Action::Command(command) => vec![command.clone()],
         _ => SHELLS.map(|shell| vec![shell.to_owned()]).into(),
     };
-    let started = async {
+    let starting = async {
         let _turn = shared.starts.take(tenant.holders()).await;
         if grant.action == Action::Attach {
             let has_terminal = spec.attached() == Some(Attached::Terminal);
@@ -130,18 +131,19 @@ async fn start(shared: &Subsystems, grant: &Grant, spec: &InstanceSpec) -> io::R
         }
 
         // The next shell is tried only if the image cannot run this one.
-        let mut started = Err(io::ErrorKind::NotFound.into());
+        let mut result = Err(io::ErrorKind::NotFound.into());
         for command in &commands {
             let name = format!("exec-{:x}", OsRandom.u128());
             let streams = Streams::Session(grant.terminal.clone());
-            started = shared.runtime.exec(grant.instance, Exec { name: &name, command, streams }).await;
-            if !started.as_ref().is_err_and(|error| Unrunnable::of(error).is_some()) {
+            result = shared.runtime.exec(grant.instance, Exec { name: &name, command, streams }).await;
+            let is_unrunnable = result.as_ref().is_err_and(|error| Unrunnable::of(error).is_some());
+            if !is_unrunnable {
                 break;
             }
         }
-        started
+        result
     };
-    timeout(AGENT_COMMAND_TIMEOUT.into(), started).await?
+    timeout(AGENT_COMMAND_TIMEOUT.into(), starting).await?
 }
 
 /// The last frame for an instance that has ended.
@@ -186,20 +188,22 @@ impl Drop for Attended<'_> {
     }
 }
 
-/// Passes the streams of a command until it has ended and all of its output is sent.
+/// Relays the input and output of a command until it has exited and all of its output is sent. Returns the exit frame.
 async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Receiver) -> io::Result<Frame> {
     let SessionStreams { input, output, errors, resize } =
         started.take_streams().ok_or(io::ErrorKind::Unsupported)?;
     let mut input = Some(input);
     let is_amid_input = AtomicBool::new(false);
-    // Dropped before `input`: a command whose client has vanished is killed, and does not see the end of its input.
+
+    // `attended` is declared after `input`, so it is dropped first. If the client vanishes, the command is then killed
+    // before it can mistake the closed input for a complete one.
     let mut attended = Attended { execution: started, sender, is_amid_input: &is_amid_input };
 
     sender.send(Frame::Started).await;
     let exited = CancellationToken::new();
     let hung_up = CancellationToken::new();
 
-    // These futures wait for the exit, pass the two output streams, and feed the input side by side.
+    // The four futures below run concurrently.
     let exit = async {
         let code = attended.execution.wait().await;
         exited.cancel();
@@ -207,8 +211,9 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     };
     let output = async {
         send_output(output, Frame::Data, sender, &exited).await;
-        // Writes to a terminal that no process has open would spin.
-        if resize.is_some() {
+        // Stop feeding a terminal when its output ends. No process has it open any more, so writes would spin.
+        let has_terminal = resize.is_some();
+        if has_terminal {
             hung_up.cancel();
         }
     };
@@ -219,7 +224,7 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     };
 
     tokio::select! {
-        (code, ..) = futures_util::future::join3(exit, output, errors) => Ok(Frame::Exit(code?.0 as u8)),
+        (code, (), _) = futures_util::future::join3(exit, output, errors) => Ok(Frame::Exit(code?.0 as u8)),
         never = feed => never,
     }
 }
@@ -272,7 +277,7 @@ async fn feed(
     }
 }
 
-/// Passes a connection until both sides have closed it.
+/// Connects to a port of an instance, and relays the connection until both sides have closed it.
 async fn forward(
     shared: &Subsystems,
     grant: &Grant,
@@ -281,14 +286,15 @@ async fn forward(
     (sender, receiver): (&Sender, &mut Receiver),
 ) -> io::Result<Frame> {
     let connected = timeout(CONNECT_TIMEOUT.into(), connect(shared, grant, spec, port)).await;
-    let mut stream = match connected.unwrap_or_else(|late| Err(late.into())) {
+    let mut stream = match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(stream) => stream,
         Err(_) if !shared.runtime.has_processes(grant.instance) => return Ok(not_running(grant)),
         Err(error) => return Err(port_error(grant, port, &error)),
     };
     stream.set_nodelay(true)?;
 
-    // Until all has gone well, closing the socket sends a reset: a stream that was cut must not look complete.
+    // With a linger time of zero, closing the socket sends a reset. The app can then tell an interrupted stream from a
+    // complete one. The normal close is restored at the end.
     rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
     sender.send(Frame::Started).await;
 
@@ -299,15 +305,17 @@ async fn forward(
         Ok(())
     };
     let input = async {
-        // If the app has closed the connection, what it has sent is still delivered.
+        // A failed write is no error: the app has closed the connection, and its output must still be delivered.
         loop {
-            match receiver.next().await {
-                Some(Frame::Data(bytes)) if to_app.write_all(&bytes).await.is_ok() => {}
-                Some(_) => break,
-                None => return Err(io::Error::from(io::ErrorKind::ConnectionAborted)),
+            let Some(frame) = receiver.next().await else {
+                return Err(io::Error::from(io::ErrorKind::ConnectionAborted));
+            };
+            let Frame::Data(bytes) = frame else { break };
+            if to_app.write_all(&bytes).await.is_err() {
+                break;
             }
         }
-        let _app_has_closed = to_app.shutdown().await;
+        let _ = to_app.shutdown().await;
         Ok(())
     };
     tokio::try_join!(output, input).map_err(|error| port_error(grant, port, &error))?;

@@ -71,7 +71,7 @@ pub(crate) struct RunningInstance {
     pub(crate) usage: InstanceUsage,
 }
 
-/// The metrics of the agent.
+/// Renders the agent's metrics in Prometheus's text format. Only operators see the usage of single instances.
 pub(crate) fn render(
     counts: &Counts,
     gauges: Gauges,

@@ -81,13 +81,14 @@ async fn run_jobs(volume: Arc<Volume>, cancel: CancellationToken) {
     );
 }
 
-/// Runs until the volume is deleted and has left the plan.
+/// Keeps one volume in line with its plan, and runs its jobs while it is writable. Returns when the volume is deleted
+/// and has left the plan.
 async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
     let mut changes = volume.state.subscribe();
     let mut plans = volume.plan.subscribe();
     let mut backoff = Backoff::restart();
     let mut retry_at = Instant::now();
-    let mut running: Option<Jobs> = None;
+    let mut running_jobs: Option<Jobs> = None;
 
     loop {
         let is_planned = !changes.borrow_and_update().is_unplanned;
@@ -95,18 +96,19 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
             return;
         }
 
-        if let Some(ended) = running.as_mut().and_then(|jobs| jobs.task.try_join_next()) {
+        if let Some(ended) = running_jobs.as_mut().and_then(|jobs| jobs.task.try_join_next()) {
             tracing::error!(volume = %volume.id, ?ended, "volume jobs exited; restarting them");
-            running = None;
+            running_jobs = None;
         }
         let is_writable = is_planned && volume.blocker().is_none();
-        if !is_writable && let Some(jobs) = running.take() {
+        if !is_writable && let Some(jobs) = running_jobs.take() {
             jobs.stop().await;
         }
 
-        // A new plan is followed at once, also while a failed step waits for its retry.
+        // After a failure, wait for the retry time, unless a new plan has arrived. Without `jobs`, the step only
+        // records damage and unmounts an unused volume.
         let is_due = plans.borrow_and_update().has_changed() || Instant::now() >= retry_at;
-        let jobs = if is_planned && is_due { Some(&mut running) } else { None };
+        let jobs = if is_planned && is_due { Some(&mut running_jobs) } else { None };
         match step(&volume, volumes, jobs).await {
             Ok(()) if is_due => backoff.reset(),
             Ok(()) => {}
@@ -114,13 +116,16 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
                 tracing::warn!(volume = %volume.id, %error, "cannot reconcile the volume; retrying");
                 retry_at = Instant::now() + backoff.next_wait();
             }
-            Err(_logged_when_due) => {}
+            // The next retry logs the error if it persists.
+            Err(_) => {}
         }
 
-        if running.is_none() && is_planned && volume.blocker().is_none() {
-            running = Some(Jobs::start(&volume));
+        // Check the blocker again, because the step may have changed it.
+        if running_jobs.is_none() && is_planned && volume.blocker().is_none() {
+            running_jobs = Some(Jobs::start(&volume));
         }
 
+        // A healthy volume whose app is asleep needs fewer checks.
         let is_settled = is_writable && backoff.is_new() && volume.is_asleep();
         let interval = if is_settled { AGENT_RECONCILE } else { VOLUME_CHECK_INTERVAL };
         let _ = timeout(interval.into(), changes.changed()).await;

@@ -145,7 +145,8 @@ impl<W: Write> Packing<W> {
         Ok(())
     }
 
-    /// Adds one entry, and returns it if it is a directory.
+    /// Adds the entry `name` of `dir` to the archive as `path`. If it is a directory, returns it opened, so that the
+    /// caller can add its content.
     fn entry(&mut self, dir: &File, name: &OsStr, path: &Path) -> io::Result<Option<File>> {
         let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -160,7 +161,7 @@ impl<W: Write> Packing<W> {
             _ => return Ok(None),
         };
 
-        // The entry may have been replaced since the first look, so the open file decides.
+        // The entry may have been replaced since `statat`, so use the metadata of the open file from here on.
         let before = file.metadata()?;
         let mut header = Header::new_gnu();
         header.set_metadata(&before);
@@ -297,20 +298,22 @@ fn make_dirs(top: &File, names: &[&OsStr], owners: Owners) -> io::Result<File> {
 fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners) -> io::Result<()> {
     let header = entry.header().clone();
     let names = names(path)?;
-    let Some((name, above)) = names.split_last() else { return Ok(()) };
+    let Some((name, parents)) = names.split_last() else { return Ok(()) };
     if header.entry_type().is_pax_global_extensions() {
         return Ok(());
     }
 
+    // The setuid and setgid bits are kept only together with the archive's owners.
     let (owner, mode_mask) = match owners {
         Owners::Caller => (Owner::CALLER, 0o1777),
         Owners::Directory => (Owner::of_dir(top)?, 0o1777),
         Owners::Archive => (Owner::in_header(&header)?, 0o7777),
     };
-    let dir = make_dirs(top, above, owners)?;
+    let dir = make_dirs(top, parents, owners)?;
     let mode = header.mode()? & mode_mask;
     let target = entry.link_name()?.unwrap_or_default().into_owned();
 
+    // Files and links are created under the name `PARTIAL`, and `replace` then renames them.
     match header.entry_type() {
         EntryType::Directory => {
             let new_dir = make_dirs(&dir, &[name], owners)?;

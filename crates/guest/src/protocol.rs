@@ -310,7 +310,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// Reads it, with short texts without control characters, short lists, and numbers that can be added up.
+    /// Parses a status. Its content comes from the guest and is not trusted, so texts are shortened and lose their control
+    /// characters, lists are truncated, and numbers are capped so that their sums cannot overflow.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut status: Self = serde_json::from_slice(bytes).ok()?;
         let Sample {
@@ -318,7 +319,7 @@ impl Status {
             needed_memory,
             oom_kills,
             scratch,
-            written,
+            written: (written_bytes, largest_dir),
             tcp,
             udp,
             programs,
@@ -327,7 +328,7 @@ impl Status {
             ..
         } = &mut status.sample;
 
-        for number in [memory, needed_memory, oom_kills, &mut written.0] {
+        for number in [memory, needed_memory, oom_kills, written_bytes] {
             *number = NUMBER_MAX.min(*number);
         }
         for space in volumes.values_mut().chain([scratch]) {
@@ -344,7 +345,7 @@ impl Status {
         if let Some(failure) = &mut status.failure {
             failure.text = shorten(&failure.text);
         }
-        written.1 = shorten(&written.1);
+        *largest_dir = shorten(largest_dir);
         Some(status)
     }
 }

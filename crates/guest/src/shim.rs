@@ -208,7 +208,7 @@ fn end(how: Result<Exit, Failure>) -> ! {
     std::process::exit(code)
 }
 
-/// Reads the console until QEMU has ended, and says why it has. A kernel that panics reboots, which ends QEMU.
+/// Reads the guest's console until QEMU exits, and returns the reason for the exit. A kernel panic also ends QEMU.
 fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure {
     let mut console = BufReader::new(console);
     let mut line = Vec::new();
@@ -217,7 +217,7 @@ fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure
     while console.by_ref().take(LINE_BYTES).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
         let text = String::from_utf8_lossy(&line).trim().to_owned();
         if let Some((_, why)) = text.split_once("Kernel panic - not syncing: ") {
-            // An init that gives up has said why in the line before.
+            // If the kernel panics because init has exited, init has printed the real reason on the previous line.
             let why = if why.starts_with("Attempted to kill init") { &last_line } else { why };
             panic.get_or_insert(why.to_owned());
         } else if !text.is_empty() {
@@ -240,13 +240,14 @@ fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure
     }
 }
 
-/// Gives the guest its files and its app, and passes the app's streams until that has ended.
+/// Sends the app's files to the guest, starts the app, and relays its input and output until it exits.
 fn attend(
     listener: TcpListener,
     volumes: BTreeMap<String, PathBuf>,
     app: Box<App>,
     command: Command,
 ) -> Result<Exit, Failure> {
+    // A thread keeps measuring the guest. It ends the whole shim when the guest stops answering.
     let control = accept_guest(listener)?;
     thread::spawn(move || {
         let Err(error) = take_samples(control, &volumes);
@@ -259,7 +260,10 @@ fn attend(
         end(Err(failure))
     });
 
-    put(protocol::FILES.into(), |to| to.write_all(&take(FILES)?))?;
+    put(protocol::FILES.into(), |to| {
+        let archive = take(FILES)?;
+        to.write_all(&archive)
+    })?;
     if Path::new(CONFIG).exists() {
         context("its configuration", follow_config())?;
     }
@@ -270,8 +274,8 @@ fn attend(
     let stream = open(&Request::Start(app, command))?;
     let mut stdout = unbuffered(&io::stdout())?;
     let mut stderr = unbuffered(&io::stderr())?;
-    let mut from = BufReader::new(stream.try_clone()?);
-    match protocol::relay(&mut from, &mut stdout, &mut stderr)? {
+    let mut replies = BufReader::new(stream.try_clone()?);
+    match protocol::relay(&mut replies, &mut stdout, &mut stderr)? {
         Reply::Failed(failure) => return Err(failure),
         reply => reply.done()?,
     }
@@ -288,11 +292,11 @@ fn attend(
         });
     }
 
-    let mut last = None;
+    let mut last_sample = None;
     loop {
-        match protocol::relay(&mut from, &mut stdout, &mut stderr)? {
-            Reply::Sample(sample) => last = Some(sample),
-            Reply::Exited(code) => return Ok(Exit { code, last }),
+        match protocol::relay(&mut replies, &mut stdout, &mut stderr)? {
+            Reply::Sample(sample) => last_sample = Some(sample),
+            Reply::Exited(code) => return Ok(Exit { code, last: last_sample }),
             other => other.done()?,
         }
     }

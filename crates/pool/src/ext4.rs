@@ -73,12 +73,15 @@ pub(crate) enum Depth {
 }
 
 impl Superblock {
+    /// Reads the superblock of the ext4 image at `path`. Offsets and flags are from the kernel's documentation of ext4.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        // The superblock is the second KiB of the image. A shorter image fails the check of the magic number below.
         let mut bytes = [0; 1024];
         match sys::open(path)?.read_exact_at(&mut bytes, 1024) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => bytes.fill(0),
             other => other.context("read", path)?,
         }
+
         let has_magic = bytes[0x38..0x3A] == [0x53, 0xEF];
         let has_4k_blocks = word(&bytes, 0x18) == 2;
         if !has_magic || !has_4k_blocks {

@@ -65,7 +65,8 @@ pub(crate) fn find(program: &str) -> Result<PathBuf, Error> {
     Err(Error::Unsupported(format!("{program} is missing; install {package}")))
 }
 
-/// Runs a program to its end. It finds `image` at [`STDIN_IMAGE_PATH`].
+/// Runs a program, and returns its exit code and the start of its output. `image` becomes its standard input, which it
+/// can open as [`STDIN_IMAGE_PATH`].
 pub(crate) fn run(
     program: &'static str,
     arguments: &[impl AsRef<OsStr>],

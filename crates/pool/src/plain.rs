@@ -97,7 +97,7 @@ impl Pool {
         self.remove_plain(id.into())
     }
 
-    /// Gives the WAL of a database its own image.
+    /// Moves the WAL of a database out of its volume into a new, separate image.
     fn split_wal(&self, id: VolumeId) -> Result<(), Error> {
         let data = self.mount_locked(id.into())?;
         let files_in_volume = WalFiles::open(&data.join(WAL_DIR))?;
@@ -108,15 +108,16 @@ impl Pool {
         self.make_plain(Image::Wal(id), size, |file, path| {
             sys::unmount(&mount_point)?;
             ext4::make(file, &mount_point)?;
-            // `mkfs` has discarded the room.
+            // Allocate the file's space again, because `mkfs` has discarded it.
             allocate(file, 0..size, path)?;
 
             let Some(files) = &files_in_volume else { return Ok(()) };
             let device = LoopDevice::attach_image(path)?;
             ext4::mount(&device.path(), &mount_point, rustix::mount::MountFlags::empty())?;
-            // An open device would not detach itself after the unmount.
+            // Close the loop device now, so that it detaches itself after the unmount.
             drop(device);
 
+            // Unmount even if the copy has failed.
             let copied = files.copy_all(&mount_point.join(DATA), size);
             let unmounted = sys::unmount(&mount_point);
             let detached = LoopDevice::wait_detached(path, "the new image of the WAL");

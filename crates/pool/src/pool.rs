@@ -148,20 +148,23 @@ impl Pool {
         Ok(Some(root))
     }
 
+    /// Cleans up after the previous process, which may have died in the middle of an operation.
     fn recover(&self, root: &File) -> Result<(), Error> {
+        // Thaw the volumes that are still mounted, and unmount all other images. Errors are only logged, because one
+        // damaged volume must not make the others unusable.
         for image in self.layout.mount_points()? {
             let path = self.layout.mount_point(image);
-            // One damaged volume must not keep the others from opening.
-            let thawed = sys::mounted(&path).and_then(|dir| match (image, dir) {
+            let recovered = sys::mounted(&path).and_then(|dir| match (image, dir) {
                 (Image::Wal(_), _) if !self.is_plain(image) => sys::unmount(&path),
                 (Image::Volume(_) | Image::Wal(_), Some(dir)) => ext4::thaw(&dir).context("thaw", &path),
                 _ => sys::unmount(&path),
             });
-            if let Err(error) = thawed {
+            if let Err(error) = recovered {
                 tracing::error!(%error, %image, "cannot adopt a mounted volume");
             }
         }
 
+        // Remove temporary images, and the copies that an interrupted resize has left.
         for entry in self.layout.entries()? {
             let grown = self.layout.subvolume(entry).join(GROWN_IMAGE);
             let removed = if entry.is_temporary() {
@@ -176,7 +179,7 @@ impl Pool {
             }
         }
 
-        // The earlier process may have died before a name that is visible now was durable.
+        // Sync everything, because the previous process may have created or renamed an image without doing so.
         let durable = btrfs::commit(root).context("sync", &self.layout.root());
         if let Err(error) = durable.and_then(|()| sys::sync(&self.layout.0)) {
             tracing::error!(%error, "cannot sync the pool of volumes");

@@ -163,26 +163,31 @@ impl Pool {
         Ok(size < length)
     }
 
-    /// Makes room for `bytes` more of images, and the pool itself if there is none. Returns its top directory too.
+    /// Reserves space for `bytes` of images, and creates or grows the pool if needed. Returns the reservation and the
+    /// pool's root directory.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
         let mut ledger = self.ledger.lock();
         let root = self.attach(&mut ledger)?;
         let path = self.layout.root();
 
-        // Writes never raise the need, so an earlier measurement will do if it says yes. A new one reads all extents.
+        // Measuring the pool reads all of its extents, so the last measurement is tried first. That is safe, because
+        // writes to volumes never increase the space that the pool needs.
         let has_earlier_measurement = ledger.measured.is_some();
         let mut budget = self.budget(&mut ledger, root.as_ref())?;
-        // Keeps sums of absurd sizes from overflowing.
+
+        // Cap an absurd request just above the limit. It is still refused, but the sums below cannot overflow.
         let wanted = bytes.min(budget.limit + 1);
         if has_earlier_measurement && budget.size_for(wanted) > budget.capacity {
             ledger.forget();
             budget = self.budget(&mut ledger, root.as_ref())?;
         }
 
-        // A measurement is not kept while deleted subvolumes still hold room. That room may be enough.
+        // btrfs frees deleted subvolumes in the background, and no measurement is stored until it has finished. If space
+        // is short, wait for that and measure again.
+        let is_cleaning = ledger.measured.is_none();
         if let Some(root) = &root
+            && is_cleaning
             && budget.size_for(wanted) > budget.capacity
-            && ledger.measured.is_none()
         {
             sys::wait_until(limits::CLEANER_WAIT, || is_clean(root).context("sync", &path))?;
             budget = self.budget(&mut ledger, Some(root))?;
@@ -201,7 +206,7 @@ impl Pool {
             },
         };
         match grown {
-            // Another writer on the host was faster.
+            // Another program on the host has used up the free space meanwhile.
             Err(Error::Io { error, .. }) if error.kind() == io::ErrorKind::StorageFull => {
                 let without_growth = Budget { limit: budget.capacity, ..budget };
                 return Err(no_room(bytes, without_growth.room()));
@@ -210,7 +215,8 @@ impl Pool {
         }
 
         let root = self.attach(&mut ledger)?.ok_or(io::ErrorKind::NotFound).context("open", &path)?;
-        // Kernels before 5.19 have no such setting, and allocate up to 1 GiB at a time.
+
+        // Make btrfs allocate small chunks. This fails harmlessly on kernels before 5.19, which lack the setting.
         let _ = btrfs::counters(&root)
             .and_then(|dir| fs::write(dir.join("chunk_size"), limits::POOL_CHUNK.bytes().to_string()));
 
@@ -219,13 +225,18 @@ impl Pool {
         Ok((Reservation(self, with_metadata(bytes)), root))
     }
 
+    /// Calculates how much space the pool needs, has, and may grow to. `root` is `None` if the pool does not exist yet.
     fn budget(&self, ledger: &mut Ledger, root: Option<&File>) -> Result<Budget, Error> {
         let dir = self.layout.nearest();
         let host = rustix::fs::statvfs(dir).context("inspect", dir)?;
         let free = host.f_bavail * host.f_frsize;
         let total = host.f_blocks * host.f_frsize;
-        let beyond_files = limits::POOL_SLACK.bytes() + ledger.reserved;
-        let Some(root) = root else { return Ok(Budget::new(beyond_files, 0, 0, free, total)) };
+        let extra_need = limits::POOL_SLACK.bytes() + ledger.reserved;
+        let Some(root) = root else {
+            let capacity = 0;
+            let file_length = 0;
+            return Ok(Budget::new(extra_need, capacity, file_length, free, total));
+        };
 
         let file = self.layout.file();
         let path = self.layout.root();
@@ -235,17 +246,20 @@ impl Pool {
             }
             _ => {
                 let is_cleaning = btrfs::is_cleaning(root).context("inspect", &path)?;
-                // What the cleaner has freed counts as allocated until the next commit.
+                // Commit first, because btrfs counts freed space as allocated until the next commit.
                 btrfs::commit(root).context("sync", &path)?;
                 let need = self.measure(root)?;
+
+                // While btrfs is still freeing deleted subvolumes, the result is too high to be reused.
                 ledger.measured = if is_cleaning { None } else { Some((Instant::now(), need)) };
                 need
             }
         };
 
         let pool = rustix::fs::fstatvfs(root).context("inspect", &path)?;
-        let length = fs::metadata(&file).context("inspect", &file)?.len();
-        Ok(Budget::new(need + beyond_files, pool.f_blocks * pool.f_frsize, length, free, total))
+        let capacity = pool.f_blocks * pool.f_frsize;
+        let file_length = fs::metadata(&file).context("inspect", &file)?.len();
+        Ok(Budget::new(need + extra_need, capacity, file_length, free, total))
     }
 
     /// Reads each counter before the one that its bytes move to: a concurrent write is counted twice, not missed.

@@ -153,13 +153,14 @@ impl Pool {
         done.map(|()| pause)
     }
 
+    /// Creates `entry` as a snapshot of the volume `id`. A mounted volume is frozen meanwhile, which pauses its writers.
     fn take(&self, root: &File, id: VolumeId, entry: Entry, access: Access) -> Result<SnapshotStats, Error> {
         if self.is_plain(id) {
             let (pause, reserved) = self.copy_plain(id, entry)?;
             return Ok(SnapshotStats { pause, reserved });
         }
 
-        // WAL in an image of its own is copied into the volume, so both must be mounted.
+        // If the WAL has a separate image, it is copied into the volume for the snapshot, so both must be mounted.
         let has_wal = self.is_plain(Image::Wal(id));
         if has_wal {
             self.mount_locked(id.into())?;
@@ -188,7 +189,7 @@ impl Pool {
             tracing::warn!(%error, volume = %id, "cannot trim; the backup may include deleted data");
         }
 
-        // What is written out now is not written while writers wait.
+        // Flush once more right before the freeze, so that writers are paused for as short a time as possible.
         rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
         let pause = if has_wal {
             self.with_wal(id, || self.frozen(id.into(), &dir, create).map(drop))?
@@ -197,7 +198,8 @@ impl Pool {
         };
         drop(room);
 
-        // The snapshot also pins what was written since the reservation. The pool's slack covers that until here.
+        // The snapshot also holds the data that was written since the reservation. Reserving zero bytes grows the pool
+        // to cover that data.
         if let Err(error) = self.reserve(0) {
             tracing::warn!(%error, volume = %id, "a snapshot used more space than reserved");
         }

@@ -211,16 +211,19 @@ impl Pool {
     ///
     /// # Errors
     ///
-    /// [`Error::NeedsUnmount`] if the host cannot grow it while it is mounted. The room is reserved by then.
+    /// [`Error::NeedsUnmount`] if the host cannot grow a mounted volume. The space stays reserved for the next call.
     pub fn grow(&self, image: impl Into<Image>, size: ByteSize) -> Result<(), Error> {
         let image = image.into();
         let _lock = self.lock(image);
+        // This fails if the image does not exist.
         self.root_with(Entry::Ready(image))?;
 
         let path = self.image_path(image);
         let size = size.bytes();
-        let is_marked = self.is_marked(image);
-        let present_size = if is_marked { length(&path)? } else { Superblock::read(&path)?.size };
+
+        // The host does not parse a file system that a guest has written, so it uses the size of the file instead.
+        let is_guest_written = self.is_marked(image);
+        let present_size = if is_guest_written { length(&path)? } else { Superblock::read(&path)?.size };
         if size < present_size {
             return Err(Error::Shrink { size: ByteSize::from_bytes(present_size) });
         }
@@ -231,8 +234,9 @@ impl Pool {
         } else {
             self.extend_pooled(&path, size)?;
         }
-        // A guest grows its file system when it sees the larger disk.
-        if is_marked || ext4::fills(present_size, size) {
+
+        // A guest grows its own file system when it sees the larger disk.
+        if is_guest_written || ext4::fills(present_size, size) {
             return Ok(());
         }
 
@@ -245,7 +249,7 @@ impl Pool {
             other => other.context("grow", &path)?,
         }
 
-        // Freezing writes the superblock in its place, where `usage` reads the size.
+        // Freeze and thaw the volume to flush its superblock, from which `usage` reads the new size.
         self.frozen(image, &dir, || Ok(()))?;
         Ok(())
     }

@@ -22,7 +22,7 @@ use std::{
 const SPARSE_MARK: u64 = 512 << 10;
 
 impl Repository {
-    /// Makes a backup. What an interrupted one has uploaded is not uploaded again, unless a prune came between.
+    /// Backs up the image in `source`. Data that an interrupted backup has uploaded is reused, unless it was pruned since.
     ///
     /// # Errors
     /// The image cannot be read, the repository is locked, or the store fails.
@@ -31,20 +31,25 @@ impl Repository {
         let lock = Lock::take(&self.objects, &self.key, Mode::Shared)?;
         let index = self.exact_index(&lock)?;
         let number = self.next_number()?;
+
+        // Upload the chunks that the repository does not have yet.
         let packer = Packer::new(self, &lock, source.rate);
         let content = chunker::read(source.image, progress, |chunks| {
-            let new = chunks.iter().filter(|(id, _)| index.get(BlobType::Data, id).is_none());
-            packer.add(BlobType::Data, new.copied())
+            let new_chunks = chunks.iter().filter(|(id, _)| index.get(BlobType::Data, id).is_none());
+            packer.add(BlobType::Data, new_chunks.copied())
         })?;
         let tree = add_tree(source, &content, &index, &packer)?;
         let sent = packer.finish()?;
 
-        // Programs that heed no locks may have pruned meanwhile.
-        let present = self.objects.list(Kind::Pack)?;
-        if !index.packs.iter().chain(&sent.packs).all(|pack| present.contains_key(pack)) {
+        // Check that all packs still exist, because a program that ignores locks may have pruned the repository.
+        let stored_packs = self.objects.list(Kind::Pack)?;
+        let has_all_packs = index.packs.iter().chain(&sent.packs).all(|pack| stored_packs.contains_key(pack));
+        if !has_all_packs {
             return Err(self.objects.locked("another program has removed data during the backup"));
         }
         lock.0.confirm()?;
+
+        // The backup's id is the hash of its snapshot file, so it is filled in after that file is written.
         let backup = Backup {
             id: String::new(),
             repository: self.objects.url.clone(),

@@ -47,35 +47,47 @@ impl Repository {
     pub fn contents(&self) -> Result<Contents> {
         let snapshots = self.snapshots("")?;
         let damaged = snapshots.iter().filter(|(_, file)| file.is_none()).count();
-        let mut ids: Vec<Id> = snapshots.iter().map(|(id, _)| *id).collect();
-        let proven = self.objects.list(Kind::Proof)?;
-        ids.retain(|id| proven.contains_key(id));
-        let proofs = parallel(&ids, |(): &mut (), id| {
-            let file: Option<ProofFile> = match self.objects.get_unchecked(Kind::Proof, id) {
-                Ok(bytes) => self.key.open_file(&bytes),
-                Err(error) if error.is_damage() => None,
-                Err(error) => return Err(error),
-            };
-            let file = file.filter(|file| file.backup == *id);
-            Ok(Vec::from_iter(file.map(|file| (id.to_hex().as_str().to_owned(), file.proof))))
-        })?;
-        let proofs: BTreeMap<String, Option<Proof>> = proofs.into_iter().collect();
+
+        let proofs = self.read_proofs(snapshots.iter().map(|(id, _)| *id).collect())?;
         let failed = proofs.iter().filter(|(_, proof)| proof.is_none()).map(|(id, _)| id.clone()).collect();
-        let ours = self.ours(snapshots);
-        let tag =
-            |name: &str| ours.last().and_then(|(_, file)| file.tag(name)).unwrap_or_default().to_owned();
-        let label = tag("label");
-        let cluster = tag("cluster");
-        let backups = ours
-            .into_iter()
-            .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });
-        let backups: Vec<Backup> = backups.collect();
+
+        // The newest backup tells which volume and cluster the repository belongs to.
+        let backup_files = self.ours(snapshots);
+        let newest_file = backup_files.last().map(|(_, file)| file);
+        let label = newest_file.and_then(|file| file.tag("label")).unwrap_or_default().to_owned();
+        let cluster = newest_file.and_then(|file| file.tag("cluster")).unwrap_or_default().to_owned();
+
+        let mut backups = Vec::new();
+        for (backup, _) in backup_files {
+            let proof = proofs.get(&backup.id).copied().flatten();
+            backups.push(Backup { proof, ..backup });
+        }
 
         let mut wal = Vec::new();
         if backups.iter().any(|backup| backup.wal.is_some()) {
             wal = stored_parts(&self.list_wal()?);
         }
         Ok(Contents { label, cluster, backups, failed, damaged, wal })
+    }
+
+    /// Reads the stored verification results of these backups, by backup id. A result of `None` means that the
+    /// verification failed. Backups without a readable result are left out.
+    fn read_proofs(&self, mut ids: Vec<Id>) -> Result<BTreeMap<String, Option<Proof>>> {
+        let proof_files = self.objects.list(Kind::Proof)?;
+        ids.retain(|id| proof_files.contains_key(id));
+
+        let proofs = parallel(&ids, |(): &mut (), id| {
+            let file: Option<ProofFile> = match self.objects.get_unchecked(Kind::Proof, id) {
+                Ok(bytes) => self.key.open_file(&bytes),
+                Err(error) if error.is_damage() => None,
+                Err(error) => return Err(error),
+            };
+            match file {
+                Some(file) if file.backup == *id => Ok(vec![(id.to_hex().as_str().to_owned(), file.proof)]),
+                _ => Ok(Vec::new()),
+            }
+        })?;
+        Ok(proofs.into_iter().collect())
     }
 
     /// The backup to restore if none is named: the newest that was not found damaged, as for any lost volume. With

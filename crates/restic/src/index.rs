@@ -142,25 +142,29 @@ impl Index {
 }
 
 impl Repository {
+    /// Reads all index files, and compares them with the packs that the store really has.
     pub(crate) fn index(&self) -> Result<Index> {
-        let files: Vec<Id> = self.objects.list(Kind::Index)?.into_keys().collect();
-        // Packs are written before the index files that name them.
-        let present = self.objects.list(Kind::Pack)?;
-        let files = parallel(&files, |(): &mut (), id| Ok(vec![(*id, self.read_file(Kind::Index, id)?)]))?;
+        // List the packs after the index files. A pack is written before its index file, so none is then missed.
+        let file_ids: Vec<Id> = self.objects.list(Kind::Index)?.into_keys().collect();
+        let stored_packs = self.objects.list(Kind::Pack)?;
+        let files = parallel(&file_ids, |(): &mut (), id| {
+            let file = self.read_file(Kind::Index, id)?;
+            Ok(vec![(*id, file)])
+        })?;
 
         let mut index = Index::default();
-        let mut named = BTreeSet::new();
+        let mut indexed_ids = BTreeSet::new();
         for (id, file) in files {
             let Some(IndexFile { packs }) = file else {
                 index.unreadable.push(id);
                 continue;
             };
             for pack in packs {
-                let is_first_mention = named.insert(pack.id);
+                let is_first_mention = indexed_ids.insert(pack.id);
                 if !is_first_mention {
                     continue;
                 }
-                match present.get(&pack.id) {
+                match stored_packs.get(&pack.id) {
                     Some(listed) if listed.size == pack.size() => {
                         let number = index.packs.len();
                         index.blobs.extend(pack.blobs.into_iter().map(|blob| (blob, number)));
@@ -173,9 +177,9 @@ impl Repository {
         }
 
         index.blobs.sort_unstable_by_key(|(blob, _)| (blob.id, blob.kind));
-        index.is_exact =
-            named.iter().eq(present.keys()) && index.cut.is_empty() && index.unreadable.is_empty();
-        let unnamed = present.iter().filter(|(id, _)| !named.contains(*id));
+        let names_stored_packs = indexed_ids.iter().eq(stored_packs.keys());
+        index.is_exact = names_stored_packs && index.cut.is_empty() && index.unreadable.is_empty();
+        let unnamed = stored_packs.iter().filter(|(id, _)| !indexed_ids.contains(*id));
         index.unnamed = unnamed.map(|(id, listed)| (*id, listed.size)).collect();
         Ok(index)
     }

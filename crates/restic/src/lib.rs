@@ -90,7 +90,8 @@ impl Repository {
     }
 }
 
-/// Works on the items in a few threads, each with a state of its own, until the first error. Results are in any order.
+/// Calls `work` for each item in a few threads, and returns all results in no particular order. Each thread has its own
+/// state `S`. The first error stops all threads.
 fn parallel<I: Sync, S: Default, T: Send>(
     items: &[I],
     work: impl Fn(&mut S, &I) -> Result<Vec<T>> + Sync,

@@ -75,26 +75,29 @@ impl LockFile {
     }
 }
 
-/// Fails if a lock other than `own` excludes one of this mode. Returns the stale ones.
+/// Checks that no other lock in the repository conflicts with a lock in `mode`. `own` is the caller's lock file, which is
+/// ignored. Returns the ids of the stale locks.
 pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -> Result<Vec<Id>> {
     let mut stale = Vec::new();
-    let all = objects.list(Kind::Lock)?;
-    // The time of our own lock file is the present by the store's clock.
-    let own_file = own.and_then(|own| all.get(&own));
+    let lock_files = objects.list(Kind::Lock)?;
+
+    // The caller's lock file was just written, so its timestamp gives the current time on the store's clock.
+    let own_file = own.and_then(|own| lock_files.get(&own));
     let store_time = own_file.map_or(Timestamp::ZERO, |file| file.written);
 
-    for (id, listed) in all.into_iter().filter(|(id, _)| Some(*id) != own) {
+    for (id, listed) in lock_files.into_iter().filter(|(id, _)| Some(*id) != own) {
         if store_time.since(listed.written) > REPOSITORY_LOCK_UNREAD {
             stale.push(id);
             continue;
         }
-        let read = match objects.get(Kind::Lock, &id) {
+        let parsed = match objects.get(Kind::Lock, &id) {
             Ok(bytes) => key.open_file(&bytes),
             Err(error) if error.is_damage() => None,
             Err(error) => return Err(error),
         };
-        // One that is gone may have been renewed under another name, so it counts like one that cannot be read.
-        let lock = read.unwrap_or_else(|| LockFile::unreadable(listed.written));
+
+        // A lock that has vanished may have been renewed under another name, so it counts like an unreadable lock.
+        let lock = parsed.unwrap_or_else(|| LockFile::unreadable(listed.written));
         if lock.is_stale(&id, SystemClock.now()) {
             stale.push(id);
         } else if lock.exclusive || mode == Mode::Exclusive {

@@ -55,8 +55,8 @@ impl Repository {
         })
     }
 
-    /// Reads every file, and moves damaged ones to `damaged/` after it saved what is intact in them. The next backup
-    /// uploads the rest again if the volume still has it. Returns the number of damaged files.
+    /// Reads every file, saves the intact data of damaged files, and moves those files to `damaged/`. The next backup
+    /// uploads the lost data again if the volume still has it. Returns the number of damaged files.
     ///
     /// # Errors
     /// The repository is locked, or the store fails.
@@ -68,11 +68,12 @@ impl Repository {
             self.set_aside(Kind::Snapshot, id)?;
         }
 
-        // An exact index no longer lists the cut packs and unreadable index files, so they are counted first.
+        // Count the truncated packs and unreadable index files now, because `exact_index` below sets them aside.
         let old_index = self.index()?;
         let set_aside_count = unreadable.len() + old_index.cut.len() + old_index.unreadable.len();
         drop(old_index);
 
+        // A pack is intact if its hash equals its id.
         let index = self.exact_index(&lock)?;
         let packs: Vec<_> = index.packs.iter().enumerate().collect();
         let damaged = parallel(&packs, |(): &mut (), (number, id)| {

@@ -119,6 +119,7 @@ fn exists(objects: &Objects) -> Result<bool> {
     Ok(false)
 }
 
+/// Tries `password` on the repository's key files, and returns the first master key that it decrypts.
 fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
     let ids = objects.list(Kind::Key)?;
     let mut failure = if ids.is_empty() {
@@ -138,9 +139,10 @@ fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
             continue;
         };
 
-        let Ok(outer) = file.kdf_key(&password) else { continue };
-        let plain = Key::from_parts(outer.to_keys()).open(&file.data);
-        let master = plain.and_then(|plain| serde_json::from_slice::<MasterKey>(&plain).ok());
+        // The password yields a key that decrypts the master key.
+        let Ok(password_key) = file.kdf_key(&password) else { continue };
+        let plaintext = Key::from_parts(password_key.to_keys()).open(&file.data);
+        let master = plaintext.and_then(|json| serde_json::from_slice::<MasterKey>(&json).ok());
         if let Some(master) = master.filter(is_whole) {
             return Ok(master);
         }

@@ -60,12 +60,14 @@ impl Repository {
         Ok(self.objects.list(Kind::Index)?.into_keys().collect())
     }
 
+    /// Downloads the image of `backup` into the file at `path`, and checks its digest.
     fn write_image(&self, backup: &Backup, path: &Path, progress: Progress<'_>) -> Result<()> {
         let snapshot = self.snapshot_of(backup)?;
         let index = self.complete_index()?;
         let size = backup.size.bytes();
         let mut uses = self.uses(&index, &snapshot.tree, size)?;
-        // In this order, one request can read the blobs that lie together in a pack.
+
+        // Sort the blobs by their position in the store, so that one request can fetch a run of neighbors.
         uses.sort_unstable_by_key(|blob_use| (blob_use.pack, blob_use.blob.offset, blob_use.at));
         let file = create(path, size).map_err(Error::image(path))?;
 
@@ -77,7 +79,8 @@ impl Repository {
             let bytes = self.objects.get_range(Kind::Pack, pack, span(run))?;
             let written = self.write_run(run, pack, &bytes, &file, path)?;
             let length = bytes.len() as u64;
-            progress(done_bytes.fetch_add(length, Ordering::Relaxed) + length, total_bytes);
+            let done_before = done_bytes.fetch_add(length, Ordering::Relaxed);
+            progress(done_before + length, total_bytes);
             Ok(written)
         })?;
 

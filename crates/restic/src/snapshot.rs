@@ -166,15 +166,17 @@ impl Repository {
         file.ok_or_else(|| self.objects.damaged("the snapshot file cannot be read"))
     }
 
-    /// The backup with this id or prefix of an id, or the `latest`. With `cluster`, that one must have made it.
+    /// Finds a backup. `id` is a full id, a prefix of one, or `latest`. If `cluster` is given, the backup must be from
+    /// that cluster.
     ///
     /// # Errors
-    /// There is none or several, it is another cluster's, or the store fails. A damaged snapshot file that might be the
-    /// one is an error too: an older backup is never taken for the latest.
+    /// No backup or several backups match, the backup is from another cluster, or the store fails. A damaged snapshot file
+    /// that might match is an error too, so that an older backup is never mistaken for the latest.
     pub fn find(&self, id: &str, cluster: Option<&str>) -> Result<Backup> {
         let url = self.objects.url.clone();
         let is_latest = id == "latest";
-        let snapshots = self.snapshots(if is_latest { "" } else { id })?;
+        let prefix = if is_latest { "" } else { id };
+        let snapshots = self.snapshots(prefix)?;
         if let Some((id, _)) = snapshots.iter().find(|(_, file)| file.is_none()) {
             let why = format!("{} cannot be read; name another backup by its id", Kind::Snapshot.name(id));
             return Err(self.objects.damaged(why));

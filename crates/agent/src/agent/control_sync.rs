@@ -63,6 +63,7 @@ impl AgentState {
         }
     }
 
+    /// Handles the messages of one plan stream until the stream ends or must be reopened.
     async fn handle_messages(
         self: &Arc<Self>,
         mut messages: BoxStream<'static, Result<NodeMessage, ClientError>>,
@@ -79,8 +80,9 @@ impl AgentState {
                 Some(Ok(message)) => message,
                 Some(Err(error)) => {
                     self.link_failed("plan stream", &error);
-                    // A stream without a new plan has worked too, so earlier failures no longer count.
-                    if matches!(error, ClientError::Unknown { .. }) {
+                    // A stream that was lost after it had opened shows that the server could be reached.
+                    let was_connected = matches!(error, ClientError::Unknown { .. });
+                    if was_connected {
                         backoff.reset();
                     }
                     return StreamEnd::Closed;
@@ -95,7 +97,10 @@ impl AgentState {
                         return StreamEnd::Closed;
                     }
                 }
-                NodeMessage::Logs(request) => self.answer_logs(request, None, readers),
+                NodeMessage::Logs(request) => {
+                    let remote_server = None;
+                    self.answer_logs(request, remote_server, readers);
+                }
                 NodeMessage::RemoteLogs(RemoteLogsAsk { request, server }) => {
                     self.answer_logs(request, Some(server), readers);
                 }
@@ -149,23 +154,25 @@ impl AgentState {
         }
     }
 
-    /// Stores a plan and puts it in effect. False: it could not be stored and must be requested again.
+    /// Stores a plan and puts it in effect. Returns false if writing it to disk failed, so it must be requested again.
     async fn accept(self: &Arc<Self>, plan: NodePlan) -> bool {
-        let own = Arc::clone(self);
+        let agent = Arc::clone(self);
         let storing = tokio::task::spawn_blocking(move || {
-            let accepted = own.plan_store.lock().accept(plan);
+            let accepted = agent.plan_store.lock().accept(plan);
             if let Ok(plan) = &accepted {
-                own.shared.volumes.apply(plan.as_ref());
+                agent.shared.volumes.apply(plan.as_ref());
             }
             accepted
         });
 
         match storing.await.expect("storing a plan does not panic") {
-            Ok(None) => {}
+            Ok(None) => {} // The stored plan has not changed.
             Ok(Some(plan)) => {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
                 self.shared.journal.report_to(&plan, SystemClock.now());
-                // The plan may drain an instance because another has just become ready here.
+
+                // Give the network the latest readiness first: the plan may drain an instance because its replacement
+                // has just become ready on this host.
                 self.shared
                     .network
                     .observe(|id| self.shared.journal.last(id), self.silent_hosts.borrow().clone());
@@ -176,7 +183,8 @@ impl AgentState {
             Err(refusal) => {
                 add_one(&self.shared.counts.plans_refused);
                 tracing::error!(%refusal, "plan refused; the current plan stays in effect");
-                return !matches!(refusal, Refusal::ByStore(Refused::Store(_)));
+                let is_disk_error = matches!(refusal, Refusal::ByStore(Refused::Store(_)));
+                return !is_disk_error;
             }
         }
         true
@@ -215,7 +223,7 @@ impl AgentState {
         });
     }
 
-    /// Renews the lease regularly, and immediately after a plan was stored, which acknowledges that plan.
+    /// Renews the lease regularly. It is also renewed right after a plan was stored, to acknowledge that plan.
     pub(super) async fn renew_leases(self: Arc<Self>) {
         let mut reconciled = self.is_reconciled.subscribe();
         reconciled.wait_for(|done| *done).await.expect("the sender lives in self");
@@ -234,9 +242,10 @@ impl AgentState {
             let host = *self.host_usage.lock();
             let pause = match self.link.renew(&lease, host).await {
                 Ok(answer) => {
-                    // After a network outage the old stream would end only by a timeout, and replaced instances would
-                    // run until then.
-                    if !backoff.is_new() {
+                    // Reopen the plan stream after an outage. The old stream would end only by a timeout, and replaced
+                    // instances would keep running until then.
+                    let has_recovered = !backoff.is_new();
+                    if has_recovered {
                         self.reopen_stream.notify_one();
                     }
                     backoff.reset();
@@ -261,9 +270,10 @@ impl AgentState {
         }
     }
 
+    /// Collects the state of this node for a renewal of its lease.
     fn lease(&self, images: Option<StoredImages>) -> Lease {
-        // No route can use the port of the metrics.
-        let own = self.config.metrics.iter().map(SocketAddr::port).collect();
+        // Report the port of the metrics endpoint as taken, so that no route is given that port.
+        let own_ports = self.config.metrics.iter().map(SocketAddr::port).collect();
         Lease {
             role: NodeRole::Agent,
             generation: self.generation(),
@@ -273,12 +283,12 @@ impl AgentState {
             asleep: self.shared.sleepers.asleep(),
             notes: self.notes(),
             usage: self.usage(),
-            // This is read after the generation, so it is about that plan or a newer one.
+            // The caps are read after the generation above, so they never belong to an older plan than that.
             unapplied_caps: self.shared.caps.unapplied(&self.plan),
             draining: self.shared.network.draining().into_iter().collect(),
             draining_requests: Vec::new(),
             ports: Listening {
-                own,
+                own: own_ports,
                 certified: self.certified(),
                 addresses: holdfast_rt::host_addresses(),
                 ..Listening::default()
@@ -314,46 +324,48 @@ impl AgentState {
         }
     }
 
-    /// Sends the report of each volume until a server has it: after a start, a change, and an adoption by another log.
+    /// Sends the report of each volume until a server has received it. A report is sent when the agent starts, when the
+    /// report changes, and when another cluster adopts this node.
     pub(super) async fn send_volume_reports(self: Arc<Self>) {
         let volumes = &self.shared.volumes;
         let mut backoff = Backoff::link();
-        let mut sent = BTreeMap::<VolumeId, u64>::new();
-        let mut sent_to = None;
+        let mut sent_sequences = BTreeMap::<VolumeId, u64>::new();
+        let mut last_recipient = None;
 
         loop {
-            let current_log =
-                volumes.context.plans.borrow().as_ref().map(|plan| {
-                    (plan.cluster.clone(), plan.adoption.as_ref().map(|adoption| adoption.since))
-                });
+            // The recipient is the cluster, together with the generation at which it adopted this node.
+            let recipient = volumes.context.plans.borrow().as_ref().map(|plan| {
+                let adopted_at = plan.adoption.as_ref().map(|adoption| adoption.since);
+                (plan.cluster.clone(), adopted_at)
+            });
             let reports = volumes.reports();
 
-            // A log that has adopted this node knows none of the reports that were sent before.
-            if sent_to != current_log {
-                sent.clear();
-                sent_to = current_log;
+            // A new recipient has none of the earlier reports, so all of them are sent again.
+            if recipient != last_recipient {
+                sent_sequences.clear();
+                last_recipient = recipient;
             }
-            sent.retain(|id, _| reports.contains_key(id));
+            sent_sequences.retain(|id, _| reports.contains_key(id));
 
             // Each report gets its own request: it can be large, and one that is refused must not hold up the others.
-            let mut is_done = true;
+            let mut are_all_sent = true;
             for (id, report) in reports {
                 let sequence = report.sequence;
-                if sent.get(&id) == Some(&sequence) {
+                if sent_sequences.get(&id) == Some(&sequence) {
                     continue;
                 }
                 match self.link.report_volumes(&[(id, report)].into()).await {
                     Ok(()) => {
-                        sent.insert(id, sequence);
+                        sent_sequences.insert(id, sequence);
                     }
                     Err(error) => {
                         self.link_failed("volume report", &error);
-                        is_done = false;
+                        are_all_sent = false;
                     }
                 }
             }
 
-            if is_done {
+            if are_all_sent {
                 backoff.reset();
                 volumes.context.reports.notified().await;
             } else {

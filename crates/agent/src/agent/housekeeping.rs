@@ -32,7 +32,7 @@ impl AgentState {
     /// Sends the instances and their readiness to the resolver and the firewall after each change.
     pub(super) async fn update_services(self: Arc<Self>) {
         let mut plans = self.plan.subscribe();
-        let mut silent = self.silent_hosts.subscribe();
+        let mut silent_hosts = self.silent_hosts.subscribe();
         let network = &self.shared.network;
         let mut draining = BTreeSet::new();
         let mut pause = DRAIN_CHECK_INTERVAL;
@@ -41,7 +41,7 @@ impl AgentState {
             self.update_dns_table();
             network.update().await;
 
-            // The lease names the instances that still drain, so a change is sent at once.
+            // The lease lists the draining instances, so renew it at once when that list changes.
             let now_draining = network.draining();
             if now_draining != draining {
                 draining = now_draining;
@@ -49,6 +49,7 @@ impl AgentState {
                 pause = DRAIN_CHECK_INTERVAL;
             }
 
+            // While instances drain, check again soon, and less often the longer they take.
             pause = if draining.is_empty() {
                 AGENT_RECONCILE.into()
             } else {
@@ -56,7 +57,7 @@ impl AgentState {
             };
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
-                changed = silent.changed() => changed.expect("the sender lives in self"),
+                changed = silent_hosts.changed() => changed.expect("the sender lives in self"),
                 () = self.shared.changed.notified() => {}
                 () = sleep(pause) => {}
             }
@@ -192,25 +193,25 @@ impl AgentState {
         }
     }
 
-    /// Watches the free disk space. When it is low, unused images and old logs go first; if that is not enough, the
-    /// host takes nothing new until there is space again. Volumes are never touched.
+    /// Watches the free disk space. When space is low, this removes build caches, unused images and old logs. If that
+    /// is not enough, the host refuses new instances until there is space again. Volumes are never touched.
     pub(super) async fn watch_disk(self: Arc<Self>) {
         let dir = &self.config.data_dir;
         let mut last_cleanup = Instant::now();
         loop {
-            let before = *self.pressure.borrow();
-            let mut pressure = disk_pressure::evaluate(before, disk_pressure::space(dir));
+            let previous_pressure = *self.pressure.borrow();
+            let mut pressure = disk_pressure::evaluate(previous_pressure, disk_pressure::space(dir));
 
-            // Caches and images can be made again, so they go before logs.
+            // Caches and images can be rebuilt or pulled again, so they are removed before logs.
             if pressure.is_some() || last_cleanup.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {
                 last_cleanup = Instant::now();
                 self.shared.builds.evict(pressure).await;
                 self.evict_images(Evict::AsNeeded).await;
-                pressure = disk_pressure::evaluate(before, disk_pressure::space(dir));
+                pressure = disk_pressure::evaluate(previous_pressure, disk_pressure::space(dir));
             }
             if pressure.is_some() {
                 self.evict_logs().await;
-                pressure = disk_pressure::evaluate(before, disk_pressure::space(dir));
+                pressure = disk_pressure::evaluate(previous_pressure, disk_pressure::space(dir));
             }
 
             if pressure.is_none()
@@ -219,7 +220,7 @@ impl AgentState {
                 tracing::debug!(%error, "cannot reserve disk space for the agent's records; retrying");
             }
 
-            if pressure != before {
+            if pressure != previous_pressure {
                 tracing::warn!(?pressure, "free space of {}", dir.display());
                 self.pressure.send_replace(pressure);
                 self.shared.sleepers.set_pressure(pressure);

@@ -164,11 +164,11 @@ impl Agent {
     ) -> Result<Self, StartError> {
         config.data_dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir);
 
-        // The machine is checked before anything is created, so a user who is not root gets only that error.
+        // Check the machine before creating any file. A user who is not root is then told so, and sees no other error.
         let tools = preflight::check(&config.data_dir)?;
 
-        // Containers and the resolver are other users, and must reach their control groups and files. What is private has
-        // a mode of its own.
+        // Containers and the resolver run as other users, and must be able to read their control groups and files.
+        // Private files are created with a stricter mode.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
 
         let paths = AgentPaths::new(&config.data_dir);
@@ -198,7 +198,8 @@ impl Agent {
 
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
         network.observe(|id| journal.last(id), BTreeSet::new());
-        network.enforce_firewall(link.servers(), false).await;
+        let are_rules_untouched = false;
+        network.enforce_firewall(link.servers(), are_rules_untouched).await;
         network.update().await;
 
         let runtimes =
@@ -307,7 +308,7 @@ impl Agent {
             tasks.spawn(logs::deliver(Arc::clone(logs), offsets.clone(), Arc::clone(delivery)).boxed());
         }
 
-        // The resolver gets its table before it starts.
+        // Write the DNS table before the resolver starts, so that it can answer its first query.
         tasks.spawn(Arc::clone(&inner).update_services().boxed());
         inner.update_dns_table();
         let for_resolver = Arc::clone(&shared);
@@ -345,13 +346,13 @@ impl Agent {
         shared.volumes.context.one_offs.remove_all().await;
         shared.runtime.clean_up();
 
-        // Instances that keep running need the network and the resolver.
+        // Remove the network and the resolver only if no instance is left that needs them.
         if shared.paths.on_disk().is_ok_and(|instances| instances.is_empty()) {
             shared.network.remove().await;
             shared.dns.stop();
         }
 
-        // The next agent sends the reports that are left.
+        // Store the unsent reports, so that the agent can send them after its next start.
         if let Err(error) = shared.journal.store() {
             tracing::warn!(%error, "the last reports cannot be stored");
         }
@@ -495,24 +496,26 @@ impl AgentState {
         self.supervised.lock().iter().map(|(id, instance)| (*id, Arc::clone(&instance.status))).collect()
     }
 
-    /// Notes for users about instances that run or are starting.
+    /// Collects the notes that users see about each running or starting instance.
     fn notes(&self) -> BTreeMap<InstanceId, Vec<InstanceNote>> {
         let statuses = self.statuses();
         let shared = &self.shared;
         let plan = self.plan.borrow().clone();
         let dns = shared.dns.status();
+        // The table of services is built at most once, when the first note needs it.
         let table = OnceCell::new();
 
         let mut by_instance = BTreeMap::new();
         for (id, status) in statuses {
             let spec = plan.as_ref().and_then(|plan| plan.instances.get(&id)).map(|planned| &planned.spec);
 
-            // An instance that does not run gets these too, because a refused connection may be the reason.
+            // A stopped instance gets the network's notes too, because a refused connection may be why it stopped.
             let mut notes = shared.network.notes(id, &table);
             let is_running = status.lock().is_running;
             if is_running {
                 notes.extend(shared.runtime.limit_notes(id));
-                notes.extend(status.lock().notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
+                let unclean_stop = spec.and_then(|spec| shared.unclean_stops.of(spec));
+                notes.extend(status.lock().notes(unclean_stop));
                 if let Some(error) = &dns.error {
                     notes.push(InstanceNote::info(error.clone()));
                 } else if let Some(spec) = spec {
@@ -552,6 +555,7 @@ impl AgentState {
         }
     }
 
+    /// Renders the page of metrics that `audience` may see.
     fn metrics(&self, audience: Audience) -> String {
         let shared = &self.shared;
         let network = &self.shared.network;
@@ -591,47 +595,49 @@ impl AgentState {
         metrics::render(&shared.counts, gauges, &self.deliveries, audience)
     }
 
-    /// Compares the plan with the machine, whenever one of them changes, and executes the next steps.
+    /// Brings the instances on this host in line with the plan. Runs again when the plan changes, when a supervisor
+    /// ends, and at a regular interval.
     async fn reconcile(self: Arc<Self>) {
         let mut plans = self.plan.subscribe();
-        let mut tasks: JoinSet<()> = JoinSet::new();
-        let mut owners: HashMap<Id, InstanceId> = HashMap::new();
+        let mut supervisors: JoinSet<()> = JoinSet::new();
+        let mut instance_of_task: HashMap<Id, InstanceId> = HashMap::new();
 
         // If no instance runs, the host may have booted, and the stored plan may be out of date.
         let mut listed = self.list_instances().await;
-        if !listed.values().any(|is_running| *is_running) {
+        let is_any_running = listed.values().any(|is_running| *is_running);
+        if !is_any_running {
             self.await_current_plan().await;
         }
 
         loop {
-            let desired = plans.borrow_and_update().clone();
+            let current_plan = plans.borrow_and_update().clone();
             match self.observe(&listed) {
                 Err(error) => {
                     tracing::error!(%error, "cannot list instance directories; making no changes")
                 }
                 Ok(observed) => {
-                    // The table is written before any instance starts, because its programs must find the others.
+                    // Update DNS before any instance starts, so that a new instance can resolve the other services.
                     self.update_dns_table();
-                    if let Some(plan) = &desired {
+                    if let Some(plan) = &current_plan {
                         self.follow_sleep_plan(plan, &listed);
                     }
-                    for step in reconciler::plan(desired.as_deref(), &observed) {
-                        self.execute(step, &mut tasks, &mut owners);
+                    for step in reconciler::plan(current_plan.as_deref(), &observed) {
+                        self.execute(step, &mut supervisors, &mut instance_of_task);
                     }
                     self.is_reconciled.send_replace(true);
                 }
             }
 
-            // From now on the supervisors know which instances run.
+            // The listing is now out of date. Each supervisor tracks its own instance from here on.
             listed.clear();
-            if let Some(plan) = &desired {
+            if let Some(plan) = &current_plan {
                 self.forget_unplanned(plan);
             }
 
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
-                ended = tasks.join_next_with_id(), if !tasks.is_empty() => {
-                    listed = self.supervisor_ended(ended.expect("there are tasks"), &mut owners).await;
+                ended = supervisors.join_next_with_id(), if !supervisors.is_empty() => {
+                    listed = self.supervisor_ended(ended.expect("there are tasks"), &mut instance_of_task).await;
                 }
                 () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
             }

@@ -135,23 +135,29 @@ impl Caches {
         .await
     }
 
+    /// Prepares the cache disk for a build, with at most `limit` bytes. Returns the path of the disk image for a
+    /// microVM, or its mount point for a container.
     fn make_open(&self, spec: &InstanceSpec, limit: u64) -> Result<PathBuf, Box<dyn Error>> {
         let dir = self.open_dir(spec.env_id);
         let image = dir.join("cache");
-        let _room = self.room.lock();
+        let _room_lock = self.room.lock();
         fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir)?;
 
-        let old = fs::rename(self.idle_image(spec.env_id), &image).and_then(|()| image.metadata()).ok();
+        // Take over the disk of the environment's previous build, if there is one. Its space counts as available.
+        let old_disk = fs::rename(self.idle_image(spec.env_id), &image).and_then(|()| image.metadata()).ok();
         let space = disk_pressure::space(&dir).ok_or("the free space of its host is not known")?;
-        let room = space.free.saturating_sub(space.low()) + old.as_ref().map_or(0, allocated);
-        // Half of the room is left for the image that the build makes, and for everything else.
+        let room = space.free.saturating_sub(space.low()) + old_disk.as_ref().map_or(0, allocated);
+
+        // The cache takes at most half of the room, because the built image needs space too.
         let size = limit.min(room / 2);
 
-        // The old disk is used again if its size is near enough, and it was written by the same kind of runtime.
-        let usable_sizes = size * 2 / 3..=limit.min(room * 3 / 4);
+        // Reuse the old disk if it has about the right size, and the same kind of runtime has written it.
+        let min_size = size * 2 / 3;
+        let max_size = limit.min(room * 3 / 4);
         let is_for_guest = spec.microvm.is_some();
-        let has_usable_size = old.is_some_and(|old| usable_sizes.contains(&old.len()));
-        if !has_usable_size || holdfast_pool::is_marked(&image) != is_for_guest {
+        let has_usable_size = old_disk.is_some_and(|disk| (min_size..=max_size).contains(&disk.len()));
+        let is_reusable = has_usable_size && holdfast_pool::is_marked(&image) == is_for_guest;
+        if !is_reusable {
             let _there_was_none = fs::remove_file(&image);
             if size < SIZE_MIN.bytes() {
                 return Err("the disk of its host is nearly full".into());

@@ -23,7 +23,8 @@ impl BuilderImage {
         Self { dir, made: Arc::default() }
     }
 
-    /// `source` is a reference, or the absolute path of a root file system.
+    /// Returns the builder's image, and creates it on the first call. `source` is an image reference, or the absolute
+    /// path of a root file system.
     pub(super) async fn get(
         &self,
         source: &str,
@@ -37,8 +38,9 @@ impl BuilderImage {
 
         let root = self.dir.join("root");
         let mut image = UnpackedImage::of_directory(root.clone());
-        let files = source.starts_with('/').then(|| source.to_owned());
-        if files.is_none() {
+        let local_root = source.starts_with('/').then(|| source.to_owned());
+        if local_root.is_none() {
+            // Pull the base image, and put its layers below the builder's own layer.
             let access = RegistryAccess { registries, trust: Trust::Trusted, login: Login::Machine };
             let resolved = holdfast_oci::resolve(source, None, &Platform::host(), access).await;
             let pinned = resolved.map_err(|error| error.to_string())?.pinned;
@@ -49,11 +51,13 @@ impl BuilderImage {
             image.config.env.clone_from(&base.config.env);
         }
 
-        // The thread takes the lock with it, because the copy goes on if the build is stopped.
+        // The lock moves into the blocking thread, because that thread keeps copying even if the build is cancelled.
         let dir = self.dir.clone();
         blocking(move || {
-            make_layer(&dir, &root, files.as_deref()).map_err(|error| error.to_string())?;
-            Ok(Arc::clone(made.insert(Arc::new(image))))
+            make_layer(&dir, &root, local_root.as_deref()).map_err(|error| error.to_string())?;
+            let image = Arc::new(image);
+            *made = Some(Arc::clone(&image));
+            Ok(image)
         })
         .await
     }

@@ -80,6 +80,7 @@ pub(super) async fn serve(
 }
 
 impl Session<'_> {
+    /// Handles one call from the builder. Calls without a result are answered with `null`.
     async fn answer(&mut self, call: AgentCall) -> Result<Value, String> {
         let Self { id, client, .. } = *self;
         match call {
@@ -102,8 +103,8 @@ impl Session<'_> {
                 repeated(|| client.push_built_image(id, &digest, &text)).await?
             }
             AgentCall::Built(images) => {
-                let call =
-                    BuildCall::Built { request: self.request.take().ok_or("no commit is built")?, images };
+                let request = self.request.take().ok_or("no commit is built")?;
+                let call = BuildCall::Built { request, images };
                 repeated(|| client.build_call(id, &call)).await?;
             }
             AgentCall::Failed(why) => self.failure = Some(why),

@@ -130,33 +130,34 @@ impl ConfigFiles {
         }
     }
 
-    /// Follows the namespaces of a plan. Stops following those that neither the plan nor an existing instance uses.
+    /// Starts to keep the configuration files of the planned instances up to date. Removes the files that neither a
+    /// planned nor an existing instance uses.
     async fn apply(&self, plan: Option<&NodePlan>, paths: &AgentPaths) {
         let planned = plan.into_iter().flat_map(|plan| plan.instances.values().map(|planned| &planned.spec));
-        let mut used: Vec<InstanceSpec> = planned.filter(|spec| !spec.config.is_empty()).cloned().collect();
+        let mut specs: Vec<InstanceSpec> = planned.filter(|spec| !spec.config.is_empty()).cloned().collect();
         let mut state = self.state.lock().await;
-        for spec in &used {
+        for spec in &specs {
             drop(self.follow_set(&mut state, spec).await);
         }
 
-        // Without a list of existing instances nothing is removed.
+        // Instances that have left the plan may still run. If they cannot be listed, it is not safe to remove anything.
         let paths = paths.clone();
         let Ok(Some(existing)) = holdfast_rt::blocking(move || existing_specs(&paths)).await else { return };
-        used.extend(existing.into_iter().filter(|spec| !spec.config.is_empty()));
+        specs.extend(existing.into_iter().filter(|spec| !spec.config.is_empty()));
 
-        let mut clients = BTreeSet::new();
-        let mut sets = BTreeSet::new();
-        for spec in &used {
+        let mut used_clients = BTreeSet::new();
+        let mut used_dirs = BTreeSet::new();
+        for spec in &specs {
             for namespace in &spec.config {
-                clients.insert((spec.org.clone(), namespace.clone()));
+                used_clients.insert((spec.org.clone(), namespace.clone()));
             }
-            sets.insert(set_dir(&self.dir, spec));
+            used_dirs.insert(set_dir(&self.dir, spec));
         }
-        state.sets.retain(|dir, _| sets.contains(dir));
-        state.clients.retain(|client, _| clients.contains(client));
+        state.sets.retain(|dir, _| used_dirs.contains(dir));
+        state.clients.retain(|client, _| used_clients.contains(client));
 
         let mounts = self.dir.join("mounts");
-        if let Ok(Err(error)) = holdfast_rt::blocking(move || remove_others(&mounts, &sets)).await {
+        if let Ok(Err(error)) = holdfast_rt::blocking(move || remove_others(&mounts, &used_dirs)).await {
             tracing::warn!(%error, "unused configuration files cannot be removed; retrying with the next plan");
         }
     }
@@ -222,7 +223,8 @@ impl Drop for ReportedProblem {
     }
 }
 
-/// Writes each version of a namespace into the directory of a set. Failures are reported to the servers.
+/// Writes each new version of a namespace into `dir`, and sets `is_written` after the first one. Failures are reported
+/// to the servers.
 async fn write_updates(
     dir: PathBuf,
     namespace: NamespacePath,
@@ -230,25 +232,27 @@ async fn write_updates(
     is_written: watch::Sender<bool>,
 ) {
     let mut last_written = None;
+    // This guard withdraws the reported failure when it is dropped.
     let mut problem = None;
     loop {
         let new_version = config.wait_until(|snapshot: &holdfast_client::Snapshot| {
-            let is_written = last_written.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot.document));
-            snapshot.source != Source::Nothing && !is_written
+            let has_content = snapshot.source != Source::Nothing;
+            let is_on_disk = last_written.as_ref().is_some_and(|last| Arc::ptr_eq(last, &snapshot.document));
+            has_content && !is_on_disk
         });
         let Some(snapshot) = new_version.await else { return };
 
-        let set = dir.clone();
+        let set_path = dir.clone();
         let path = namespace.clone();
         let document = snapshot.document.clone();
         let source = snapshot.source;
         let began = Instant::now();
-        match holdfast_rt::blocking(move || write_document(&set, &path, &document, source)).await {
+        match holdfast_rt::blocking(move || write_document(&set_path, &path, &document, source)).await {
             Ok(Ok(())) => {
                 last_written = Some(snapshot.document);
                 problem = None;
                 is_written.send_replace(true);
-                // With this pause, frequent changes use the disk at most half of the time.
+                // Pause for as long as the write took, so that frequent changes cannot keep the disk busy.
                 sleep(began.elapsed()).await;
             }
             Ok(Err(error)) => {

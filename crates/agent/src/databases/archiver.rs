@@ -121,38 +121,45 @@ pub(super) async fn drain(volume: &Arc<Volume>) {
     }
 }
 
-/// Reports when the archive is behind and when it has caught up, also while an upload hangs.
+/// Records a failure when the WAL archive falls behind, and clears it when the archive has caught up. This runs beside
+/// the uploads, so it also notices an upload that hangs.
 async fn report_lag(volume: &Arc<Volume>, last_error: &Mutex<Option<String>>) {
-    let mut runs_since = SystemClock.now();
+    let mut archiving_since = SystemClock.now();
     loop {
         sleep(UPLOAD_INTERVAL).await;
         let now = SystemClock.now();
-        let is_wanted = volume.plan.borrow().backup.is_some();
-        if !volume.is_writer_ready() || !is_wanted {
-            runs_since = now;
+        let has_backup_policy = volume.plan.borrow().backup.is_some();
+        // Time in which the database is down or has no backups does not count as lag.
+        if !volume.is_writer_ready() || !has_backup_policy {
+            archiving_since = now;
         }
 
-        let archived = volume.jobs.database.borrow().archived.map_or(Timestamp::ZERO, |(_, end)| end.at);
-        let reported = volume.record().report.archive.failure.clone();
-        let is_behind = now.since(archived.max(runs_since)) > LAG_MAX;
-        // The text of an error may differ each time, and each change is an event.
-        let has_reported_error = reported.as_deref().is_some_and(|text| text != SLOW_STORE);
+        let archived_at = volume.jobs.database.borrow().archived.map_or(Timestamp::ZERO, |(_, end)| end.at);
+        let reported_failure = volume.record().report.archive.failure.clone();
+        let is_behind = now.since(archived_at.max(archiving_since)) > LAG_MAX;
+        let has_progressed = archived_at > archiving_since;
+        let has_recovered = !is_behind && (has_progressed || !has_backup_policy);
+
+        // Keep the first error that was reported. Its text may differ with each attempt, and each change to the report
+        // adds an event to the cluster's log.
+        let has_reported_error = reported_failure.as_deref().is_some_and(|text| text != SLOW_STORE);
         let failure = if is_behind && !has_reported_error {
             last_error.lock().clone().or(Some(SLOW_STORE.to_owned()))
-        } else if !is_behind && (archived > runs_since || !is_wanted) {
+        } else if has_recovered {
             None
         } else {
             continue;
         };
 
-        if failure != reported {
-            // After a crash, this end tells whether a snapshot is newer than the archive.
+        if failure != reported_failure {
+            // Store the end of the archive too. After a crash, it tells whether a snapshot is newer than the archive.
             let series = archive_state::current(volume);
             let saved = volume.update(move |record| {
                 record.report.archive.failure = failure;
                 archive_state::report_end(record, series.as_ref());
             });
-            let _tried_again = saved.await;
+            // If this fails, the next round tries again.
+            let _ = saved.await;
         }
     }
 }
@@ -242,7 +249,8 @@ impl Archiver<'_> {
         connected.map(Some)
     }
 
-    /// `at` is a time before the sample was taken.
+    /// Uploads the WAL that the server had flushed when `sample` was taken. Begins or ends the series of archived WAL
+    /// if needed. `at` is a time shortly before the sample was taken.
     async fn archive(
         &mut self,
         client: &mut Client,
@@ -251,34 +259,39 @@ impl Archiver<'_> {
         at: Timestamp,
     ) -> Result<(), Failed> {
         let volume = self.volume;
+        // The clock counts whole milliseconds, so round up to get a time after all of the sampled WAL.
         let written = SystemClock.now().plus(DurationMs::from_ms(1));
         if sample.has_old_slots {
             client.drop_old_slots(series.as_ref().map(|series| series.id)).await?;
         }
 
-        let is_wanted = volume.plan.borrow().backup.is_some();
+        let has_backup_policy = volume.plan.borrow().backup.is_some();
         let Some(series) = series else {
             self.last = None;
-            return if is_wanted { self.begin(client, sample.timeline).await } else { Ok(()) };
+            return if has_backup_policy { self.begin(client, sample.timeline).await } else { Ok(()) };
         };
-        if !is_wanted {
+        if !has_backup_policy {
             return self.close(&series, None).await;
         }
-        let held_from = match sample.held_from {
-            _ if sample.timeline != series.timeline || sample.flushed < series.end.lsn => {
-                return self.close(&series, Some(Loss::OtherHistory)).await;
-            }
-            None if sample.has_slot => return self.close(&series, Some(Loss::SlotInvalidated)).await,
-            None => return self.close(&series, Some(Loss::SlotDropped)).await,
-            Some(held_from) => held_from,
+
+        // The series ends if the server no longer has the WAL that continues it.
+        let has_other_history = sample.timeline != series.timeline || sample.flushed < series.end.lsn;
+        if has_other_history {
+            return self.close(&series, Some(Loss::OtherHistory)).await;
+        }
+        let Some(held_from) = sample.held_from else {
+            let loss = if sample.has_slot { Loss::SlotInvalidated } else { Loss::SlotDropped };
+            return self.close(&series, Some(loss)).await;
         };
 
+        // The series also ends if backups have moved to another repository.
         let repository = self.open().await?;
         if archive_state::for_backup(volume, repository.url()).await?.is_none() {
             self.last = None;
             return Ok(());
         }
 
+        // Continue after the last chunk of this series, or else from the oldest WAL that the slot holds.
         self.last.take_if(|last| last.chunk.series != series.id);
         let start = self.last.as_ref().map_or(held_from.segment_start(), |last| last.chunk.end);
         let end = start.max(sample.flushed);

@@ -119,7 +119,8 @@ fn exchange_failed(error: io::Error) -> Failed {
 }
 
 impl Client {
-    /// Connects as the role `holdfast`, which first gets a new password that is stored nowhere else.
+    /// Connects to the database as the role `holdfast`. The role first gets a new random password, so the agent never
+    /// has to store one.
     pub(super) async fn connect(volume: &Volume, instance: InstanceId) -> Result<Self, Failed> {
         let runtime = &volume.context.runtime;
         let password = format!("{:032x}", OsRandom.u128());
@@ -143,11 +144,13 @@ impl Client {
             in_time(async { runtime.connect(instance, address).await.map_err(connect_failed) }).await?;
         let mut client = Self(Some(BufReader::new(stream)));
 
+        // In PostgreSQL's protocol the startup message has no type, and the password message has the type `p`.
         let startup = message(
             "",
             &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{SESSION_OPTIONS}\0\0"),
         );
-        client.exchange(&[startup, message("p", &format!("{password}\0"))]).await?;
+        let login = message("p", &format!("{password}\0"));
+        client.exchange(&[startup, login]).await?;
         Ok(client)
     }
 

@@ -30,14 +30,13 @@ const FILES: [(&str, &str); 11] = [
     ("/etc/holdfast/amcheck.sql", include_str!("scripts/amcheck.sql")),
 ];
 
-/// Adds files and variables to the specification of a database, after its secrets are filled in.
+/// Adds PostgreSQL's files and variables to the specification of a database. Call this after its secrets are filled in.
 fn complete(spec: &mut InstanceSpec) {
     let Some(database) = &spec.database else { return };
 
     let configuration = settings::configuration(database, spec.memory);
-    for (path, content) in
-        FILES.into_iter().chain([("/etc/holdfast/postgresql.conf", configuration.as_str())])
-    {
+    let config_file = ("/etc/holdfast/postgresql.conf", configuration.as_str());
+    for (path, content) in FILES.into_iter().chain([config_file]) {
         spec.files.push(File { path: path.to_owned(), content: content.into(), executable: false });
     }
 
@@ -53,13 +52,13 @@ fn complete(spec: &mut InstanceSpec) {
         ("HOLDFAST_PG_SERVING_OPTIONS", settings::serving_options(database)),
         ("HOLDFAST_PG_PRIVATE_OPTIONS", settings::private_options()),
         ("HOLDFAST_PG_SESSION_OPTIONS", SESSION_OPTIONS.to_owned()),
-        // `db shell` reads this. An instance of version 1.0 has neither the variable nor the role.
+        // `db shell` logs in as this role. Instances that version 1.0 started lack both the variable and the role.
         ("HOLDFAST_PG_SHELL_ROLE", "app_shell".to_owned()),
     ];
     spec.variables.extend(variables.map(|(name, value)| (name.to_owned(), value)));
 
     if let Some(mount) = spec.volumes.first() {
-        // No instance that has used this volume has a lower id.
+        // Ids begin with their creation time, so this is a lower bound for the ids of all instances on this volume.
         let first_instance = InstanceId::from_parts(mount.volume.time(), 0);
         spec.variables.insert("HOLDFAST_VOLUME".to_owned(), mount.volume.to_string());
         spec.variables.insert("HOLDFAST_VOLUME_FIRST_INSTANCE".to_owned(), first_instance.to_string());

@@ -26,8 +26,8 @@ impl DatabaseSteps for Postgres {
         checkpoint(volume).await;
     }
 
-    /// Replays the archived WAL on the restored copy of a database, and checks the result. The WAL since the last proven backup
-    /// is read too: a proof usually follows its backup at once, and would see little of the archive.
+    /// Replays the archived WAL on the restored copy of a database, and checks the result. If the WAL is broken, this
+    /// records the damage and ends the series.
     async fn check_backup(
         &self,
         volume: &Arc<Volume>,
@@ -38,25 +38,28 @@ impl DatabaseSteps for Postgres {
         let tool = Tool { volume, like: volume, cancel };
         let Some(base) = backup.wal else { return tool.replay("prove", repository, None).await };
 
+        // Find out how far the archived WAL must reach.
         let record = volume.record();
         let archive = &record.report.archive;
         let known_end = match archive_state::current(volume) {
             Some(open) if open.id == base.series => Some(open.end),
             _ => archive.ends.get(&base.series).copied(),
         };
-        let last_proven = record
-            .report
-            .backups
-            .iter()
-            .rfind(|other| other.proof.is_some() && Some(other.at) >= archive.kept_from);
+
+        // A backup is usually verified right after it was made, when little WAL follows it. So the WAL since the last
+        // verified backup is read too.
+        let last_proven = record.report.backups.iter().rfind(|other| {
+            let is_wal_kept = archive.kept_from.is_none_or(|kept_from| other.at >= kept_from);
+            other.proof.is_some() && is_wal_kept
+        });
         let proven_start = last_proven.and_then(|proven| proven.wal);
 
-        let mut earlier = WalEnd { lsn: base.lsn, at: Timestamp::ZERO };
+        let mut last_earlier_commit = WalEnd { lsn: base.lsn, at: Timestamp::ZERO };
         let checked = async {
             if let Some(proven) = proven_start
                 && proven.series == base.series
             {
-                earlier = read_between(repository, proven, base).await?;
+                last_earlier_commit = read_between(repository, proven, base).await?;
             }
             let wal = find_target(repository, Some(base), Some(Replay::all(known_end))).await?;
             tool.replay("prove", repository, wal).await
@@ -64,8 +67,8 @@ impl DatabaseSteps for Postgres {
 
         let checked = checked.await;
         if let Err(Failed::Wal(intact, why)) = &checked {
-            // The WAL after the backup may be broken before its first commit.
-            let end = WalEnd { at: intact.at.max(earlier.at), ..*intact };
+            // If the WAL breaks before its first commit after the backup, the last good commit is from before the backup.
+            let end = WalEnd { at: intact.at.max(last_earlier_commit.at), ..*intact };
             let wal_break = WalBreak { series: base.series, end };
             volume.update(move |record| record.report.damage.add_break(wal_break)).await?;
             archive_state::close(volume, base.series, end, Some(why.clone())).await?;

@@ -41,10 +41,11 @@ impl Preflight<'_> {
             || old.extensions != new.extensions
     }
 
-    /// Runs the trial. A trial that cannot be run holds up nothing. If this future is dropped, the trial is ended.
+    /// Tries the database's settings in a temporary instance. If the trial itself cannot run, this logs a warning and
+    /// succeeds, so the database still starts. Dropping the future ends the trial.
     ///
     /// # Errors
-    /// PostgreSQL has refused something. The error is final.
+    /// PostgreSQL has refused the settings. Retrying would not help.
     pub(crate) async fn run(self, one_offs: &OneOffs) -> Result<(), StartError> {
         let Self { id, spec, image, secrets } = self;
         let spec = InstanceSpec {
@@ -64,7 +65,7 @@ impl Preflight<'_> {
             }
         };
         let one_off = OneOff {
-            // The instance itself has a control group of its id.
+            // Invert the bits to get a separate id, because the real instance's control group is named after `id`.
             id: InstanceId::from_u128(!id.as_u128()),
             name: "the trial of the settings",
             spec,
@@ -76,12 +77,13 @@ impl Preflight<'_> {
             piped: None,
         };
 
-        // A task of its own removes the trial's instance, also after a cancellation.
+        // The trial runs in a separate task, so that its instance is removed even if this future is dropped.
         let cancel = CancellationToken::new();
         let _ends_trial = cancel.clone().drop_guard();
         let one_offs = one_offs.clone();
         let trial = tokio::spawn(async move {
-            run_script(&one_offs, one_off, reservation, &["preflight"], None, &cancel).await
+            let stdin = None;
+            run_script(&one_offs, one_off, reservation, &["preflight"], stdin, &cancel).await
         });
         let Ok(run) = trial.await else { return Ok(()) };
 

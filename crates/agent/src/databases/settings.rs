@@ -22,7 +22,7 @@ const DURABLE: &str = "-c fsync=on -c full_page_writes=on -c archive_mode=off";
 const NO_SUBSCRIPTIONS: &str = "-c max_logical_replication_workers=0";
 const NO_CRON_JOBS: &str = "-c cron.launch_active_jobs=off";
 
-/// The text of `postgresql.conf`: Holdfast's defaults, and then the settings of the manifest. A later line wins.
+/// Builds `postgresql.conf`. The manifest's settings follow Holdfast's defaults, so they override them.
 pub(super) fn configuration(database: &Database, memory: ByteSize) -> String {
     let mut text = String::new();
 
@@ -39,7 +39,7 @@ pub(super) fn configuration(database: &Database, memory: ByteSize) -> String {
     add_line(&mut text, "tcp_keepalives_idle", "60");
     add_line(&mut text, "log_checkpoints", "off");
 
-    // PostgreSQL keeps three connections from the app. `db shell` may have two of them, and superusers all three.
+    // Reserve three connections that the app cannot take: one for superusers only, and two that `db shell` may use too.
     add_line(&mut text, "superuser_reserved_connections", "1");
     add_line(&mut text, "reserved_connections", "2");
 

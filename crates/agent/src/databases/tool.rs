@@ -54,22 +54,23 @@ pub(super) async fn with_wal<T: Send + 'static>(
 }
 
 impl Tool<'_> {
-    /// Runs the script with these arguments. `name` is what errors call it.
+    /// Runs the database's script with `arguments` on a copy of the volume. `name` names this step in error messages.
     ///
     /// # Errors
-    /// [`Failed::Content`] only if PostgreSQL has found corruption in the copy. Whatever else goes wrong is [`Failed::Other`].
+    /// [`Failed::Content`] if PostgreSQL has found corruption in the copy, and [`Failed::Other`] for any other failure.
     pub(super) async fn run(
         self,
         name: &'static str,
         arguments: &[&str],
         stdin: Option<OwnedFd>,
     ) -> Result<(), Failed> {
-        let Self { volume, like, cancel } = self;
+        let Self { volume, like: model_volume, cancel } = self;
         let context = &volume.context;
         let aside = Image::Aside(volume.id);
-        let server = like.plan.borrow().database.clone().ok_or("the volume holds no database")?;
+        let server = model_volume.plan.borrow().database.clone().ok_or("the volume holds no database")?;
         let DatabaseServer { database, image, restricted_pull, memory, runtime } = *server;
 
+        // Use a microVM if the database runs in one, a guest has written the copy, or the plan requires it.
         let is_guest = runtime == Runtime::Microvm
             || context.pool.is_marked(aside)
             || volume.plan.borrow().microvm.is_some();
@@ -95,10 +96,11 @@ impl Tool<'_> {
         let is_proof = arguments[0] == "prove";
         let limit = if is_proof { verify_timeout.unwrap_or(tool.limit) } else { tool.limit };
 
-        let own = Arc::clone(volume);
+        // A microVM gets the copy as a disk image, and a container gets it mounted.
+        let owned_volume = Arc::clone(volume);
         let data = background(move || -> Result<PathBuf, Failed> {
-            let pool = &own.context.pool;
-            grow_aside(&own)?;
+            let pool = &owned_volume.context.pool;
+            grow_aside(&owned_volume)?;
             if is_guest {
                 pool.give_to_guest(aside)?;
                 Ok(pool.image_path(aside))
@@ -112,6 +114,7 @@ impl Tool<'_> {
         let work = if is_proof { Work::Proof } else { Work::Preparation };
         let run = match volume.reserve(&one_off.spec, work, cancel).await {
             Ok(reservation) => {
+                // The database's memory settings may not fit into a smaller reservation.
                 if reservation.memory() < memory {
                     without_memory_settings(&mut one_off.spec);
                 }

@@ -85,7 +85,8 @@ fn wal_of(pages: &[u8], flags: u8) -> Vec<u8> {
 }
 
 impl Archive {
-    /// Each byte of `cuts` gives a chunk its length and its fate. The rest of each segment is one chunk.
+    /// Splits `wal` into chunks. Each byte of `cuts` decides the length of one chunk, and whether that chunk is missing,
+    /// damaged or duplicated. When `cuts` is used up, the rest of each segment becomes one intact chunk.
     fn new(wal: Vec<u8>, cuts: &[u8]) -> Self {
         let mut archive = Self { wal, listed: Vec::new(), damaged: Vec::new(), is_intact: true };
         let mut cuts = cuts.iter().copied();
@@ -95,7 +96,8 @@ impl Archive {
         while from < archive.end() {
             let cut = cuts.next();
             let length = cut.map_or(SEGMENT_BYTES, |cut| 8 * (u64::from(cut) + 1));
-            let end = (from.0 + length).min(from.segment_start().0 + SEGMENT_BYTES).min(archive.end().0);
+            let segment_end = from.segment_start().0 + SEGMENT_BYTES;
+            let end = (from.0 + length).min(segment_end).min(archive.end().0);
             written += 10;
             let chunk = WalChunk {
                 series: BASE.series,
@@ -105,7 +107,9 @@ impl Archive {
             };
 
             match cut.map(|cut| cut % 32) {
+                // The chunk is missing.
                 Some(31) => archive.is_intact = false,
+                // The chunk is listed, but damaged.
                 Some(30) => {
                     archive.is_intact = false;
                     archive.listed.push(chunk);

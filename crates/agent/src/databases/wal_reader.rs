@@ -119,34 +119,41 @@ impl<'a> WalReader<'a> {
         }
     }
 
-    /// Reads the WAL between `from` and `end`. The target has all before `wanted`, and the later commits that are not too late.
-    fn search(&mut self, from: Lsn, wanted: Lsn, end: Lsn, replay: Replay) -> Result<Target, WalError> {
-        let Replay { until, known, .. } = replay;
-        let mut target = Target { cut: wanted, ..Target::default() };
-        let mut is_passed = false;
+    /// Reads the WAL between `from` and `end` to find where a replay stops. The replay includes all WAL before
+    /// `min_cut`, and all later commits up to the time `replay.until`.
+    fn search(&mut self, from: Lsn, min_cut: Lsn, end: Lsn, replay: Replay) -> Result<Target, WalError> {
+        let Replay { until, known: known_end, .. } = replay;
+        let mut target = Target { cut: min_cut, ..Target::default() };
+        let mut has_passed_until = false;
         self.read(from, end, |_, _, records| {
             for record in records {
-                let is_late =
-                    record.commit.zip(until).is_some_and(|(at, until)| at.div_ceil(1000) > until.as_ms());
-                if is_late && record.end > wanted {
-                    is_passed = true;
+                let is_required = record.end <= min_cut;
+                let is_too_late = match (record.commit, until) {
+                    (Some(commit_micros), Some(until)) => commit_micros.div_ceil(1000) > until.as_ms(),
+                    _ => false,
+                };
+                if is_too_late && !is_required {
+                    has_passed_until = true;
                     break;
                 }
-                if record.end <= wanted || record.commit.is_some() {
-                    target.cut = record.end.max(wanted);
+                if is_required || record.commit.is_some() {
+                    target.cut = record.end.max(min_cut);
                     target.record = record.end;
                 }
             }
-            !is_passed
+            !has_passed_until
         })?;
 
-        let complete_at = known.map_or(self.good.at, |known| known.at.max(self.good.at));
-        match until {
-            None => Ok(Target { complete_at, ..target }),
-            Some(until) if is_passed || until <= complete_at.max(self.base.finished) => {
-                Ok(Target { complete_at: until, ..target })
-            }
-            Some(_) => Err(WalError::TooShort(complete_at.max(self.base.finished))),
+        let last_commit_at = self.good.at;
+        let complete_at = known_end.map_or(last_commit_at, |known_end| known_end.at.max(last_commit_at));
+        let Some(until) = until else { return Ok(Target { complete_at, ..target }) };
+
+        // The requested time can be restored only if the archive or the base backup reaches it.
+        let latest_restorable = complete_at.max(self.base.finished);
+        if has_passed_until || until <= latest_restorable {
+            Ok(Target { complete_at: until, ..target })
+        } else {
+            Err(WalError::TooShort(latest_restorable))
         }
     }
 
@@ -197,21 +204,17 @@ impl<'a> WalReader<'a> {
         Ok(())
     }
 
-    /// The first `length` bytes of a segment, or as many as are intact.
+    /// Fetches the first `length` bytes of the segment at `start`. Returns fewer if a chunk is missing or damaged.
     fn segment(&mut self, start: Lsn, length: usize) -> Result<Vec<u8>, WalError> {
         let mut bytes = Vec::with_capacity(length);
         let mut listings = 1;
         while bytes.len() < length {
-            let before = bytes.len();
-            let chunks = self.chunks_from(Lsn(start.0 + before as u64), Lsn(start.0 + length as u64));
-            let repository = self.repository;
-            let fetched: Vec<_> = std::thread::scope(|scope| {
-                let threads: Vec<_> =
-                    chunks.iter().map(|chunk| scope.spawn(|| repository.read_wal(*chunk))).collect();
-                threads.into_iter().map(|thread| thread.join().expect("no reader panics")).collect()
-            });
+            let length_before = bytes.len();
+            let chunks = self.chunks_from(Lsn(start.0 + length_before as u64), Lsn(start.0 + length as u64));
+            let fetched = fetch_in_parallel(self.repository, &chunks);
 
             for (chunk, fetched) in chunks.iter().zip(fetched) {
+                // Chunks may overlap, so skip the bytes that an earlier chunk has supplied.
                 let already_read = (start.0 + bytes.len() as u64 - chunk.start.0) as usize;
                 match fetched {
                     Ok(fetched) => bytes.extend_from_slice(&fetched[already_read..]),
@@ -220,8 +223,8 @@ impl<'a> WalReader<'a> {
                 }
             }
 
-            // The archiver may have replaced the next chunk since it was listed.
-            if bytes.len() == before {
+            // Without progress, list the chunks again: the archiver may have replaced the next one meanwhile.
+            if bytes.len() == length_before {
                 if listings == LISTINGS_MAX {
                     break;
                 }
@@ -251,4 +254,16 @@ impl<'a> WalReader<'a> {
         }
         chunks
     }
+}
+
+/// Fetches each chunk in a thread of its own, and returns the results in the order of `chunks`.
+fn fetch_in_parallel(
+    repository: &dyn WalStore,
+    chunks: &[WalChunk],
+) -> Vec<Result<Vec<u8>, holdfast_restic::Error>> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            chunks.iter().map(|chunk| scope.spawn(|| repository.read_wal(*chunk))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("no reader panics")).collect()
+    })
 }

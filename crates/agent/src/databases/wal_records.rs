@@ -6,8 +6,10 @@
 use holdfast_types::database::{Lsn, SEGMENT_BYTES};
 
 const PAGE_BYTES: usize = 8192;
-/// The header of a page, and that of the first page of a segment.
-const PAGE_HEADER_BYTES: (usize, usize) = (24, 40);
+/// The size of a page's header.
+const PAGE_HEADER_BYTES: usize = 24;
+/// The size of the longer header that the first page of a segment has.
+const FIRST_PAGE_HEADER_BYTES: usize = 40;
 const RECORD_HEADER_BYTES: usize = 24;
 /// Enough of a record for the time of a commit.
 const HEAD_BYTES: usize = 48;
@@ -45,30 +47,43 @@ impl Records {
         }
     }
 
+    /// Visits the records that end in the page at the position `start`. Returns `None` if the page is cut short or has
+    /// no further record.
     fn read_page(&mut self, start: u64, page: &[u8], visit: &mut impl FnMut(WalRecord)) -> Option<()> {
-        let mut at =
-            if start.is_multiple_of(SEGMENT_BYTES) { PAGE_HEADER_BYTES.1 } else { PAGE_HEADER_BYTES.0 };
-        // After a crash, a record may never be continued.
-        let mut continued = (page.get(2)? & XLP_FIRST_IS_CONTRECORD != 0).then_some(length_at(page, 16)?);
+        let is_first_page = start.is_multiple_of(SEGMENT_BYTES);
+        let mut offset = if is_first_page { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES };
+
+        // Only the header tells whether this page continues a record, because a crash can leave one unfinished.
+        let flags = page.get(2)?;
+        let remaining_length = length_at(page, 16)?;
+        let is_continuation = flags & XLP_FIRST_IS_CONTRECORD != 0;
+        let mut continued_length = is_continuation.then_some(remaining_length);
+
         loop {
-            let length = match continued.take() {
-                Some(rest) => rest,
+            let length = match continued_length.take() {
+                Some(length) => length,
                 None => {
                     self.head = Some(Vec::with_capacity(HEAD_BYTES));
-                    // The rest of a segment is empty after a switch.
-                    length_at(page, at).filter(|length| *length >= RECORD_HEADER_BYTES)?
+                    // A length too small for a record means padding, which fills a segment after a WAL switch.
+                    length_at(page, offset).filter(|length| *length >= RECORD_HEADER_BYTES)?
                 }
             };
-            let part = page.get(at..page.len().min(at + length))?;
+
+            // Keep only the first bytes of the record, which are enough to find the time of a commit.
+            let part = page.get(offset..page.len().min(offset + length))?;
             if let Some(head) = &mut self.head {
-                head.extend_from_slice(&part[..part.len().min(HEAD_BYTES - head.len())]);
+                let missing_bytes = HEAD_BYTES - head.len();
+                head.extend_from_slice(&part[..part.len().min(missing_bytes)]);
             }
-            if part.len() < length {
+            let continues_on_next_page = part.len() < length;
+            if continues_on_next_page {
                 return Some(());
             }
-            at = (at + length).next_multiple_of(8);
+
+            // Records are aligned to 8 bytes.
+            offset = (offset + length).next_multiple_of(8);
             visit(WalRecord {
-                end: Lsn(start + at as u64),
+                end: Lsn(start + offset as u64),
                 commit: self.head.as_deref().and_then(commit_time),
             });
         }

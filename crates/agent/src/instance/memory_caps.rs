@@ -54,8 +54,8 @@ impl MemoryCaps {
         Creation { caps: self, id }
     }
 
-    /// Calls `set_limit` for each cap of the newest plan that is not applied yet. A higher cap waits until `sleepers` have
-    /// left its memory. Only one call may run at a time.
+    /// Calls `set_limit` for each memory cap of the newest plan that is not applied yet. A cap is raised only when
+    /// `sleepers` confirms that the memory is free. Only one call may run at a time.
     pub(crate) fn apply(
         &self,
         plans: &Plans,
@@ -66,19 +66,22 @@ impl MemoryCaps {
         // The plan is read under the lock. Otherwise an older plan could raise a limit that was just acknowledged.
         let Some(plan) = plans.borrow().clone() else { return };
 
-        let mut due = Sizes::new();
+        // An instance keeps its previous cap until there is memory for a higher one.
+        let mut allowed = Sizes::new();
         for (id, cap) in caps_of(&plan) {
             let previous = caps.planned.get(&id).copied();
-            let has_room = previous.is_some_and(|previous| previous >= cap) || sleepers.may_grow(&plan, id);
-            if has_room {
-                due.insert(id, cap);
+            let needs_no_more = previous.is_some_and(|previous| cap <= previous);
+            if needs_no_more || sleepers.may_grow(&plan, id) {
+                allowed.insert(id, cap);
             } else if let Some(previous) = previous {
-                due.insert(id, previous);
+                allowed.insert(id, previous);
             }
         }
+        caps.planned.clone_from(&allowed);
+        caps.applied.retain(|id, cap| allowed.get(id) == Some(cap));
 
-        caps.planned.clone_from(&due);
-        caps.applied.retain(|id, cap| due.get(id) == Some(cap));
+        // Skip containers that are being created, because the runtime may still overwrite their limit.
+        let mut due = allowed;
         due.retain(|id, _| !caps.applied.contains_key(id) && !caps.creating.contains(id));
         drop(caps);
 

@@ -149,12 +149,12 @@ impl<'a> Prober<'a> {
         }
     }
 
-    /// Checks whether the ports of routes speak what the routes need, until all do. Otherwise the status has a note,
-    /// because such an app can be healthy while its clients get no answer.
+    /// Checks repeatedly that each routed port speaks the protocol that its route needs, until all of them do. Each
+    /// mismatch becomes a note in the status, because an app can be healthy while its clients get no answer.
     async fn check_routes(&self) {
         let mut unproven = self.routes_to_prove();
 
-        // Later checks get rare, because the app may log each.
+        // Check less and less often, because the app may log each attempt.
         let mut backoff = Backoff::new(ROUTE_CHECK_INTERVAL, ROUTE_CHECK_INTERVAL_MAX);
         let mut is_first_check = true;
         loop {
@@ -172,7 +172,7 @@ impl<'a> Prober<'a> {
                 }
             }
 
-            // The app may not have opened a port yet at the first check, so the notes of that one are not shown.
+            // Hide the notes of the first check, because the app may not have opened all of its ports yet.
             let is_proven = notes.is_empty();
             if !is_first_check {
                 self.status.lock().wrong_routes = notes;
@@ -239,7 +239,8 @@ impl<'a> Prober<'a> {
         None
     }
 
-    /// Tries one protocol, and notes the names in the app's certificate. `None` if the connection fails.
+    /// Returns whether the app speaks the protocol `tried` on `port`, or `None` if the connection fails. For TLS, this
+    /// also records the names in the app's certificate.
     async fn speaks(&self, port: u16, routed: &RoutedPort, tried: Protocol) -> Option<bool> {
         let target = self.tcp_ports().ok()?.address_of(port).ok()?;
         let mut stream = self.connect(target, Some(routed)).await.ok()?;
@@ -249,19 +250,22 @@ impl<'a> Prober<'a> {
             Protocol::WebSocket(subprotocol) => {
                 return protocol::speaks_websocket(stream, subprotocol, &host).await.ok();
             }
-            Protocol::PostgresTls if !protocol::starts_postgres_tls(&mut stream).await.ok()? => {
-                return Some(false);
+            Protocol::PostgresTls => {
+                let accepts_tls = protocol::starts_postgres_tls(&mut stream).await.ok()?;
+                if !accepts_tls {
+                    return Some(false);
+                }
             }
-            Protocol::PostgresTls | Protocol::Tls => {}
+            Protocol::Tls => {}
         }
 
         let mut stream = match tls::handshake(stream, &host).await {
             Ok(stream) => stream,
-            // The app may use TLS, but refuse this client.
+            // An app that refuses this client's handshake still speaks TLS.
             Err(error) => return Some(matches!(error, tls::TlsError::Refused(_))),
         };
 
-        // Only browsers use a connection for other hosts.
+        // Browsers reuse a connection for the other names in its certificate. PostgreSQL's clients do not.
         if tried == Protocol::Tls {
             let others = tls::certified_names(&stream).into_iter().filter(|name| name.as_str() != host);
             self.status.lock().certified.extend(others);
@@ -270,6 +274,9 @@ impl<'a> Prober<'a> {
         Some(true)
     }
 
+    /// Probes the instance, and calls `report` when its readiness changes. Returns only if it must be killed.
+    ///
+    /// Edges connect over IPv6, so this also sets up a translation for each port that the app opens only on IPv4.
     async fn probe(&self, since: &Since, report: impl Fn(Change)) -> Exit {
         let was_ready = *since == Since::Ready;
         let mut translated = Translated::now(None);
@@ -297,31 +304,34 @@ impl<'a> Prober<'a> {
                 self.wait_for_probe(next_probe).await;
             }
 
-            // A success also says whether all ports are open. Until they are, each success translates the new ones.
-            let result = match self.probe_once(&mut last_good_address).await {
-                Ok(()) if has_all_ports => Ok(true),
-                Ok(()) => match self.translate(&mut translated).await {
-                    Ok(are_all_open) => Ok(are_all_open),
+            let mut health = self.probe_once(&mut last_good_address).await;
+            if health.is_err() {
+                has_all_ports = false;
+
+                // The probe may call the app by name, over IPv6. Such a probe fails until the ports are translated.
+                if translated.ports.is_none() && self.has_opened_ports() {
+                    let _ = self.translate(&mut translated).await;
+                }
+            } else if !has_all_ports {
+                // Translate the newly opened ports after each success, until all ports are open.
+                match self.translate(&mut translated).await {
+                    Ok(are_all_open) => has_all_ports = are_all_open,
                     Err(why) => {
                         tracing::warn!(instance = %self.id, "{why}");
-                        // An instance that was ready before it was adopted stays ready.
-                        if was_ready { Ok(true) } else { Err(why) }
+                        // An instance that was ready before the agent restarted stays ready.
+                        if was_ready {
+                            has_all_ports = true;
+                        } else {
+                            health = Err(why);
+                        }
                     }
-                },
-                Err(why) => {
-                    // The probe may call its own process by name, over IPv6, and then fails until the ports are translated.
-                    if translated.ports.is_none() && self.has_opened_ports() {
-                        let _ = self.translate(&mut translated).await;
-                    }
-                    Err(why)
                 }
-            };
-            has_all_ports = result == Ok(true);
-            if result.is_err() {
+            }
+            if health.is_err() {
                 add_one(&self.shared.counts.probe_failures);
             }
 
-            let health = result.map(drop).map_err(|why| detail(&why));
+            let health = health.map_err(|why| detail(&why));
             match tracker.record(health, Instant::now()) {
                 ProbeEffect::Same => {}
                 ProbeEffect::Report(change) => report(change),
@@ -514,7 +524,8 @@ impl<'a> Prober<'a> {
         Ok(OpenPorts { ipv4_only: wanted, has_all_ports })
     }
 
-    /// Runs the probe once, with its timeout. The ports are not listed while the app answers at the same address.
+    /// Runs the probe once, with its timeout. `last_good_address` remembers where the app last answered, which saves
+    /// listing its open ports for each probe.
     async fn probe_once(&self, last_good_address: &mut Option<SocketAddr>) -> Result<(), String> {
         let Some(health) = &self.spec.health else { return self.listens() };
         if health.kind == HealthKind::Exec {
@@ -528,8 +539,8 @@ impl<'a> Prober<'a> {
                 let ports = self.tcp_ports()?;
                 let address = ports.address_of(port)?;
                 if health.kind == HealthKind::Tcp && !ports.has_backlog(port) {
-                    // As long as the app accepts its connections, connecting would not tell more. Many servers log
-                    // connections without data, and some block such clients.
+                    // The port is open and no connection is waiting, so connecting would prove nothing more. It could
+                    // do harm: many servers log empty connections, and some block their sender.
                     return Ok(());
                 }
                 address
@@ -562,6 +573,7 @@ impl<'a> Prober<'a> {
         }
     }
 
+    /// Connects to `target` and runs the HTTP, TLS or TCP check that `health` describes.
     async fn probe_port(&self, health: &Health, target: SocketAddr) -> Result<(), String> {
         let routed = health.port.as_ref().and_then(|port| self.spec.routed.get(port));
         let stream = self.connect(target, routed).await?;

@@ -52,17 +52,19 @@ impl Subsystems {
         created
     }
 
+    /// Gives an instance an address, creates its container, and connects it to the network. Does not start its program.
     async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
         let Inputs { spec, image, layers, secrets, volumes, access } = inputs;
         let reservation = Reservation::planned(self.plans.borrow().as_deref(), id, &spec)?;
 
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(network_failed)?;
-        if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), false)).await {
+        let is_ready = false;
+        if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), is_ready)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
         }
 
         let logs = Arc::clone(&self.logs);
-        let logged = Arc::clone(&spec);
+        let spec_for_logs = Arc::clone(&spec);
         let parts = Parts {
             reservation,
             config: config_files::mount_source(&self.paths.config, &spec),
@@ -76,13 +78,14 @@ impl Subsystems {
                 ipv4: endpoint.address,
                 nameserver: self.network.addresses.gateway(),
             }),
-            on_prepared: Box::new(move |own| {
-                store_endpoint(own, endpoint)?;
-                logs.begin(id, &logged, SystemClock.now())
+            on_prepared: Box::new(move |paths| {
+                store_endpoint(paths, endpoint)?;
+                logs.begin(id, &spec_for_logs, SystemClock.now())
             }),
         };
         let created = self.runtime.create(id, parts).await?;
 
+        // Remove any interface that an earlier run has left, and connect the new container.
         let namespace = self.runtime.namespace(id).map_err(network_failed)?;
         veth::disconnect(&self.tools, id).await.map_err(network_failed)?;
         self.network.connect(id, namespace.pid(), spec.address, endpoint).await.map_err(network_failed)?;

@@ -101,9 +101,10 @@ enum Watched {
 }
 
 impl Supervisor {
-    /// Pursues the goal until that is *stop* and the instance is removed.
+    /// Keeps the instance running, and restarts it when it exits. When the goal changes to a stop, this stops the
+    /// instance, removes it and returns.
     ///
-    /// The futures of its steps are boxed, so that a sleeping instance does not take their room.
+    /// Each step's future is boxed to keep this future small, because a host can have many sleeping instances.
     pub(crate) async fn run(mut self, presence: Presence) {
         if self.is_once() {
             Box::pin(self.run_once(presence)).await;
@@ -112,7 +113,8 @@ impl Supervisor {
 
         let mut backoff = Backoff::restart();
         let mut run = None;
-        if Box::pin(self.adopt(presence, &mut backoff)).await {
+        let is_already_running = Box::pin(self.adopt(presence, &mut backoff)).await;
+        if is_already_running {
             let started = self.shared.started_with(self.id);
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
             run = Some(Run { volumes, ..Run::default() });
@@ -170,12 +172,16 @@ impl Supervisor {
                     self.mark_ended();
                     let lasted = began.elapsed();
 
-                    // An instance with ports has worked if it became ready. A worker has if one of its runs lasted.
+                    // An instance has worked if it became ready. A worker, which has no ports, has also worked once any
+                    // of its runs lasted long enough.
                     let is_worker = spec.ports.is_empty() && spec.routed.is_empty();
                     let was_ready = self.last_report() == Some(Change::Ready);
-                    has_worked = was_ready || (is_worker && (has_worked || lasted >= WORK_MIN));
+                    let is_proven_worker = is_worker && (has_worked || lasted >= WORK_MIN);
+                    has_worked = was_ready || is_proven_worker;
 
-                    let is_expected = exit.is_clean() && (has_worked || spec.restart != Restart::Always);
+                    // A clean exit still counts as a crash if the app should always run and has never worked.
+                    let may_exit = has_worked || spec.restart != Restart::Always;
+                    let is_expected = exit.is_clean() && may_exit;
                     let backoff_reset_after = if is_expected {
                         self.report_clean_exit(&spec);
                         CLEAN_EXIT_BACKOFF_RESET
@@ -184,7 +190,8 @@ impl Supervisor {
                         Duration::from(limits::RESTART_BACKOFF_RESET)
                     };
 
-                    // A restart begins with a clean image, unless the app may only have missed its database while waking.
+                    // Drop the files that the app wrote, so that it restarts from a clean image. A waking app keeps
+                    // them, because it may have exited only because its database was not up yet.
                     if !self.is_waking() {
                         self.shared.forget_scratch(self.id);
                     }
@@ -286,7 +293,8 @@ impl Supervisor {
         )
     }
 
-    /// Takes over a running instance, or reports how it ended while no agent ran. Returns whether it runs.
+    /// Takes over an instance after a restart of the agent. If the instance has exited meanwhile, this reports its exit.
+    /// Returns whether the instance is running.
     async fn adopt(&self, presence: Presence, backoff: &mut Backoff) -> bool {
         let was_running = self.was_running();
         let is_wanted = matches!(&*self.goal.borrow(), Goal::Run(_));
@@ -298,7 +306,7 @@ impl Supervisor {
                     tracing::info!(instance = %self.id, "adopted");
                     add_one(&self.shared.counts.adoptions);
 
-                    // The previous agent has counted the kills and the peak so far.
+                    // Start from the current counters, so that earlier out-of-memory kills are not reported again.
                     let usage = self.shared.runtime.usage(self.id);
                     self.status.lock().update_oom_kills(usage.oom_kills);
                     self.status.lock().high_water_mark = usage.need.high_water_mark;
@@ -316,7 +324,7 @@ impl Supervisor {
         }
 
         if self.is_waking() {
-            // The instance was asleep or falling asleep, so its end is no crash.
+            // The instance was stopped in order to sleep, so no crash is reported.
             if self.shared.paths.instance(self.id).bundle.exists() {
                 self.shared.discard(self.id).await;
             }
@@ -365,7 +373,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts the instance, and retries until that works, cannot work, or the goal changes.
+    /// Starts the instance. Retries until the start succeeds, fails for good, or the goal changes.
     async fn start(&self, spec: &Arc<InstanceSpec>) -> Started {
         let mut backoff = Backoff::restart();
         let last_report = self.last_report();
@@ -404,7 +412,7 @@ impl Supervisor {
 
             add_one(&shared.counts.start_failures);
 
-            // A run of a task whose program may have started must not be tried again.
+            // Never retry a task whose program may have started, because a task must not run twice.
             if self.is_marked() {
                 self.end(RunEnd::new(Outcome::Unknown, format!("its start failed: {error}"))).await;
                 return Started::Failed;
@@ -421,22 +429,23 @@ impl Supervisor {
         }
     }
 
-    /// Fetches what a start needs: image, secrets and configuration. Then waits until its volumes can be used.
+    /// Fetches the instance's image, secrets and configuration, and then waits until its volumes can be used.
     async fn prepare(&self, spec: &InstanceSpec) -> Result<Prepared, StartError> {
         let shared = &self.shared;
-        let is_new = matches!(
+        let has_no_start_report = matches!(
             self.last_report(),
             None | Some(Change::Preparing | Change::Waiting { .. } | Change::Collected)
-        ) && !self.was_running();
+        );
+        let is_new = has_no_start_report && !self.was_running();
 
-        // An instance with volumes is exempt: it can run nowhere else, and the room of its volumes is reserved.
-        if is_new
-            && spec.volumes.is_empty()
-            && let Some(reason) = *shared.pressure.borrow()
-        {
+        // Refuse new instances while disk space is low. An instance with volumes is exempt, because it can run nowhere
+        // else and the space for its volumes is already reserved.
+        let may_be_refused = is_new && spec.volumes.is_empty();
+        if may_be_refused && let Some(reason) = *shared.pressure.borrow() {
             return Err(StartError::new(reason, &"the host is too low on disk space for new instances"));
         }
 
+        // A build runs in the builder's image, and needs no secrets or configuration.
         if spec.builds_for().is_some() {
             let (image, cache) = shared.builds.prepare(spec, &shared.images).await?;
             shared.runtime.prepare(spec, &image).await?;
@@ -446,12 +455,12 @@ impl Supervisor {
 
         let images = shared.images.for_tenant(Tenant::of(spec));
         let login = shared.secrets.login(self.id, spec);
-        let image = async {
-            let image = images.ensure_as(&spec.image, ImageAccess::of(spec), login).await;
-            let image = image.inspect_err(|_| add_one(&shared.counts.image_failures))?;
+        let pull_and_prepare = async {
+            let pulled = images.ensure_as(&spec.image, ImageAccess::of(spec), login).await;
+            let image = pulled.inspect_err(|_| add_one(&shared.counts.image_failures))?;
             shared.runtime.prepare(spec, &image).await.map(|()| image)
         };
-        let image = image.await.inspect_err(|error| {
+        let image = pull_and_prepare.await.inspect_err(|error| {
             if error.reason == Reason::DiskFull {
                 shared.image_too_large.notify_one();
             }
@@ -460,7 +469,7 @@ impl Supervisor {
         let mut layers = Layers::new();
         for folder in &spec.folders {
             let Some(layer) = folder.layer() else { continue };
-            // The org must prove its own access to the layer, also if another org has deployed the instance's image.
+            // Check the org's access to each layer, even if the layer is cached because another org uses it.
             let access = ImageAccess::restricted(&spec.org, &layer);
             let pulled = images.ensure_as(&layer, access, std::future::ready(None)).await;
             let pulled = pulled.inspect_err(|_| add_one(&shared.counts.image_failures))?;
@@ -471,6 +480,7 @@ impl Supervisor {
         shared.config_files.ready(spec).await?;
         let volumes = shared.volumes.attach(self.id, spec, |why| self.report_waiting(why)).await?;
 
+        // Try a database's changed settings before it replaces the instance that is serving.
         let preflight = Preflight { id: self.id, spec, image: Arc::clone(&image), secrets: secrets.clone() };
         if volumes.predecessor().is_some_and(|previous| preflight.differs_from(&previous)) {
             preflight.run(&shared.volumes.context.one_offs).await?;
@@ -478,8 +488,8 @@ impl Supervisor {
         Ok(Prepared { image, layers, secrets, volumes, cache: None })
     }
 
-    /// Creates the instance, and starts its program when it is the writer of its volumes. `None` if the goal
-    /// has changed during that wait. The other steps are not cancelled: they are short, and half a start is of no use.
+    /// Creates the container, waits for its volumes and dependencies, and starts its program. Returns `None` if the goal
+    /// changes while it waits. The other steps are short and always run to their end.
     async fn start_run(
         &self,
         spec: &Arc<InstanceSpec>,
@@ -487,11 +497,11 @@ impl Supervisor {
     ) -> Result<Option<Run>, StartError> {
         let shared = &self.shared;
         if !spec.volumes.is_empty() {
-            // Processes of an earlier run count as writers.
+            // Remove what is left of an earlier run, whose processes would still count as writers of the volumes.
             shared.discard(self.id).await;
         }
 
-        // The container is created while the previous instance still has the volumes, which shortens the gap.
+        // Create the container while the previous instance may still have the volumes. This shortens the downtime.
         let access = prepared.volumes.try_take();
         let mut created = self.create(spec, &mut prepared).await?;
         if access == Access::Waiting {
@@ -506,13 +516,15 @@ impl Supervisor {
                     return Ok(None);
                 }
             }
+
+            // Create the container again if it lacks a volume, or a volume has changed during the wait.
             if !created.is_complete || prepared.volumes.is_outdated() {
                 shared.discard(self.id).await;
                 created = self.create(spec, &mut prepared).await?;
             }
         }
 
-        // A container that is still incomplete needs files to change their owner, and that needs a snapshot first.
+        // If a volume is still missing, its files must get a new owner, which is allowed only after a snapshot.
         if !created.is_complete {
             shared.discard(self.id).await;
             prepared.volumes.snapshot_for_new_owner().await?;
@@ -584,13 +596,15 @@ impl Supervisor {
         };
         let Self { shared, status, id, .. } = self;
         let prober = Prober::of(shared, *id, spec, status);
+
+        // Tell the volumes when the instance is ready: now if it is ready already, or else when a probe succeeds.
         if since == Since::Ready
             && let Some(volumes) = volumes
         {
             volumes.ready();
         }
 
-        let probing = prober.run(&since, |change| {
+        let probe_loop = prober.run(&since, |change| {
             if change == Change::Ready
                 && let Some(volumes) = volumes
             {
@@ -603,11 +617,11 @@ impl Supervisor {
             () = shared.runtime.wait(*id) => return self.exit().await,
             () = self.goal_changed() => return Watched::GoalChanged,
             Some(why) = revoked => return Watched::Revoked(why),
-            exit = probing => exit,
+            exit = probe_loop => exit,
             never = self.time_out_waking() => never,
         };
 
-        // The probes have failed. If a hung or panicked guest was the cause, its exit says more than they do.
+        // The probes have failed, so kill the instance. If its microVM had hung or panicked, report that as the cause.
         shared.runtime.kill(*id).await;
         match self.exit().await {
             hung @ Watched::Ended(Exit { reason: Reason::GuestHung | Reason::GuestPanicked, .. }) => hung,

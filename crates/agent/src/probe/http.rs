@@ -41,36 +41,38 @@ const QUOTE: usize = 120;
 /// How many interim answers a probe waits through. An app may send one for each style sheet and script of a page.
 const INTERIM_ANSWERS_MAX: usize = 100;
 
-/// Sends the request over a new connection. The caller limits how long this takes.
+/// Sends a health probe's request over `stream`, and checks the status of the response. The caller sets the timeout.
 ///
 /// # Errors
-/// The problem and its remedy.
+/// A message that describes the problem and how to fix it.
 pub(crate) async fn get<S>(mut stream: S, request: Request<'_>) -> Result<(), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let path = request.path;
-    if !path.starts_with('/') || path.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {
+    let has_space_or_control = path.bytes().any(|byte| byte <= b' ' || byte == 0x7f);
+    if !path.starts_with('/') || has_space_or_control {
         return Err(format!("{path:?} is not a path"));
     }
 
     stream.write_all(request.text().as_bytes()).await.map_err(|error| request.failure(&error))?;
     stream.flush().await.map_err(|error| request.failure(&error))?;
 
-    // `hyper` reads an answer only to a request of its own, which the stream discards.
-    let mut sent = hyper::Request::new(String::new());
+    // The request was written by hand above, but `hyper` parses a response only after it has sent a request itself. So
+    // it gets a dummy request, which `RecordedStream` discards.
+    let mut dummy = hyper::Request::new(String::new());
     let (counter, mut interim_answers) = watch::channel(0);
-    hyper::ext::on_informational(&mut sent, move |_| counter.send_modify(|count| *count += 1));
+    hyper::ext::on_informational(&mut dummy, move |_| counter.send_modify(|count| *count += 1));
 
     let stream = RecordedStream::new(stream, PROBE_RESPONSE_HEAD_BYTES);
     let mut recording = stream.recording();
     let handshake = lenient_client().handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(|error| request.failure(&error))?;
-    let response = sender.send_request(sent);
+    let response = sender.send_request(dummy);
     // The connection's task ends when the sender and the response are dropped.
     tokio::spawn(connection);
 
-    // The status is in the first line. This wait for it also ends when the connection does.
+    // Wait for the first line, which has the status. The wait also ends if the connection closes.
     let _ =
         recording.wait_for(|start| start.contains(&b'\n') || start.len() == PROBE_RESPONSE_HEAD_BYTES).await;
     let first_code = status(&recording.borrow());
@@ -87,18 +89,21 @@ where
                 return Err(format!("GET {path}: no final status after {INTERIM_ANSWERS_MAX} interim answers"));
             }
         },
+        // The probe has failed. Wait briefly for the rest of the response, which may explain why.
         _ => timeout(REASON_WAIT, response).await,
     };
 
-    let start = recording.borrow().clone();
+    let received = recording.borrow().clone();
     match response {
         Ok(Ok(response)) => request.judge(response).await,
-        Ok(Err(error)) if start.is_empty() => match error.source() {
+        // The connection ended before the app sent anything.
+        Ok(Err(error)) if received.is_empty() => match error.source() {
             Some(cause) => Err(request.failure(cause)),
             None => Err(request.refusal(None, &[])),
         },
+        // The response was malformed or too slow. Show its status if it has one, or else its first bytes.
         _ if first_code.is_some() => Err(request.refusal(first_code, &[])),
-        _ => Err(request.refusal(None, &start)),
+        _ => Err(request.refusal(None, &received)),
     }
 }
 
@@ -209,7 +214,8 @@ impl Request<'_> {
         format!("GET {} in HTTP/2: {error}; {NOT_HTTP2}", self.path)
     }
 
-    /// The message for an unexpected answer. `answer` is its body, or its first bytes if it has no status.
+    /// Builds the error message for an unexpected response. `answer` is the response's body, or its first bytes if it
+    /// has no status `code`.
     fn refusal(&self, code: Option<u16>, answer: &[u8]) -> String {
         let path = self.path;
         let text = String::from_utf8_lossy(answer);
@@ -230,7 +236,7 @@ impl Request<'_> {
         let advice = match code {
             400 if speaks_tls => HTTPS.to_owned(),
             400 if self.is_proxied => PROXIED.to_owned(),
-            // Django, Rails, and servers with several virtual hosts answer so to a host that they do not know.
+            // Django, Rails and servers with virtual hosts use these codes to reject an unknown `Host` header.
             400 | 403 | 404 | 421 if !self.is_host_declared => {
                 format!(
                     "the request had the host {}; if the app accepts only its own names, set health.host",

@@ -161,6 +161,7 @@ impl HealthTracker {
         ProbeEffect::Report(Change::Ready)
     }
 
+    /// Counts a failed probe, and decides whether to report a change or kill the instance.
     fn record_failure(&mut self, detail: String, now: Instant) -> ProbeEffect {
         match &mut self.state {
             State::Ready { failures } => {
@@ -172,15 +173,17 @@ impl HealthTracker {
                 ProbeEffect::Report(Change::Unready { detail })
             }
             State::Waiting { since, report_after, reported } => {
+                // A starting instance has its grace period, plus the time for its retries, to become ready.
                 let waited = now.duration_since(*since);
-                let retrying = self.interval.saturating_mul(self.retries.unwrap_or(0));
-                let limit = self.grace.map(|grace| grace.saturating_add(retrying));
+                let retry_time = self.interval.saturating_mul(self.retries.unwrap_or(0));
+                let limit = self.grace.map(|grace| grace.saturating_add(retry_time));
                 if let Some(grace) = limit
                     && waited >= grace
                 {
                     return kill(Reason::HealthTimeout, format!("not ready within {grace:?}: {detail}"));
                 }
 
+                // Report only a changed error, and double the time between reports.
                 if waited < *report_after || *reported == detail {
                     return ProbeEffect::Same;
                 }

@@ -232,11 +232,13 @@ impl Reserve {
 }
 
 impl Queue {
-    /// Gives a waiting job its share, if it is its turn and there is room. Returns its cap.
+    /// Reserves memory for the waiting job `number`, if it is the job's turn and there is room. Returns the job's memory
+    /// cap. `reserve` is the memory for all jobs together, and `available` is the host's free memory.
     fn admit(&mut self, number: u64, reserve: ByteSize, available: ByteSize) -> Result<ByteSize, NoRoom> {
         let job = self.entries[&number].job.clone();
         let needed = ByteSize::from_bytes(job.cost(job.least_cap()));
-        // However small the reserve is, a job can run when it is alone.
+
+        // One app may use half of the reserve, but always enough to run this job alone.
         let app_share = (reserve.bytes() / 2).max(needed.bytes());
         let cap = job.cap_within(app_share).unwrap_or(job.least_cap());
 
@@ -245,17 +247,20 @@ impl Queue {
         }
 
         let cost = job.cost(cap);
-        let over_share = (self.held_by(Some(&job.tenant)) + cost).saturating_sub(app_share);
-        let over_reserve = (self.held_by(None) + cost).saturating_sub(reserve.bytes().max(cost));
+        let held_by_app = self.held_by(Some(&job.tenant));
+        let held_by_all = self.held_by(None);
+        let over_share = (held_by_app + cost).saturating_sub(app_share);
+        let over_reserve = (held_by_all + cost).saturating_sub(reserve.bytes().max(cost));
         if over_share > 0 || over_reserve > 0 {
             if job.priority == Priority::Foreground {
-                // Only the app's own jobs can give it room within its share.
+                // Cancel background jobs to make room. If the app is over its share, only its own jobs can free any.
                 let owner = (over_share > 0).then_some(&job.tenant);
                 self.preempt(owner, over_share.max(over_reserve));
             }
             return Err(NoRoom::ReserveInUse { reserve });
         }
 
+        // Lower the cap if the host has less memory free than the job would take.
         let room = available.bytes().saturating_sub(HOST_MARGIN.bytes()).min(cost);
         let cap = job
             .cap_within(room)

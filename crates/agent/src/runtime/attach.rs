@@ -45,8 +45,8 @@ pub(super) struct Attachment {
 }
 
 impl Attachment {
-    /// Connects to the monitor of a container that is not started yet. `size` is the first size of its terminal, if it
-    /// has one.
+    /// Attaches to the streams of a container whose program has not started yet. `size` is the initial size of the
+    /// container's terminal, if it has one.
     ///
     /// # Errors
     /// The container has ended.
@@ -58,26 +58,27 @@ impl Attachment {
         socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()))?)?;
         let (packets, input) = UnixStream::from_std(OwnedFd::from(socket).into())?.into_split();
 
-        // The container's standard input is held open until the container ends: the monitor spins on a pipe without a
-        // reader. If there is a terminal, this file is that terminal.
+        // Hold the container's standard input open until the container ends, because its monitor (conmon) spins on a
+        // pipe without a reader. If the container has a terminal, this file is also used to resize it.
         let path = format!("/proc/{}/fd/0", container.process.pid());
         let flags = OFlags::NOCTTY | OFlags::NONBLOCK;
         let stdin = Arc::new(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
         let terminal = Arc::downgrade(&stdin);
-        let own = Arc::clone(&container);
+        let watched_container = Arc::clone(&container);
         tokio::spawn(async move {
-            own.process.ended().await;
+            watched_container.process.ended().await;
             drop(stdin);
         });
         let resize = size.map(|first_size| resizer(terminal, first_size));
 
+        // Split the monitor's packets into standard output and standard error. `drained` signals the end of both.
         let (to_output, output) = queue();
         let (to_errors, errors) = queue();
         let drained = CancellationToken::new();
-        let own = Arc::clone(&container);
+        let source_container = Arc::clone(&container);
         let guard = drained.clone().drop_guard();
         tokio::spawn(async move {
-            let _ended = split_streams(packets, [to_output, to_errors], &own).await;
+            let _ = split_streams(packets, [to_output, to_errors], &source_container).await;
             drop(guard);
         });
 

@@ -78,7 +78,8 @@ struct Sources {
 }
 
 impl Host<'_> {
-    /// Writes the files of a run and mounts its root file system. Blocks on the disk.
+    /// Writes the OCI bundle of an instance and mounts its root file system. `wrap` may change the generated
+    /// `config.json` before it is written. Blocks on the disk.
     pub(super) fn write_bundle(
         &self,
         id: InstanceId,
@@ -98,61 +99,63 @@ impl Host<'_> {
             on_prepared,
         } = parts;
         if spec.memory > reservation.memory() {
-            let what = format!(
+            let message = format!(
                 "its cap of {} is more than the {} that are reserved",
                 spec.memory,
                 reservation.memory()
             );
-            return Err(StartError::new(Reason::RuntimeFailed, &what));
+            return Err(StartError::new(Reason::RuntimeFailed, &message));
         }
 
         let spec = &*spec;
         let image = &*image;
-        let own = self.paths.instance(id);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir).map_err(root_failed)?;
-        let mut limited = self.shares.admit(id, spec, &own, self.cgroups).map_err(root_failed)?;
-        let view = rootfs::view(&own, &image.layers).map_err(root_failed)?;
-        let identity = user::of_instance(&view.root, spec, &image.config)?;
-        expand(&mut limited, image, secrets.as_ref())?;
-        (self.database_setup.complete)(&mut limited);
+        let paths = self.paths.instance(id);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&paths.dir).map_err(root_failed)?;
 
-        let wanted_volumes = volumes.len().max(spec.volumes.len());
+        // The effective specification adds the host's limits, the expanded variables, and a database's files.
+        let mut effective_spec = self.shares.admit(id, spec, &paths, self.cgroups).map_err(root_failed)?;
+        let view = rootfs::view(&paths, &image.layers).map_err(root_failed)?;
+        let identity = user::of_instance(&view.root, spec, &image.config)?;
+        expand(&mut effective_spec, image, secrets.as_ref())?;
+        (self.database_setup.complete)(&mut effective_spec);
+
+        let volume_count = volumes.len().max(spec.volumes.len());
         folders::check(spec, &layers)?;
 
-        // A guest prepares its own volumes, and its users are those of its own kernel.
+        // Only a container needs its volumes prepared and a user namespace. A microVM handles both inside the guest.
         let mut namespace = None;
         if spec.microvm.is_none() {
             let (shared, exclusive) = volumes.into_iter().partition(|bind| bind.mount.sharing.is_some());
-            let seeds = folders::seeds(&limited, &layers);
+            let seeds = folders::seeds(&effective_spec, &layers);
             volumes = bind_mounts::prepare(exclusive, &seeds, access, &view.root, spec, &identity)?;
             volumes.extend(bind_mounts::shared::prepare(
-                shared, &seeds, access, &view.root, &own, spec, &identity,
+                shared, &seeds, access, &view.root, &paths, spec, &identity,
             )?);
 
-            let variables = oci_spec::environment(id, &limited, &image.config);
+            let variables = oci_spec::environment(id, &effective_spec, &image.config);
             let wanted =
                 user_namespaces::wanted_ids(&identity, &volumes, &variables, spec, image, &view.root);
-            namespace = self.user_namespaces.create(spec.env_id, &own, wanted)?;
+            namespace = self.user_namespaces.create(spec.env_id, &paths, wanted)?;
         }
 
-        rootfs::mount(&own, &image.layers, namespace.as_ref()).map_err(root_failed)?;
+        rootfs::mount(&paths, &image.layers, namespace.as_ref()).map_err(root_failed)?;
         let ids = HostIds::new(&identity, namespace.as_ref().map(UserNamespace::map));
-        let staged = files::prepare(&own, &limited, secrets.as_ref(), ids)?;
-        let folders = files::prepare_folders(&own, spec, &layers, ids)?;
-        let mut sources = Sources { root: own.root.clone(), volumes, folders, config };
+        let staged = files::prepare(&paths, &effective_spec, secrets.as_ref(), ids)?;
+        let folders = files::prepare_folders(&paths, spec, &layers, ids)?;
+        let mut sources = Sources { root: paths.root.clone(), volumes, folders, config };
         if let Some(namespace) = &namespace {
             self.stage(id, &mut sources, namespace).map_err(|error| StartError::io("its mounts", &error))?;
         }
 
         let input = SpecInput {
             id,
-            spec: &limited,
+            spec: &effective_spec,
             image: &image.config,
             identity: &identity,
             namespace: namespace.as_ref(),
             root: &sources.root,
-            files: &own.bundle,
-            secrets: secrets.is_some().then(|| files::source(&own, secrets_file::FILES)),
+            files: &paths.bundle,
+            secrets: secrets.is_some().then(|| files::source(&paths, secrets_file::FILES)),
             staged: &staged,
             folders: &sources.folders,
             volumes: &sources.volumes,
@@ -171,11 +174,11 @@ impl Host<'_> {
             stop_signal: image.config.stop_signal.clone(),
             replaced: replaced(spec, image).to_vec(),
         };
-        write_files(&own, &started, oci_spec::etc_files(id, spec, network), ids).map_err(files_failed)?;
-        on_prepared(&own).map_err(files_failed)?;
+        write_files(&paths, &started, oci_spec::etc_files(id, spec, network), ids).map_err(files_failed)?;
+        on_prepared(&paths).map_err(files_failed)?;
         let wrapped = wrap(oci_config, &identity)?.to_string();
-        files::write_config(&own, spec, &wrapped).map_err(files_failed)?;
-        Ok(Bundle { is_complete: sources.volumes.len() >= wanted_volumes, namespace, ids })
+        files::write_config(&paths, spec, &wrapped).map_err(files_failed)?;
+        Ok(Bundle { is_complete: sources.volumes.len() >= volume_count, namespace, ids })
     }
 
     /// Replaces each source by a mount that serves a container in this namespace.

@@ -97,7 +97,8 @@ async fn read_line(reader: &mut pipe::Receiver) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Starts the monitor of an instance. The monitor writes its message to `pipe`.
+/// Starts conmon, which creates an instance's container and monitors it. conmon writes the result of the creation to
+/// `pipe`.
 fn spawn(
     tools: &Tools,
     paths: &AgentPaths,
@@ -106,12 +107,12 @@ fn spawn(
     attached: Option<Attached>,
     pipe: OwnedFd,
 ) -> io::Result<tokio::process::Child> {
-    let own = paths.instance(id);
-    let bundle = &own.bundle;
+    let instance_paths = paths.instance(id);
+    let bundle = &instance_paths.bundle;
     let name = id.to_string();
     let max_size = log_limit.bytes().to_string();
     let pipe_fd = pipe.as_raw_fd();
-    let log = format!("--log-path=k8s-file:{}", own.log.display());
+    let log = format!("--log-path=k8s-file:{}", instance_paths.log.display());
     let streams: &[&str] = match attached {
         None => &[&log],
         Some(Attached::Pipes) => &["--log-path=none", "--stdin"],
@@ -131,7 +132,7 @@ fn spawn(
         .arg(bundle.join("pid"))
         .args(streams)
         .args(["--log-size-max", &max_size, "--no-sync-log", "--full-attach"])
-        // A user may have 200 keyrings, which would limit the containers of one environment. They cannot use keys anyway.
+        // Linux allows only 200 keyrings per user, and containers cannot use keys anyway.
         .arg("--no-new-keyring")
         .args(["--runtime-arg", "--root", "--runtime-arg"])
         .arg(&paths.runtime)

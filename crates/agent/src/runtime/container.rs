@@ -323,7 +323,7 @@ impl Containers {
         instances.into_iter().any(|id| self.is_writer(id, volume) && counts(id))
     }
 
-    /// [`Runtime::create`], with another specification of the container.
+    /// Creates a container like [`Runtime::create`], but lets `wrap` change its `config.json` first.
     pub(super) async fn create_wrapped(
         &self,
         id: InstanceId,
@@ -332,12 +332,14 @@ impl Containers {
     ) -> Result<Created, StartError> {
         self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
 
-        // `runc exec` needs the `config.json` with the secrets, and the shim of a microVM has its status beside it.
-        let keeps_files = !parts.spec.secret_names.is_empty() || parts.spec.microvm.is_some();
+        // The tmpfs for secrets must stay mounted in two cases: `runc exec` reads the secrets from it later, and the
+        // shim of a microVM writes its status there.
+        let keeps_secrets_mount = !parts.spec.secret_names.is_empty() || parts.spec.microvm.is_some();
         let attached = parts.spec.attached();
 
-        let own = self.clone();
-        let prepared = tokio::task::spawn_blocking(move || own.host().write_bundle(id, parts, wrap)).await;
+        let runtime = self.clone();
+        let prepared =
+            tokio::task::spawn_blocking(move || runtime.host().write_bundle(id, parts, wrap)).await;
         let Bundle { is_complete, namespace, ids } =
             prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
 
@@ -354,7 +356,8 @@ impl Containers {
         let process = Process::hold(pid).map_err(|error| StartError::io("its process", &error))?;
         self.insert(id, process);
 
-        // The container has its own mounts now. Those of the host go, because each slows down all later starts.
+        // The container now has its own copy of each mount. Unmount them on the host, where they would slow down every
+        // later start.
         if namespace.is_some() {
             user_namespaces::give_streams(pid, ids.uid)
                 .map_err(|error| StartError::io("its output", &error))?;
@@ -362,7 +365,7 @@ impl Containers {
                 unmount(&root).map_err(|error| StartError::io("its root", &error))?;
             }
         }
-        if !keeps_files {
+        if !keeps_secrets_mount {
             unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
         }
         let unmounted = unmount_all_in(&self.paths.instance(id).staged_mounts);
@@ -447,12 +450,15 @@ impl Runtime for Containers {
 
     async fn start(&self, id: InstanceId, spec: &InstanceSpec) -> Result<(), StartError> {
         let container = self.get(id).map_err(|error| StartError::io("its process", &error))?;
+
+        // A database gets its own firewall rules inside its network namespace.
         if let Some(rules) = (self.database_setup.isolation_rules)(spec) {
             let nft = [&*self.tools.nft.to_string_lossy(), "-f", "-"];
             let isolated = self.tools.in_namespace(container.process.pid(), &nft, &rules).await;
             isolated.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
         }
 
+        // Record on disk that this instance uses its volumes before its program can write to them.
         for mount in &spec.volumes {
             if mount.sharing.is_some() {
                 write_mark(&self.sharer_mark(id, mount.volume))?;
@@ -469,6 +475,9 @@ impl Runtime for Containers {
         if spec.builds_for().is_some() {
             self.cgroups.set_idle(id);
         }
+
+        // Track the processes that outlive the first one, to detect a program that goes into the background. A microVM
+        // does this inside the guest.
         let survivors = match spec.microvm {
             None => self.watch_survivors(id, container.process.pid()).await,
             Some(_) => Survivors::default(),
@@ -587,14 +596,15 @@ impl Runtime for Containers {
                 let container = self.get(id)?;
                 let bundle = self.paths.instance(id).bundle;
                 let root = PathBuf::from(format!("/proc/{}/root", container.process.pid()));
-                let dir = bundle.clone();
-                let words = command.to_vec();
+                let bundle_dir = bundle.clone();
+                let args = command.to_vec();
                 let process = tokio::task::spawn_blocking(move || {
-                    session::process(&dir, &root, &words, terminal.as_ref())
+                    session::process(&bundle_dir, &root, &args, terminal.as_ref())
                 })
                 .await?;
 
-                // This is checked right before the group is made: a later container with this id would lack the group.
+                // Check only now, right before the control group is created, because the container may have been
+                // replaced during the wait above.
                 self.check_started(id)?;
                 let (group, argument) = self.cgroups.subgroup(id, name)?;
                 runc.args(["--cgroup", &argument]);

@@ -23,7 +23,8 @@ use std::{
 };
 
 /// The size of a scratch file system is half of the host's disk, within these bounds.
-const SCRATCH_MIB: (u64, u64) = (1 << 10, 64 << 10);
+const SCRATCH_MIN_MIB: u64 = 1 << 10;
+const SCRATCH_MAX_MIB: u64 = 64 << 10;
 /// A container with less room than this, and than a quarter of its limit, counts as full: large writes fail earlier.
 const SCRATCH_FULL_BYTES: u64 = 4 << 20;
 /// A share of process ids is never lower: the runtime needs some to start a container.
@@ -77,7 +78,7 @@ struct Holder {
     /// The note while it is at its share of process ids.
     pids_note: Option<String>,
     /// The container was logged as being at a limit; once per run.
-    is_named: bool,
+    has_logged_limit: bool,
     /// Its scratch space is kept while it sleeps. It needs no room then.
     is_asleep: bool,
 }
@@ -107,8 +108,8 @@ impl Shares {
         }
     }
 
-    /// Makes the scratch space of a container that is about to be created. Returns the specification with the limit of
-    /// process ids that it starts with. Blocks on the disk.
+    /// Creates the scratch space for a new container. Returns `spec` with the container's initial limit of process ids.
+    /// Blocks on the disk.
     pub(crate) fn admit(
         &self,
         id: InstanceId,
@@ -117,7 +118,8 @@ impl Shares {
         cgroups: &Cgroups,
     ) -> io::Result<InstanceSpec> {
         let total = disk_pressure::space(&self.dir).map_or(0, |space| space.total);
-        let size = ByteSize::from_mib(((total / 2) >> 20).clamp(SCRATCH_MIB.0, SCRATCH_MIB.1));
+        let half_disk_mib = (total / 2) >> 20;
+        let size = ByteSize::from_mib(half_disk_mib.clamp(SCRATCH_MIN_MIB, SCRATCH_MAX_MIB));
         let made = if paths.scratch_kept.exists() {
             Scratch::open(&paths.disk)
         } else {
@@ -126,10 +128,11 @@ impl Shares {
 
         let scratch = match made {
             Ok(scratch) => scratch,
-            // A tenant may cause these, and must not get rid of its limit that way.
+            // A tenant can cause a shortage on purpose, so a shortage must not lead to a start without a limit.
             Err(Error::Io { action, error }) if is_shortage(&error) => {
                 return Err(io::Error::new(error.kind(), format!("cannot {action}: {error}")));
             }
+            // Scratch space has worked on this host before, so this is a real failure and not a missing feature.
             Err(error) if self.has_had_scratch.load(Relaxed) => return Err(io::Error::other(error)),
             Err(error) => {
                 tracing::warn!(instance = %id, %error, "this host cannot limit scratch space; it runs without a limit");
@@ -142,7 +145,7 @@ impl Shares {
         self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
 
-        // The new container gets its first limits from a full round.
+        // Forget the last measurement to force a recalculation of all limits, which includes the new container's.
         let mut balanced = self.balanced.lock();
         *balanced = Balanced::default();
         self.move_limits(&mut balanced);
@@ -218,7 +221,8 @@ impl Shares {
         self.move_limits(&mut balanced);
     }
 
-    /// Measures the containers. Moves their limits of scratch space, and of process ids, if that usage has changed.
+    /// Recalculates the containers' limits of scratch space and process ids, if their usage has changed since the
+    /// measurement in `balanced`.
     fn move_limits(&self, balanced: &mut Balanced) {
         let mut holders = self.holders.lock();
         if holders.is_empty() {
@@ -226,65 +230,72 @@ impl Shares {
         }
         balanced.at.get_or_insert_with(Instant::now);
 
-        let mut scratch = Vec::new();
+        let mut measurement = Vec::new();
         for holder in holders.values().filter(|holder| !holder.is_asleep) {
             if let Some(file_system) = &holder.scratch
                 && let Ok(used) = file_system.used()
             {
-                scratch.push(used);
+                measurement.push(used);
             }
         }
         // The free space counts in steps of 16 MiB, because logs and other programs change it a little all the time.
         if let Some(space) = disk_pressure::space(&self.dir) {
-            scratch.push(space.free >> 24);
+            measurement.push(space.free >> 24);
         }
-        if balanced.scratch != scratch {
-            balanced.scratch = scratch;
+        if balanced.scratch != measurement {
+            balanced.scratch = measurement;
             self.balance_scratch(&mut holders);
         }
 
         if let Some(group) = &self.pids_group {
-            let all = current_pids(group);
-            if !balanced.pids.contains(&all) {
+            let total_pids = current_pids(group);
+            if !balanced.pids.contains(&total_pids) {
                 let awake = holders.values_mut().filter(|holder| !holder.is_asleep).collect();
-                balanced.pids = tolerated(all, balance_pids(group, awake));
+                let least_room = balance_pids(group, awake);
+                balanced.pids = tolerated(total_pids, least_room);
             }
         }
 
-        for holder in holders.values_mut().filter(|holder| !holder.is_named) {
+        // Log once for each container that it has reached a limit.
+        for holder in holders.values_mut().filter(|holder| !holder.has_logged_limit) {
             if let Some(note) = holder.scratch_note.as_ref().or(holder.pids_note.as_ref()) {
                 tracing::warn!(holder = %holder.name, "{note}");
-                holder.is_named = true;
+                holder.has_logged_limit = true;
             }
         }
     }
 
+    /// Measures the scratch space that each container uses, and sets new limits for the containers that are awake.
     fn balance_scratch(&self, holders: &mut BTreeMap<PathBuf, Holder>) {
-        let mut measured = Vec::new();
-        let mut usage = Vec::new();
-        let mut asleep = Vec::new();
-        let mut written = 0;
+        let mut awake_holders = Vec::new();
+        let mut awake_usage = Vec::new();
+        let mut asleep_usage = Vec::new();
+        let mut total_written = 0;
         for holder in holders.values_mut() {
-            if let Some(own) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) {
-                written += own.written;
-                if holder.is_asleep {
-                    asleep.push((holder.tenant.clone(), own.used));
-                } else {
-                    usage.push((holder.tenant.clone(), own.used));
-                    measured.push(holder);
-                }
+            let Some(usage) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) else {
+                continue;
+            };
+            total_written += usage.written;
+            if holder.is_asleep {
+                asleep_usage.push((holder.tenant.clone(), usage.used));
+            } else {
+                awake_usage.push((holder.tenant.clone(), usage.used));
+                awake_holders.push(holder);
             }
         }
 
-        // The disk is measured after the containers: what is written in between then counts twice, and not as room.
+        // Measure the disk after the containers. Data that is written in between then makes the limits too low, which
+        // is safer than too high.
         let Some(Space { free, .. }) = disk_pressure::space(&self.dir) else { return };
-        let limits = scratch_limits(free.saturating_add(written), &usage, &asleep);
+        let limits = scratch_limits(free.saturating_add(total_written), &awake_usage, &asleep_usage);
 
-        for ((holder, (_, used)), limit) in measured.into_iter().zip(usage).zip(limits) {
-            let Some(limit) = holder.limit_scratch(rounded(limit, used)) else {
+        for (index, holder) in awake_holders.into_iter().enumerate() {
+            let (_, used) = awake_usage[index];
+            let Some(limit) = holder.limit_scratch(rounded(limits[index], used)) else {
                 continue;
             };
-            let is_full = limit < used + SCRATCH_FULL_BYTES.min(limit / 4);
+            let margin = SCRATCH_FULL_BYTES.min(limit / 4);
+            let is_full = used + margin > limit;
             holder.scratch_note = is_full.then(|| {
                 let used = ByteSize::from_mib(used.div_ceil(1 << 20));
                 format!("its scratch space is full at {used}; delete files, or write them to a volume")
@@ -310,7 +321,7 @@ impl Holder {
             pids: declared_pids,
             scratch_note: None,
             pids_note: None,
-            is_named: false,
+            has_logged_limit: false,
             is_asleep: false,
         }
     }
@@ -355,7 +366,7 @@ fn host_pids() -> Option<u64> {
 
 /// Limits all containers together to half of the host's process ids, and gives each container its share of that half.
 ///
-/// Returns how many more processes the container with the least room may start.
+/// Returns the smallest number of further processes that any container may start.
 fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
     let Some(host_pids) = host_pids() else { return 0 };
     let pool = host_pids / 2;
@@ -383,17 +394,19 @@ fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
         if limit != holder.pids
             && let Some(own_group) = &holder.pids_group
         {
-            // This fails for a container that is not created yet. It gets the limit from its specification.
+            // The write fails if the container is not created yet. It then gets the limit from its specification.
             let _ = fs::write(own_group.join("pids.max"), limit.to_string());
         }
         holder.pids = limit;
 
+        // Tell the user whether this environment uses an even share of all ids in use, or others crowd it out.
         let is_at_share = limit < holder.declared_pids && used >= limit;
         let envs = &apps[holder.tenant.app()];
-        let parts = (apps.len() * envs.len()) as u64;
+        let share_count = (apps.len() * envs.len()) as u64;
+        let uses_even_share = envs[&holder.tenant].used * share_count >= all_used;
         holder.pids_note = if !is_at_share {
             None
-        } else if envs[&holder.tenant].used * parts >= all_used {
+        } else if uses_even_share {
             Some(format!(
                 "its environment has its share of the host's process ids, with {used} in this instance"
             ))

@@ -126,12 +126,13 @@ fn file_error(file: &File, error: &io::Error) -> StartError {
     }
 }
 
-/// Makes the directories of the folders after [`prepare`], and returns the folders to mount. Blocks.
+/// Creates the directories for the folders in `spec`, and returns the folders to mount. Call this after [`prepare`].
+/// Blocks on the disk.
 ///
 /// # Errors
-/// A directory cannot be made, or a layer has no plain place for a mount inside it.
+/// A directory cannot be created, or a folder that comes from a layer lacks the mount point for a mount inside it.
 pub(super) fn prepare_folders(
-    own: &InstancePaths,
+    paths: &InstancePaths,
     spec: &InstanceSpec,
     layers: &Layers,
     ids: HostIds,
@@ -141,10 +142,10 @@ pub(super) fn prepare_folders(
     mounts.extend(spec.folders.iter().map(|folder| &folder.path));
 
     for folder in &spec.folders {
-        // The runtime cannot make a mount point in a read-only folder.
+        // Create the mount points inside the folder now, because the runtime cannot once the folder is read-only.
         let inner = mounts.iter().copied().filter(|path| folder.below(path).is_some());
         for path in std::iter::once(&folder.path).chain(&folder.directories).chain(inner) {
-            make_dirs(&source(own, path), ids).map_err(|error| failed(&error))?;
+            make_dirs(&source(paths, path), ids).map_err(|error| failed(&error))?;
         }
     }
 
@@ -152,16 +153,17 @@ pub(super) fn prepare_folders(
     for folder in folders::mounted(spec) {
         let path = folder.path.clone();
         let Some(layer) = folders::layer_of(layers, folder) else {
-            staged.push(StagedFolder { source: source(own, &path), path, is_layer: false });
+            staged.push(StagedFolder { source: source(paths, &path), path, is_layer: false });
             continue;
         };
 
         // A layer cannot be changed, so it must have the mount points already.
         let inner = mounts.iter().copied().chain(spec.files.iter().map(|file| &file.path));
-        for rest in inner.filter_map(|inner| folder.below(inner)) {
-            if !matches!(open_in(layer, rest, OFlags::empty(), ResolveFlags::NO_SYMLINKS), Ok(Some(_))) {
+        for relative_path in inner.filter_map(|inner| folder.below(inner)) {
+            let mount_point = open_in(layer, relative_path, OFlags::empty(), ResolveFlags::NO_SYMLINKS);
+            if !matches!(mount_point, Ok(Some(_))) {
                 let text = format!(
-                    "the folder {path} has no place for the mount at {rest}; choose a path beside it"
+                    "the folder {path} has no place for the mount at {relative_path}; choose a path beside it"
                 );
                 return Err(StartError::new(Reason::ImageInvalid, &text));
             }
@@ -230,15 +232,16 @@ fn make_dir(dir: &Path, ids: HostIds) -> io::Result<()> {
     fs::set_permissions(dir, Permissions::from_mode(0o755))
 }
 
-/// Makes an empty file in the image for a file to be bound over, and returns its path in the container.
+/// Creates an empty file below `root` as the mount point for `file`. Returns its path inside the container.
 ///
-/// Links to directories are followed within the image, as the program will follow them. A link at the path itself is
-/// replaced.
+/// Symbolic links to directories are followed within the image, as the app would follow them. If the file's own path is
+/// a link, the link is replaced.
 fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> io::Result<String> {
     if let Some(problem) = File::path_problem(&file.path) {
         return Err(io::Error::new(ErrorKind::InvalidInput, problem));
     }
 
+    // Walk down to the file's directory, and create each directory that is missing.
     let (parent, name) = file.path.rsplit_once('/').expect("the path is absolute");
     let top = directory(root, "/")?.ok_or(ErrorKind::NotFound)?;
     let mut dir = top.clone();
@@ -253,7 +256,7 @@ fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> i
         }
     }
 
-    // Links may have led to a path at which the manifest could not have declared a file.
+    // Validate the resolved path too, because links may lead to a place where the manifest must not put a file.
     let target = dir.join(name);
     let relative = target.strip_prefix(&top).ok().and_then(Path::to_str).ok_or(ErrorKind::NotADirectory)?;
     let path = format!("/{relative}");
@@ -273,7 +276,8 @@ fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> i
     {
         return Err(error);
     }
-    // The empty file gets the real file's mode, because the check of the instance's program looks at it.
+
+    // Give the empty file the real file's mode, because a later check reads it to see if the app's program can run.
     fs::File::create_new(&target)?.set_permissions(Permissions::from_mode(mode(file)))?;
     Ok(path)
 }

@@ -195,7 +195,8 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 
     // Low ports need no protection in a separate network namespace.
     let mut sysctl = json!({"net.ipv4.ip_unprivileged_port_start": "0"});
-    // These groups may use `ping` without raw sockets. The kernel refuses a group that the container does not have.
+
+    // Allow `ping` without raw sockets. The range must end at a group that exists in the container's user namespace.
     let highest_group = match input.namespace {
         Some(namespace) => Some(namespace.map().highest_up_to(PING_GROUP_MAX)),
         None => input.features.groups.then_some(PING_GROUP_MAX),
@@ -253,7 +254,7 @@ fn masked() -> Vec<PathBuf> {
 /// Builds the `process` part of the specification: the command, its user, variables and limits.
 fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let Identity { uid, gid, groups } = input.identity;
-    // Only root has capabilities.
+    // Only a process that runs as root gets any capabilities.
     let capabilities: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
 
     let mut args = command(input.spec, input.image)?;
@@ -278,11 +279,12 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
         "capabilities": {"bounding": CAPABILITIES, "permitted": capabilities, "effective": capabilities},
     });
     if input.is_job {
+        // The kernel kills a job before any app when the host runs out of memory.
         process["oomScoreAdj"] = json!(1000);
     }
 
     let (soft, hard) = open_files(input.spec, input.max_open_files);
-    // Core dumps would fill the scratch layer.
+    // Core dumps are turned off, because they would fill the scratch space.
     process["rlimits"] = json!([
         {"type": "RLIMIT_NOFILE", "soft": soft, "hard": hard},
         {"type": "RLIMIT_CORE", "soft": 0, "hard": 0},
@@ -298,13 +300,14 @@ fn shm(spec: &InstanceSpec) -> ByteSize {
 
 /// Builds the `mounts` part of the specification. The runtime mounts them in this order.
 fn mounts(input: &SpecInput<'_>) -> Value {
-    // The mounts of the manifest come first, so that they hide none of the others.
+    // The manifest's mounts come first, so that they cannot hide the mounts below.
     let mut mounts = declared_mounts(input);
     mounts.extend(kernel_mounts(input.spec));
     mounts.push(etc_file(input, "hosts"));
     mounts.push(etc_file(input, "hostname"));
 
-    // Java, Node.js and others read their memory limit there. Without it they would use the host's memory size.
+    // Java, Node.js and others read their memory limit from the control group. They would otherwise assume that they
+    // have all of the host's memory.
     mounts.push(json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
                        "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]}));
 

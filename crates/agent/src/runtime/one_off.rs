@@ -84,7 +84,8 @@ pub(crate) struct OneOffs {
 }
 
 impl OneOffs {
-    /// Runs a command in a new instance with the reserved memory as its cap, and removes that instance.
+    /// Runs a command in a temporary instance, and removes the instance afterwards. The instance's memory is capped at
+    /// the size of `reservation`.
     pub(crate) async fn run(
         &self,
         one_off: OneOff,
@@ -94,17 +95,19 @@ impl OneOffs {
         let id = one_off.id;
         let name = one_off.name;
         let declared = one_off.spec.memory;
-        // The image is not evicted while it is held.
+
+        // Hold the image, so that it is not evicted during the run.
         let _image = Arc::clone(&one_off.image);
         self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
 
-        let until = cancel.child_token();
+        // A more urgent job may take the reservation away. The run is then cancelled, and awaited so that it ends cleanly.
+        let stop_run = cancel.child_token();
         let preempted = reservation.preempted();
-        let mut run = pin!(self.run_to_end(one_off, &reservation, &until));
+        let mut run = pin!(self.run_to_end(one_off, &reservation, &stop_run));
         let ended = tokio::select! {
             ended = &mut run => ended,
             () = preempted.cancelled() => {
-                until.cancel();
+                stop_run.cancel();
                 run.await.map_err(|_| OneOffError::NotRun(PREEMPTED.into()))
             }
         };
@@ -208,6 +211,7 @@ impl OneOffs {
         Ok(spec)
     }
 
+    /// Creates and starts the instance, and waits until its command has ended. The caller removes the instance.
     async fn run_to_end(
         &self,
         mut one_off: OneOff,
@@ -221,6 +225,7 @@ impl OneOffs {
             cancel.run_until_cancelled(self.runtime.start(id, &spec)).await.ok_or_else(cancelled)?;
         started.map_err(|error| OneOffError::NotRun(error.detail))?;
 
+        // A command with piped streams is executed inside the instance, beside its main program.
         if let Some(Piped { command, stdin, stdout }) = piped {
             let running = run_command(
                 name,
@@ -234,14 +239,15 @@ impl OneOffs {
             return ended.map_err(|error| OneOffError::Failed(error.to_string()));
         }
 
-        let ended = cancel.run_until_cancelled(timeout(limit.into(), self.runtime.wait(id))).await;
-        let ended = ended.ok_or_else(cancelled)?;
+        let waited = cancel.run_until_cancelled(timeout(limit.into(), self.runtime.wait(id))).await;
+        let has_timed_out = waited.ok_or_else(cancelled)?.is_err();
         self.runtime.kill(id).await;
-        let exit = self.runtime.exit(id, 0).await;
+        let survived_oom_kills = 0;
+        let exit = self.runtime.exit(id, survived_oom_kills).await;
 
         let log = tokio::fs::read(self.paths.instance(id).log).await.unwrap_or_default();
         let output = last_output(&String::from_utf8_lossy(&log));
-        if ended.is_err() {
+        if has_timed_out {
             return Err(OneOffError::NotRun(format!("it did not end within {limit} and was killed{output}")));
         }
 
@@ -249,7 +255,8 @@ impl OneOffs {
         if code.is_success() {
             return Ok(());
         }
-        if exit.reason == Reason::OomKilled || (spec.microvm.is_some() && is_fault_of_machine(&exit)) {
+        let has_microvm_failed = spec.microvm.is_some() && is_fault_of_machine(&exit);
+        if exit.reason == Reason::OomKilled || has_microvm_failed {
             return Err(OneOffError::NotRun(exit.detail));
         }
         if code.is_missing_program() {

@@ -77,7 +77,7 @@ fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
     }
 }
 
-/// Traces a process until its window ends, and calls `on_exit` if the process exits before that.
+/// Traces a process for [`DAEMONIZE_DETECTION_WINDOW`], and calls `on_exit` if the process exits within that time.
 fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
     let window_end = Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW);
 
@@ -89,15 +89,15 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
     thread().spawn(move || send_events(pid, &sender))?;
 
     // A tracer can detach only from a stopped process. So it interrupts the process first, and waits for that stop.
-    let mut is_leaving = false;
-    let mut signals = 0;
+    let mut is_detaching = false;
+    let mut signal_count = 0;
     loop {
         let wait =
-            if is_leaving { Duration::MAX } else { window_end.saturating_duration_since(Instant::now()) };
+            if is_detaching { Duration::MAX } else { window_end.saturating_duration_since(Instant::now()) };
         let must_interrupt = match events.recv_timeout(wait) {
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Err(RecvTimeoutError::Timeout) | Ok(Event::WindowEnded) => true,
-            // The upper bits of a status name the event of `ptrace`. They are zero for a signal.
+            // The upper bits of the status hold the `ptrace` event. They are zero if a signal has stopped the process.
             Ok(Event::Stopped(status)) => match status >> 16 {
                 libc::PTRACE_EVENT_EXIT => {
                     on_exit();
@@ -106,9 +106,9 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
                 0 if is_at_fault(status) => return call(libc::PTRACE_DETACH, pid, libc::WSTOPSIG(status)),
                 0 => {
                     call(libc::PTRACE_CONT, pid, libc::WSTOPSIG(status))?;
-                    signals += 1;
-                    // The stop for a signal may have taken the place of an interruption, which is then repeated.
-                    signals >= SIGNALS_MAX || is_leaving
+                    signal_count += 1;
+                    // This stop may have consumed a pending interrupt, so interrupt again if the tracer is detaching.
+                    signal_count >= SIGNALS_MAX || is_detaching
                 }
                 // The process was stopped by the interruption, or by another program.
                 _ => return call(libc::PTRACE_DETACH, pid, 0),
@@ -117,7 +117,7 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
 
         if must_interrupt {
             call(libc::PTRACE_INTERRUPT, pid, 0)?;
-            is_leaving = true;
+            is_detaching = true;
         }
     }
 }

@@ -76,8 +76,8 @@ pub(super) fn process(
 }
 
 impl Session {
-    /// Starts `process` in the container `id`, in a new control group. `runc` is a `runc exec` that lacks only the last
-    /// options and the id.
+    /// Starts `process` in the container `id`, in the new control group `group`. `runc` is a prepared `runc exec`
+    /// command, to which this adds the remaining options and the container's id.
     ///
     /// # Errors
     /// `runc` has not started the process.
@@ -91,14 +91,15 @@ impl Session {
         std::fs::create_dir(&group)?;
         let mut session = Self { monitor: None, streams: None, group };
 
-        // The process is described in a file in memory, because its variables hold secrets.
+        // Pass the description of the process in an in-memory file, because its variables hold secrets.
         let mut file = File::from(rustix::fs::memfd_create("process", MemfdFlags::CLOEXEC)?);
         file.write_all(process.to_string().as_bytes())?;
         runc.args(["--detach", "--process"]).arg(path_of(&file));
 
         let (errors, stderr) = open_pipe()?;
-        let (started, on_start) = open_pipe()?;
-        let ends = if process["terminal"] == true {
+        let (start_reader, start_writer) = open_pipe()?;
+        let has_terminal = process["terminal"] == true;
+        let ends = if has_terminal {
             let (listener, socket) = listen(bundle)?;
             runc.arg("--console-socket").arg(path_of(&socket)).stdin(Stdio::null()).stdout(Stdio::null());
             Ends::Terminal { listener, _socket: socket }
@@ -109,17 +110,17 @@ impl Session {
             Ends::Pipes { input, output }
         };
 
-        let on_start_fd = on_start.as_raw_fd();
+        let start_writer_fd = start_writer.as_raw_fd();
         runc.arg(id).stderr(stderr);
         // SAFETY: between fork and exec only system calls are made, and nothing is allocated or freed.
-        unsafe { runc.pre_exec(move || fork_monitor(on_start_fd)) };
+        unsafe { runc.pre_exec(move || fork_monitor(start_writer_fd)) };
         session.monitor = Some(runc.spawn()?);
-        // This closes the agent's copies of the ends that the command and the monitor have.
-        drop((runc, on_start));
+        // Close the agent's copies of the child's pipe ends. The reads below would otherwise never see their end.
+        drop((runc, start_writer));
 
         // The monitor writes one byte once the command runs. If `runc` fails, the pipe ends without it.
         let mut errors = pipe::Receiver::from_owned_fd(errors)?;
-        let has_started = pipe::Receiver::from_owned_fd(started)?.read(&mut [0]).await? > 0;
+        let has_started = pipe::Receiver::from_owned_fd(start_reader)?.read(&mut [0]).await? > 0;
         if !has_started {
             let mut text = [0; 4096];
             let length = errors.read(&mut text).await?;
@@ -231,9 +232,11 @@ fn refusal(text: &str, process: &Value) -> io::Error {
     io::Error::other(detail(text))
 }
 
-/// Forks again, between fork and exec: the child goes on to become `runc`, and this process stays as the monitor.
+/// Forks a second time, from a `pre_exec` hook. The new child returns and executes `runc`. The calling process never
+/// returns: it stays behind to monitor the command.
 ///
-/// The monitor writes a byte to `on_start` if `runc` succeeds. It exits with the code of the command, as a shell gives it.
+/// The monitor writes a byte to `on_start` if `runc` succeeds. It exits with the command's exit code, or with 128 plus
+/// the number of the signal that killed the command.
 fn fork_monitor(on_start: RawFd) -> io::Result<()> {
     detached::detach()?;
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
@@ -244,14 +247,15 @@ fn fork_monitor(on_start: RawFd) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     if runc == 0 {
-        // The command inherits this score, so at the memory limit the kernel kills it, and not the app.
+        // The command inherits this score, so the kernel kills it before the app when memory runs out.
         let score =
             rustix::fs::open(c"/proc/self/oom_score_adj", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
         rustix::io::write(&score, b"1000")?;
         return Ok(());
     }
 
-    let _only_for_ps = rustix::thread::set_name(c"exec-monitor");
+    // The name is only for the output of `ps`, so a failure does not matter.
+    let _ = rustix::thread::set_name(c"exec-monitor");
     let mut status = 0;
     // SAFETY: plain system calls. No code that owns one of the closed files runs again.
     unsafe {
@@ -266,7 +270,7 @@ fn fork_monitor(on_start: RawFd) -> io::Result<()> {
         }
         libc::close(0);
 
-        // The detached `runc` has left the command to this process, which is the nearest subreaper.
+        // `runc` has exited, so this process has inherited the command as its subreaper. Wait for it to end.
         while libc::wait(&raw mut status) > 0 {}
         libc::_exit(if libc::WIFEXITED(status) {
             libc::WEXITSTATUS(status)

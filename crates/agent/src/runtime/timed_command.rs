@@ -92,6 +92,8 @@ pub(crate) async fn run_step<F: Future<Output = io::Result<Box<dyn Execution>>>>
     supervise(name, start, timeouts, Keep::Start, None).await
 }
 
+/// Starts a command and waits for it to end, with separate timeouts for the start and the run. `start_slot` is released
+/// once the command has started. An error includes the part of the output that `keep` selects.
 async fn supervise<F>(
     name: &str,
     start: impl FnOnce(Streams) -> F,
@@ -107,7 +109,7 @@ where
     let stdout = writer.try_clone().map_err(|error| CommandError::io(name, error))?;
     let streams = Streams::Pipes { stdin: None, stdout: stdout.into(), stderr: writer.into() };
 
-    // The timeout of the probe does not include the start, which can be slow on a busy host.
+    // The start has its own timeout, because it can be slow on a busy host.
     let Ok(started) = timeout(timeouts.start.into(), start(streams)).await else {
         return Err(CommandError::StartTimedOut { name: name.to_owned(), limit: timeouts.start });
     };

@@ -55,23 +55,31 @@ pub(super) fn account_ids(root: &Path) -> Vec<u32> {
     rows(&accounts).flat_map(|row| [field(&row, 2), field(&row, 3)]).flatten().collect()
 }
 
-/// Looks up the user and the group of `configured` in the texts of an image's `/etc/passwd` and `/etc/group`.
+/// Resolves `configured`, which is `user` or `user:group`. `passwd` and `group` are the contents of the image's
+/// `/etc/passwd` and `/etc/group`.
 fn find(configured: &str, passwd: &str, group: &str) -> Result<Identity, UnknownUser> {
     let (user, named_group) = match configured.split_once(':') {
         Some((user, group)) => (user, Some(group)),
         None => (configured, None),
     };
 
-    // A number is a valid user also without an account.
-    let number = user.parse::<u32>().ok();
-    let account =
-        rows(passwd).find(|row| row.first() == Some(&user) || (number.is_some() && field(row, 2) == number));
-    let account_uid = account.as_ref().and_then(|row| field(row, 2));
-    let Some(uid) = number.or(account_uid) else {
+    // A row of `/etc/passwd` is `name:password:uid:gid:…`.
+    const UID_FIELD: usize = 2;
+    const GID_FIELD: usize = 3;
+
+    // A numeric user is valid even if it has no account.
+    let numeric_uid = user.parse::<u32>().ok();
+    let account = rows(passwd).find(|row| {
+        let has_name = row.first() == Some(&user);
+        let has_uid = numeric_uid.is_some() && field(row, UID_FIELD) == numeric_uid;
+        has_name || has_uid
+    });
+    let account_uid = account.as_ref().and_then(|row| field(row, UID_FIELD));
+    let Some(uid) = numeric_uid.or(account_uid) else {
         return Err(UnknownUser { user: configured.to_owned(), file: "/etc/passwd" });
     };
 
-    // A group that is named replaces all groups of the account.
+    // An explicit group replaces all groups of the account.
     if let Some(name) = named_group {
         let Some(gid) = group_id(name, group) else {
             return Err(UnknownUser { user: configured.to_owned(), file: "/etc/group" });
@@ -81,7 +89,9 @@ fn find(configured: &str, passwd: &str, group: &str) -> Result<Identity, Unknown
 
     match account {
         Some(row) => {
-            Ok(Identity { uid, gid: field(&row, 3).unwrap_or(0), groups: groups_with_member(row[0], group) })
+            let gid = field(&row, GID_FIELD).unwrap_or(0);
+            let account_name = row[0];
+            Ok(Identity { uid, gid, groups: groups_with_member(account_name, group) })
         }
         None => Ok(Identity { uid, gid: 0, groups: Vec::new() }),
     }

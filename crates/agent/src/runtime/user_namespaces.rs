@@ -137,9 +137,7 @@ pub fn check_user_namespaces(images: &Path) -> Result<(), UserNamespaceError> {
     rootfs::check_idmap(existing, &namespace).map_err(|_| UserNamespaceError::NoMappedMounts)
 }
 
-/// The ids that a container may need, the most important first: those of its user, of the owners in its volumes, of
-/// variables such as `PUID` by which entry points choose a user, of the accounts and files of its image, and the numbers
-/// in its command, which may be a `chown`.
+/// Collects the user and group ids that a container may need in its user namespace, the most important first.
 pub(super) fn wanted_ids(
     identity: &user::Identity,
     volumes: &[Bind],
@@ -151,6 +149,7 @@ pub(super) fn wanted_ids(
     let mut ids = vec![identity.uid, identity.gid];
     ids.extend(&identity.groups);
 
+    // Add the owners of each volume and of the entries at its top level.
     for bind in volumes {
         if let Ok(top) = fs::metadata(&bind.source) {
             ids.extend([top.uid(), top.gid()]);
@@ -163,6 +162,7 @@ pub(super) fn wanted_ids(
         }
     }
 
+    // Many entry points switch to the user in a variable such as `PUID`.
     for (name, value) in variables {
         let names_an_id = ["UID", "GID", "USER_ID", "GROUP_ID"].iter().any(|end| name.ends_with(end));
         if names_an_id && let Ok(id) = value.parse() {
@@ -173,6 +173,7 @@ pub(super) fn wanted_ids(
     ids.extend(user::account_ids(image_root));
     ids.extend(image.large_ids());
 
+    // Any number in the command may be an id, for example the argument of a `chown`.
     let numbers = spec
         .command
         .iter()

@@ -71,16 +71,17 @@ impl Secrets {
         Ok(Self { link, copies: Arc::new(copies), logins: Arc::new(logins) })
     }
 
-    /// The secrets file of an instance; `None` if it has no secrets.
+    /// Returns the secrets of an instance, or `None` if it has none. Uses this node's stored copy if there is one.
+    /// Otherwise it fetches the secrets from the control plane and stores a copy.
     ///
     /// # Errors
-    /// There is no copy, and the control plane does not answer.
+    /// The secrets can be neither read nor fetched, or the copy cannot be stored.
     pub(crate) async fn ensure(
         &self,
-        id: InstanceId,
+        instance: InstanceId,
         spec: &InstanceSpec,
     ) -> Result<Option<SecretsFile>, StartError> {
-        let Some(id) = SecretsId::of(id, spec) else { return Ok(None) };
+        let Some(id) = SecretsId::of(instance, spec) else { return Ok(None) };
         let copy_error = match self.stored(id).await? {
             Ok(Some(secrets)) => return Ok(Some(secrets)),
             Ok(None) => None,
@@ -95,17 +96,17 @@ impl Secrets {
             failed(&format!("{before}version {} of the secrets cannot be fetched: {error}", id.version))
         })?;
 
-        // The answer also has the secrets of other instances on this node.
+        // Keep only this instance's secrets. The response also has those of other instances on this node.
         let needed = fetched
             .secrets
             .into_iter()
             .filter(|(name, _)| spec.secret_names.is_empty() || spec.secret_names.contains(name));
         let secrets = SecretsFile(needed.map(|(name, value)| (name, value.reveal().to_owned())).collect());
 
+        // The start fails if the copy cannot be stored, because the instance must be able to restart without a server.
         let copies = Arc::clone(&self.copies);
         let copy = secrets.text();
         let stored = blocking(move || copies.put(id, &copy, &OsRandom)).await?;
-        // Without a copy the instance could not restart when no server answers.
         stored.map_err(|error| failed(&format!("the secrets cannot be stored: {error}")))?;
         Ok(Some(secrets))
     }

@@ -76,35 +76,37 @@ impl Member {
         self.waits_for(process) && !self.order.needs_only_started.contains(process)
     }
 
+    /// Updates the instance's stage after it has reported `change`.
     fn note(&mut self, change: &Change) {
         if *change == Change::Stopped {
             self.has_memory = false;
         }
-        self.stage = match (change, self.stage) {
-            (_, Stage::Done | Stage::Run) => return,
-            (
-                Change::Preparing | Change::Booting | Change::Waiting { reason: Reason::HealthTimeout, .. },
-                _,
-            ) => return,
-            (Change::Ready, _) => Stage::Ready,
-            (Change::Restarting, _) if self.is_worker => Stage::Ready,
-            (Change::Crashed { reason: Reason::Exited, .. }, Stage::Waking { crashes })
-                if crashes + 1 < WAKE_CRASHES_MAX =>
-            {
-                Stage::Waking { crashes: crashes + 1 }
+        if matches!(self.stage, Stage::Done | Stage::Run) {
+            return;
+        }
+
+        self.stage = match change {
+            // The instance is still starting.
+            Change::Preparing | Change::Booting | Change::Waiting { reason: Reason::HealthTimeout, .. } => {
+                return;
             }
-            (
-                Change::Crashed { .. } | Change::Restarting | Change::Unready { .. } | Change::Waiting { .. },
-                _,
-            ) => Stage::Failing,
-            (
-                Change::Finished
-                | Change::Failed { .. }
-                | Change::Ended(_)
-                | Change::Stopped
-                | Change::Collected,
-                _,
-            ) => Stage::Done,
+            Change::Ready => Stage::Ready,
+            Change::Restarting if self.is_worker => Stage::Ready,
+            // A waking instance may exit a few times before it counts as failing.
+            Change::Crashed { reason: Reason::Exited, .. } => match self.stage {
+                Stage::Waking { crashes } if crashes + 1 < WAKE_CRASHES_MAX => {
+                    Stage::Waking { crashes: crashes + 1 }
+                }
+                _ => Stage::Failing,
+            },
+            Change::Crashed { .. } | Change::Restarting | Change::Unready { .. } | Change::Waiting { .. } => {
+                Stage::Failing
+            }
+            Change::Finished
+            | Change::Failed { .. }
+            | Change::Ended(_)
+            | Change::Stopped
+            | Change::Collected => Stage::Done,
         };
     }
 }

@@ -95,6 +95,7 @@ impl Journal {
         Self::open_in(holdfast_agent_host::boot::boot_id(), disk, dir, now)
     }
 
+    /// Opens the journal in `dir`. `boot` is the id of the host's current boot, if it is known.
     fn open_in(
         boot: Option<String>,
         disk: Arc<dyn Disk>,
@@ -104,11 +105,14 @@ impl Journal {
         let slot = Slot::open(disk, dir, "reports")?;
         let (mut book, is_damaged) = read(&slot, now)?;
 
-        // The new boot id is stored together with the reports about instances that ended with the host. If the agent
-        // crashes before that, the next one reports them.
-        let is_new_boot = matches!((&book.boot, &boot), (Some(before), Some(now)) if before != now);
+        // The new boot id is not stored yet. It is stored with the reports about the instances that the reboot has
+        // ended. If the agent crashes before then, it detects the reboot again at its next start.
+        let is_new_boot =
+            matches!((&book.boot, &boot), (Some(previous), Some(current)) if previous != current);
         let is_boot_stored = book.boot == boot;
         book.boot = boot;
+
+        // All reports that were just read from disk are durable.
         for account in book.instances.values_mut() {
             account.durable = account.sequence;
         }
@@ -124,8 +128,9 @@ impl Journal {
         if !is_boot_stored {
             journal.dirty.notify_one();
         }
+
+        // Store a recovered journal at once, so that the next start does not reuse the lost sequence numbers.
         if is_damaged && let Err(error) = journal.store() {
-            // Retried, because the next start must know about the damage.
             tracing::warn!(%error, "the remaining reports cannot be stored; retrying");
             journal.dirty.notify_one();
         }
@@ -268,11 +273,11 @@ impl Journal {
     }
 }
 
-/// Reads the stored form. Also returns whether reports were lost.
+/// Reads the stored reports from `slot`. Also returns whether any were lost to damage.
 fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
     let mut is_damaged = false;
 
-    // Each iteration except the last moves one of the slot's two files aside.
+    // The slot keeps two files. If one is unusable, it is moved aside, and the next iteration tries the other.
     let mut book = loop {
         let loaded = match slot.load() {
             Ok(None) => break Book::empty(),
@@ -300,7 +305,7 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
         is_damaged = true;
     };
 
-    // The lost reports may have used higher sequence numbers, but none as high as the time in milliseconds.
+    // Do not reuse the sequence numbers of lost reports. The current time in milliseconds is higher than all of them.
     if is_damaged {
         book.floor = book.floor.max(now.as_ms());
         tracing::warn!(

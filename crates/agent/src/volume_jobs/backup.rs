@@ -36,7 +36,8 @@ struct BackupOutcome {
     repository: Repository,
 }
 
-/// Makes a backup and records how that ended, unless it was cancelled.
+/// Makes a backup, records the result, and removes expired data. A cancelled backup is not recorded. `task` is the
+/// number of the user's request, or `None` for a scheduled backup.
 pub(super) async fn run(
     volume: &Arc<Volume>,
     task: Option<u64>,
@@ -84,7 +85,7 @@ async fn record_failure(volume: &Arc<Volume>, task: Option<u64>, error: Failed) 
     .await
 }
 
-/// Adds a new backup to the report, and takes those out that have expired with it.
+/// Adds a new backup to the volume's report, and removes the backups that have now expired.
 async fn record_backup(
     volume: &Arc<Volume>,
     task: Option<u64>,
@@ -101,7 +102,7 @@ async fn record_backup(
     finish(volume, result, move |record| {
         archive_state::report_end(record, series.as_ref());
 
-        // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
+        // A manual backup does not postpone the schedule. Otherwise daily manual backups would prevent all scheduled ones.
         let attempts = &mut record.jobs.schedule.backup;
         match attempts.completed {
             Some(last_completed) if is_manual => attempts.complete(last_completed),
@@ -121,7 +122,7 @@ async fn record_backup(
         upkeep.expired.extend(expired);
         report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
 
-        // Otherwise the alert would end with each backup, and begin again with its prune.
+        // Keep the error of a failed prune. Otherwise each backup would clear the alert, and its prune raise it again.
         if !upkeep.has_prune_failed {
             report.backup_failure = warning;
         }
@@ -182,13 +183,14 @@ pub(super) fn reconcile(record: &mut Record, mut listed: Listing) {
     record.report.backups = retention::reconcile(&record.report.backups, listed);
 }
 
+/// Takes a snapshot of the volume and uploads it. Repairs the repository first if it is known to be damaged.
 async fn back_up(
     volume: &Arc<Volume>,
     task: Option<u64>,
     database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<BackupOutcome, Failed> {
-    // The repository is opened first, so that the app is not disturbed for a store that cannot be used.
+    // Open the repository first, so that the app is not paused for a snapshot that cannot be uploaded.
     let when_gone = if task.is_some() { WhenGone::StartAgain } else { WhenGone::Fail };
     let repository = Repository::open_to_write(volume, when_gone, cancel).await?;
     if volume.record().jobs.repository.needs_repair {
@@ -198,34 +200,39 @@ async fn back_up(
         volume.update(|record| record.jobs.repository.needs_repair = false).await?;
     }
 
-    // It is listed before the upload, so that nothing can fail between the upload and its record.
+    // List the repository before the upload, so that a failed listing cannot leave a finished backup unrecorded.
     let listed = repository.list().await?;
     let series = archive_state::for_backup(volume, repository.url()).await?;
     let snapshot = snapshots_and_commands::take_for_backup(volume, database).await?;
+
+    // The clock counts whole milliseconds, so round up to get a time after the snapshot.
     let wal = series.map(|series| series.start_of_backup(SystemClock.now().plus(DurationMs::from_ms(1))));
 
-    let own = Arc::clone(volume);
+    let owned_volume = Arc::clone(volume);
     let plan = volume.plan.borrow().clone();
     let at = snapshot.taken.at;
     let upload = repository.call(move |repository| {
-        let image = &own.context.pool.snapshot_path(own.id, holdfast_pool::Snapshot::Backup);
+        let image =
+            &owned_volume.context.pool.snapshot_path(owned_volume.id, holdfast_pool::Snapshot::Backup);
         let source = holdfast_restic::Source {
             image,
             is_guest_written: holdfast_pool::is_marked(image),
-            cluster: &own.cluster(),
-            volume: own.id,
+            cluster: &owned_volume.cluster(),
+            volume: owned_volume.id,
             label: &plan.label,
             at,
             wal,
             rate: plan.backup.and_then(|policy| policy.rate),
         };
-        repository.back_up(&source, &progress(&own, "backing up"))
+        repository.back_up(&source, &progress(&owned_volume, "backing up"))
     });
     let backup = upload.await;
 
-    // The snapshot is removed also if the upload has failed.
-    let own = Arc::clone(volume);
-    let removed = blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Backup));
+    // Remove the snapshot even if the upload has failed.
+    let owned_volume = Arc::clone(volume);
+    let removed = blocking(move || {
+        owned_volume.context.pool.delete_snapshot(owned_volume.id, holdfast_pool::Snapshot::Backup)
+    });
     if let Err(error) = removed.await {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
     }

@@ -77,7 +77,7 @@ impl Drop for Running {
 }
 
 impl Copies {
-    /// Runs a copy in a task of its own.
+    /// Starts a task that copies files into or out of a volume, and sends the response to the server.
     pub(crate) fn start(&self, volumes: &Volumes, request: CopyAsk) {
         let Some(client) = volumes.context.link.copies() else { return };
         let running = self.begin(volumes, request.volume);
@@ -94,7 +94,7 @@ impl Copies {
                     client.answer_copy(&request, frames).await
                 }
 
-                // A copy into the volume, and a refusal in either direction, are answered with one frame.
+                // A copy into the volume is answered with a single frame. So is a refused copy in either direction.
                 (running, _) => {
                     let (sender, frames) = mpsc::channel(1);
                     let work = async {
@@ -134,16 +134,20 @@ fn open_top(dir: &Path) -> io::Result<File> {
     Ok(rustix::fs::open(dir, flags, Mode::empty())?.into())
 }
 
-/// Notifies after each read.
-struct Watched<R>(R, Arc<Notify>);
+/// A reader that notifies `progress` after each read.
+struct Watched<R> {
+    reader: R,
+    progress: Arc<Notify>,
+}
 
 impl<R: Read> Read for Watched<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.0.read(into).inspect(|_| self.1.notify_one())
+        self.reader.read(into).inspect(|_| self.progress.notify_one())
     }
 }
 
-/// Runs a tool in a microVM, and passes its archive: `from` or `to` is the other end of its pipe. Blocks.
+/// Runs the copy tool on `image` in a microVM, and copies the archive from `from` to `to`. One of the two is a pipe to
+/// the tool. Blocks until the tool has ended.
 fn in_guest(
     volume: &Volume,
     tasks: &Handle,
@@ -158,32 +162,33 @@ fn in_guest(
     let reserved = tasks.block_on(volume.reserve(&tool.spec, Work::Transfer, &cancel));
     let reservation = reserved.map_err(io::Error::other)?;
 
-    let mut from = Watched(from, Arc::new(Notify::new()));
-    let until = cancel.clone();
-    let progress = Arc::clone(&from.1);
-    let ended = tasks.spawn(async move {
-        let mut run = pin!(one_offs.run(tool, reservation, &until));
+    // Run the tool in a task, which cancels it when no data has moved for a while.
+    let progress = Arc::new(Notify::new());
+    let mut from = Watched { reader: from, progress: Arc::clone(&progress) };
+    let stop_tool = cancel.clone();
+    let tool_task = tasks.spawn(async move {
+        let mut run = pin!(one_offs.run(tool, reservation, &stop_tool));
         let stalled = async { while timeout(GUEST_COPY_STALL.into(), progress.notified()).await.is_ok() {} };
         tokio::select! {
             ended = &mut run => return ended,
-            () = stalled => until.cancel(),
+            () = stalled => stop_tool.cancel(),
         }
         run.await.map_err(|_| OneOffError::Failed(format!("no data has passed for {GUEST_COPY_STALL}")))
     });
 
-    let passed = match io::copy(&mut from, &mut to) {
+    let copied = match io::copy(&mut from, &mut to) {
         Ok(_) => Ok(()),
-        // A pipe breaks if the tool has failed, and that says why.
+        // A broken pipe means that the tool has exited. The tool's own error is more useful, and is returned below.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(error),
     };
     drop((from, to));
-    if passed.is_err() {
+    if copied.is_err() {
         cancel.cancel();
     }
 
-    let ended = tasks.block_on(ended)?;
-    passed.and(ended.map_err(io::Error::other))
+    let tool_result = tasks.block_on(tool_task)?;
+    copied.and(tool_result.map_err(io::Error::other))
 }
 
 fn copy_out(
@@ -225,7 +230,7 @@ fn copy_out(
     packed
 }
 
-/// Returns the last frame of the answer.
+/// Unpacks the client's archive into the volume. Returns the frame that tells the client the result.
 async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -> Frame {
     let claim = match volume.claim_for_copy().await {
         Ok(claim) => claim,
@@ -239,15 +244,16 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
     let dir = claim.data();
     let path = request.path.clone();
     let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
-    let own = Arc::clone(volume);
+    let owned_volume = Arc::clone(volume);
     let tasks = Handle::current();
     let stored = volume_copy::consume(input.take_until(claim.revoked()), move |from| {
-        if own.context.pool.is_marked(own.id) {
+        // The host never mounts a volume that a guest has written, so a microVM unpacks the archive.
+        if owned_volume.context.pool.is_marked(owned_volume.id) {
             let tool = if owners == Owners::Archive { "unpack-with-owners" } else { "unpack" };
             let (stdin, to) = io::pipe()?;
             let command = [TOOL, tool, &path].map(String::from).into();
             let piped = Piped { command, stdin: Some(stdin.into()), stdout: None };
-            return in_guest(&own, &tasks, own.id.into(), piped, from, to);
+            return in_guest(&owned_volume, &tasks, owned_volume.id.into(), piped, from, to);
         }
 
         let top = open_top(&dir)?;
@@ -256,7 +262,7 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
         unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
     });
 
-    // A volume that was revoked meanwhile has cut the input short, so that is the error to show.
+    // If the volume became unusable during the copy, the input was cut short. Report that cause instead of its effect.
     match (stored.await, volume.blocker()) {
         (_, Some(blocker)) => Frame::Failed(blocker.detail),
         (Err(why), None) => Frame::Failed(why),

@@ -44,7 +44,8 @@ pub(crate) enum WhenGone {
 type Opened = Result<holdfast_restic::Repository, holdfast_restic::Error>;
 
 impl Repository {
-    /// Opens the repository at `url`, which is in the volume's history or its origin, or else the volume's own.
+    /// Opens the repository at `url`, or the volume's current repository if `url` is `None`. Calls `open` with each known
+    /// password until one works.
     pub(super) async fn open(
         volume: &Arc<Volume>,
         url: Option<&str>,
@@ -74,8 +75,10 @@ impl Repository {
                 };
 
                 failure = to_failure(&error, &store);
-                // With a damaged key file beside the others, a wrong password looks like damage.
-                if !error.is_damage() && !matches!(error, holdfast_restic::Error::WrongPassword { .. }) {
+                // Try the next password after damage too: one damaged key file makes a wrong password look like damage.
+                let may_be_wrong_password =
+                    error.is_damage() || matches!(error, holdfast_restic::Error::WrongPassword { .. });
+                if !may_be_wrong_password {
                     break;
                 }
             }

@@ -76,13 +76,14 @@ async fn in_turn(
     restored
 }
 
-/// Fills the volume itself. Damage that this meets is reported, so that the next restore takes another copy.
+/// Restores a backup into the volume. Records any damage that it finds, so that the next restore picks another backup.
 async fn restore_volume(
     volume: &Arc<Volume>,
     wanted: &WantedBackup<'_>,
     database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
+    // The restore sets these two once it has found the backup. They tell which data was damaged if it then fails.
     let mut id = wanted.id.to_owned();
     let mut series = None;
     let restored = async {
@@ -104,7 +105,7 @@ async fn restore_volume(
             damage.backups.insert(id);
         }
         (Err(Failed::Wal(end, _)), Some(series)) => damage.add_break(WalBreak { series, end: *end }),
-        // What an earlier attempt has found is still true.
+        // This error says nothing about the data, so keep the damage that earlier attempts have found.
         (Err(_), _) => damage = volume.record().report.damage.clone(),
     }
     volume.update(move |record| record.report.damage = damage).await?;
@@ -169,17 +170,18 @@ pub(crate) async fn fill(
         return Err(format!("backup {name} is not a volume backup: its image has {size}").into());
     }
 
-    let own = Arc::clone(volume);
+    let owned_volume = Arc::clone(volume);
     let backup = backup.clone();
     let filled = repository.call(move |repository| {
-        // Under an operator's requirement the host reads no backup, whatever its tags say.
-        let is_for_guests = repository.is_guest_written(&backup)? || own.plan.borrow().microvm.is_some();
-        let created = own.context.pool.create_filled(image, size, |file: &File| {
+        // Keep the host from mounting the image if a guest has written the backup, or the plan requires microVMs.
+        let is_for_guests =
+            repository.is_guest_written(&backup)? || owned_volume.plan.borrow().microvm.is_some();
+        let created = owned_volume.context.pool.create_filled(image, size, |file: &File| {
             let path = format!("/proc/self/fd/{}", file.as_raw_fd());
             if is_for_guests && let Err(error) = holdfast_pool::mark(file) {
                 return Err(holdfast_restic::Error::Image { path, why: error.to_string() });
             }
-            repository.restore(&backup, Path::new(&path), &progress(&own, activity))
+            repository.restore(&backup, Path::new(&path), &progress(&owned_volume, activity))
         });
 
         // The outer error is that of the repository, and the inner one that of the pool.

@@ -103,9 +103,10 @@ struct Planner {
 }
 
 impl Planner {
+    /// Decides which job to run next, or how long to wait. Jobs that a user has requested come before scheduled ones.
     async fn next(&mut self, volume: &Arc<Volume>, plan: &VolumePlan) -> Next {
         if let Some((number, job)) = next_task(volume, plan) {
-            // The job may find another store.
+            // Refresh the backup store after the job, which may find that the store has changed.
             self.refreshed = None;
             return Next::Run(job, Some(number));
         }
@@ -121,7 +122,8 @@ impl Planner {
         let now = SystemClock.now();
         let facts = ScheduleInput { policy, report: &record.report, repository: repository.as_deref(), now };
 
-        // After an upgrade, a proof would hold up the first base backup from which the new WAL can be replayed.
+        // After an upgrade of a database, postpone the verification. It would delay the first backup from which the new
+        // WAL can be replayed.
         let awaits_archive = plan.database.is_some() && is_archive_about_to_begin(&record.report, now);
         match record.jobs.schedule.next(facts) {
             None => Next::Wait(POLL * 4),

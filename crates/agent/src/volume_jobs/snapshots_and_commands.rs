@@ -124,11 +124,14 @@ pub(crate) fn writer(volume: &Volume) -> Option<InstanceId> {
     None
 }
 
-/// Does the next task or expiry. Returns whether there was one.
+/// Takes or deletes the next requested snapshot, or else deletes one expired snapshot. Returns false if there was
+/// nothing to do.
 async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
     let plan = volume.plan.borrow().clone();
     let record = volume.record();
+
+    // After an interrupted snapshot, first bring the record in line with the pool.
     if record.jobs.snapshots.unfinished.is_some() {
         snapshots::reconcile(volume).await?;
         return Ok(true);
@@ -146,6 +149,7 @@ async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
         }
         Some((task, _)) => take(volume, task).await?,
         None => {
+            // An expired snapshot stays while a new volume is still to be created from it.
             let expired = retention::expired_snapshots(&record.report.snapshots, SystemClock.now());
             let Some(number) = expired.into_iter().find(|number| !volume.is_source(*number)) else {
                 return Ok(false);
@@ -248,7 +252,8 @@ async fn between_commands<T>(
     }
 }
 
-/// Runs one of the app's commands. It does not count as failed if the instance has ended meanwhile.
+/// Runs the app's command `snapshot.{name}` in the instance `writer`. A failure is ignored if the instance has exited
+/// meanwhile.
 pub(crate) async fn command(
     volume: &Volume,
     writer: InstanceId,
@@ -279,7 +284,7 @@ pub(crate) async fn command(
         error = volume.context.secrets.redact(writer, &run.spec, error).await;
     }
 
-    // The hint comes first, since a long output is cut.
+    // Put the hint first, because a long message is truncated.
     let hint =
         if millis(began.elapsed()) >= limit { "raise `snapshot.timeout` in the manifest: " } else { "" };
     Err(format!("{hint}{error}").into())

@@ -13,7 +13,8 @@ use std::{path::PathBuf, sync::Arc};
 /// How often an agent asks whether the backup store of a volume has changed.
 pub(super) const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
 
-/// The current store, or the last one if no server answers.
+/// Fetches the address and credentials of the volume's backup store, and keeps a copy on disk. Falls back to that copy
+/// if no server answers.
 pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed> {
     let request = volume.context.link.backup_store(volume.id);
     let answer = match tokio::time::timeout(CREDENTIALS_FETCH_TIMEOUT.into(), request).await {
@@ -21,15 +22,16 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
         Err(_) => Err(format!("no answer within {}", CREDENTIALS_FETCH_TIMEOUT)),
     };
 
-    let own = Arc::clone(volume);
+    let owned_volume = Arc::clone(volume);
     let store = blocking(move || match answer {
         Ok(store) => {
-            if let Err(error) = write(&own, store.clone().map(lasting).as_ref()) {
-                tracing::warn!(volume = %own.id, %error, "cannot keep a copy of the backup store; backups need a server");
+            let copy = store.clone().map(lasting);
+            if let Err(error) = write(&owned_volume, copy.as_ref()) {
+                tracing::warn!(volume = %owned_volume.id, %error, "cannot keep a copy of the backup store; backups need a server");
             }
             Ok(store)
         }
-        Err(why) => match read(&own) {
+        Err(why) => match read(&owned_volume) {
             Ok(Some(copy)) => Ok(Some(copy)),
             Ok(None) => Err(format!("cannot fetch the backup store, and this node has no copy of it: {why}")),
             Err(error) => Err(format!("cannot fetch the backup store ({why}), nor read its copy: {error}")),

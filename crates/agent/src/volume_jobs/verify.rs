@@ -48,7 +48,7 @@ struct Findings {
     invalidates_all: bool,
 }
 
-/// Verifies the newest backup and records how that ended, unless it was cancelled.
+/// Verifies the newest backup and records the result. A cancelled verification is not recorded.
 pub(super) async fn run(
     volume: &Arc<Volume>,
     task: Option<u64>,
@@ -63,10 +63,11 @@ pub(super) async fn run(
     volume.set_activity(Some("verifying".into()));
     let started = SystemClock.now();
     let mut findings = Findings::default();
-    let failed = verify(volume, &mut findings, database, cancel).await.err();
+    let failure = verify(volume, &mut findings, database, cancel).await.err();
 
-    let own = Arc::clone(volume);
-    let removed = background(move || Ok(own.context.pool.delete(Image::Aside(own.id))?)).await;
+    let owned_volume = Arc::clone(volume);
+    let removed =
+        background(move || Ok(owned_volume.context.pool.delete(Image::Aside(owned_volume.id))?)).await;
     if let Err(error) = removed {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the verification copy; retrying later");
     }
@@ -74,9 +75,9 @@ pub(super) async fn run(
         return Ok(());
     }
 
-    volume.context.jobs.verifications.add(failed.as_ref());
+    volume.context.jobs.verifications.add(failure.as_ref());
     let id = findings.backup.clone().unwrap_or_default();
-    let result = match &failed {
+    let result = match &failure {
         None => {
             tracing::info!(volume = %volume.id, id, "backup verified");
             TaskResult::Backup(id)
@@ -87,18 +88,19 @@ pub(super) async fn run(
         }
     };
     let task_result = task.map(|task| (task, result));
-    finish(volume, task_result, move |record| conclude(record, started, &findings, failed.as_ref())).await
+    finish(volume, task_result, move |record| conclude(record, started, &findings, failure.as_ref())).await
 }
 
-/// Gives the backups that a verification has read their proofs, or marks them as damaged.
+/// Updates the backups in `report` after a verification: each affected backup gets a proof or is marked as damaged.
 fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option<&Failed>) {
     let Some(repository) = report.backups.last().map(|newest| newest.repository.clone()) else { return };
 
     for backup in &mut report.backups {
-        // A repository that cannot be opened for damage has no good backup.
+        // If the verification failed before it chose a backup, its result applies to the whole repository.
         let was_read = findings.backup.as_ref().is_none_or(|id| *id == backup.id);
         let shares_damage = findings.invalidates_all && backup.proof.is_some();
-        if backup.repository != repository || !(was_read || shares_damage) {
+        let is_affected = backup.repository == repository && (was_read || shares_damage);
+        if !is_affected {
             continue;
         }
 
@@ -107,7 +109,7 @@ fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option
                 backup.proof = findings.proof;
                 report.damage.backups.remove(&backup.id);
             }
-            // Neither says anything against the backup itself.
+            // These errors do not mean that the backup is damaged. Keep a partial proof unless it has a better one.
             Some(Failed::Other(_) | Failed::Wal(..)) => {
                 let has_full_proof = backup.proof.is_some_and(|proof| proof.with_command);
                 if !has_full_proof && findings.proof.is_some() {
@@ -121,13 +123,14 @@ fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option
         }
     }
 
+    // Forget the damage of backups and WAL series that no longer exist.
     let backups = &report.backups;
     report.damage.backups.retain(|id| backups.iter().any(|backup| backup.id == *id));
     let series: BTreeSet<u64> = backups.iter().filter_map(|backup| Some(backup.wal?.series)).collect();
     report.damage.wal.retain(|wal_break| series.contains(&wal_break.series));
 }
 
-/// Records what a verification has found.
+/// Writes the result of a verification into the volume's record, and updates the schedule.
 fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed: Option<&Failed>) {
     let report = &mut record.report;
     let schedule = &mut record.jobs.schedule;
@@ -136,9 +139,13 @@ fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed
     note_integrity(report, findings, failed);
 
     match failed {
-        Some(Failed::Other(_)) => return schedule.verify.fail(SystemClock.now()),
+        Some(Failed::Other(_)) => {
+            schedule.verify.fail(SystemClock.now());
+            return;
+        }
         Some(Failed::Repository(_)) => {
-            // A good backup is needed now. But a store that damages each one must not be written to without a pause.
+            // Make a new backup due at once, but only the first time. A store that damages every backup would otherwise
+            // get one after another.
             if !upkeep.was_damaged {
                 schedule.backup.completed = None;
             }
@@ -148,6 +155,8 @@ fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed
         Some(Failed::Content(_) | Failed::Wal(..)) => {}
         None => {
             upkeep.was_damaged = false;
+
+            // A good backup in the open WAL series ends the warning about a gap in the archive.
             if let Some(newest) = report.backups.last()
                 && let Some(wal) = newest.wal
                 && report.archive.open == Some(wal.series)
@@ -175,6 +184,8 @@ async fn open_own(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<Re
     Repository::open(volume, None, open, cancel).await
 }
 
+/// Restores a backup into a temporary image and checks it. Fills in `findings` step by step, so that the caller has
+/// them after a failure too.
 async fn verify(
     volume: &Arc<Volume>,
     findings: &mut Findings,
@@ -188,7 +199,7 @@ async fn verify(
     let began = Instant::now();
     let filled = fill(volume, &repository, &backup, aside, "verifying").await;
 
-    // Backups share most of their data, so the damage may have hit the proven ones too.
+    // Backups share most of their data. So after damage, test whether the last verified backup is affected too.
     if let Err(Failed::Repository(_)) = filled {
         let record = volume.record();
         let last_proven =
@@ -203,6 +214,8 @@ async fn verify(
         Ok(()) => check(volume, &backup, millis(began.elapsed()), findings, cancel).await,
         Err(error) => Err(error),
     };
+
+    // A database's backup counts as proven only if PostgreSQL can recover from it.
     if checked.is_ok() && volume.plan.borrow().database.is_some() {
         checked = database.check_backup(volume, &repository, &backup, cancel).await;
         findings.proof = match findings.proof {
@@ -213,9 +226,10 @@ async fn verify(
         };
     }
 
-    // The store has the result too, for the day when the log and this node are gone.
+    // Save the result in the repository too, so that it survives the loss of the whole cluster.
     let proof = match &checked {
         Ok(()) => findings.proof,
+        // A partial proof is better than none.
         Err(Failed::Other(_)) if backup.proof.is_none() && findings.proof.is_some() => findings.proof,
         Err(Failed::Other(_) | Failed::Wal(..)) => return checked,
         Err(Failed::Repository(_) | Failed::Content(_)) => None,
@@ -273,8 +287,8 @@ fn affected_backups(volume: &Volume, verified: &Backup, findings: &Findings) -> 
     ids
 }
 
-/// Checks the file system of the restored copy, and runs the app's command on it. Both happen in microVMs if a guest may
-/// have written it, or its app runs in one.
+/// Checks the file system of the restored copy, and runs the app's `backup.verify` command on it. Both steps run in a
+/// microVM if the app does, or if a guest may have written the copy.
 async fn check(
     volume: &Arc<Volume>,
     backup: &Backup,
@@ -289,14 +303,14 @@ async fn check(
 
     let has_guest = writer(volume).is_some_and(|writer| writer.spec.microvm.is_some());
     let microvm = if has_guest || context.pool.is_marked(aside) { Some(volume.microvm()) } else { None };
-    let own = Arc::clone(volume);
+    let owned_volume = Arc::clone(volume);
     if microvm.is_some() {
-        let given = background(move || Ok(own.context.pool.give_to_guest(aside))).await?;
+        let given = background(move || Ok(owned_volume.context.pool.give_to_guest(aside))).await?;
         given.map_err(|error| pool_failure(name, error))?;
         let checked = check_in_guest(volume, cancel).await;
         checked.map_err(|error| command_failure(name, "its check", error))?;
     } else {
-        let checked = background(move || Ok(own.context.pool.check(aside))).await?;
+        let checked = background(move || Ok(owned_volume.context.pool.check(aside))).await?;
         checked.map_err(|error| pool_failure(name, error))?;
     }
     findings.proof = Some(Proof { at: SystemClock.now(), restored_in, with_command: false });
@@ -308,11 +322,11 @@ async fn check(
     }
 
     volume.set_activity(Some("verifying, running the app's command".into()));
-    let own = Arc::clone(volume);
+    let owned_volume = Arc::clone(volume);
     let data = match microvm {
         Some(_) => context.pool.image_path(aside),
         None => {
-            let mounted = background(move || Ok(own.context.pool.mount(aside))).await?;
+            let mounted = background(move || Ok(owned_volume.context.pool.mount(aside))).await?;
             mounted.map_err(|error| pool_failure(name, error))?
         }
     };
@@ -360,7 +374,8 @@ fn writer(volume: &Volume) -> Option<Writer> {
     volume.record().writer.clone()
 }
 
-/// Runs the app's command as its [`writer`] runs, with the copy in the place of the volume.
+/// Runs `command` with the image and settings of the volume's [`writer`]. The restored copy at `data` takes the place
+/// of the volume.
 async fn run_command(
     volume: &Volume,
     command: Vec<String>,
@@ -371,7 +386,7 @@ async fn run_command(
     let Some(Writer { id, mut spec }) = writer(volume) else {
         return Err(not_run(&"no instance has used the volume yet, so its image is unknown"));
     };
-    // The check of the file system can take long, and `microvm` was decided before it.
+    // The app may have moved to microVMs since the caller chose a container, because the file system check is slow.
     if microvm.is_none() && (spec.microvm.is_some() || volume.plan.borrow().microvm.is_some()) {
         return Err(not_run(&"its app has moved to microVMs meanwhile"));
     }
@@ -386,16 +401,18 @@ async fn run_command(
     };
     let (image, secrets) = cancel.run_until_cancelled(prepare).await.ok_or_else(|| not_run(&"cancelled"))?;
 
-    // Secrets are kept only for instances in the plan. The command may not need them.
+    // The secrets are gone if the instance has left the plan. Try the command anyway, since it may not need them.
     let (secrets, secrets_error) = match secrets {
         Ok(secrets) => (secrets, None),
         Err(error) => (None, Some(error.detail)),
     };
 
-    // The command is literal. Without secrets, references in variables and files stay as they are.
+    // Without secrets, leave the references to them in variables and files unexpanded.
     if secrets.is_none() {
         spec.secret_names.clear();
     }
+
+    // Escape the command, so that no part of it is expanded as a reference to a secret.
     let has_references = !spec.secret_names.is_empty();
     let command = if has_references { command.iter().map(|word| escape(word)).collect() } else { command };
 
@@ -421,6 +438,8 @@ async fn run_command(
 
     let reservation = volume.reserve(&one_off.spec, Work::Proof, cancel).await?;
     let Err(error) = context.one_offs.run(one_off, reservation, cancel).await else { return Ok(()) };
+
+    // A command that lacked its secrets may have failed for that reason, so its failure says nothing about the backup.
     match (error, secrets_error) {
         (OneOffError::Failed(why), Some(missing)) => Err(not_run(&format!("{missing}; without them {why}"))),
         (OneOffError::Failed(why), None) => {

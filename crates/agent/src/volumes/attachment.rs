@@ -169,10 +169,11 @@ impl Attachment {
         StartError::new(Reason::VolumeInUse, &"waiting for its volumes to be released")
     }
 
-    /// Mounts the volumes for a container; a guest gets their images. Their writer first grows those that waited for that.
+    /// Returns the binds for the instance's volumes. A container gets the volumes mounted, and a microVM gets their disk
+    /// images. A volume that is too small is grown first, if no other instance uses it.
     ///
     /// # Errors
-    /// One cannot be mounted.
+    /// A volume cannot be mounted.
     pub(crate) async fn mount(&mut self) -> Result<Vec<Bind>, StartError> {
         let mut binds = Vec::new();
         for (claim, mount) in self.claims.iter().zip(&self.writer.spec.volumes) {
@@ -192,6 +193,7 @@ impl Attachment {
                 binds.push(Bind { source: self.source(claim), mount: mount.clone() });
             }
 
+            // A database may keep its WAL in a separate image, which is mounted inside the volume.
             let pool = &claim.volume.context.pool;
             let wal = Image::Wal(mount.volume);
             if !is_guest && pool.is_plain(wal) {
@@ -235,11 +237,11 @@ impl Attachment {
         if self.writer.spec.microvm.is_some() { context.pool.image_path(*id) } else { claim.data() }
     }
 
-    /// The last step before the program starts: snapshots for a new release, a run or the first guest, and the record
-    /// of the writer.
+    /// Records this instance as the writer of its volumes, right before its program starts. Takes a snapshot first if
+    /// a user may want to undo what the instance writes, as with a new release.
     ///
     /// # Errors
-    /// A volume cannot be used any more. A full pool or disk does not keep the instance from starting.
+    /// A volume can no longer be used. A failure to take the snapshot or to store the record is only logged.
     pub(crate) async fn begin(&self) -> Result<(), StartError> {
         assert_eq!(self.access(), Access::Writer, "one_writer");
         let spec = &self.writer.spec;
@@ -266,7 +268,7 @@ impl Attachment {
                 tracing::warn!(volume = %volume.id, %error, "cannot record the volume's writer");
             }
 
-            // Last, so that a container can have the snapshot, and another attempt takes no second one.
+            // Hand the volume to the guest only after the snapshot, so that a container can still use that snapshot.
             if spec.microvm.is_some() {
                 claim.give_to_guest().await?;
             }
@@ -302,8 +304,10 @@ impl Attachment {
         is_separate_run || spec.release > last.spec.release || is_first_guest
     }
 
-    /// The instance is ready. That ends a hand-over.
+    /// Marks the instance as ready on each of its volumes. If it took a volume over from another instance, this records
+    /// how long the handover lasted.
     pub(crate) fn ready(&self) {
+        // Both loops return `false` from `send_if_modified`, which changes the state without waking its watchers.
         for volume in self.volumes().filter(|volume| runs_commands(&self.writer.spec, volume.id)) {
             volume.state.send_if_modified(|state| {
                 if let Some(Holder::Shared { is_ready, .. }) = &mut state.holder {
@@ -314,16 +318,16 @@ impl Attachment {
         }
 
         for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
-            let mut since = None;
+            let mut handover_start = None;
             volume.state.send_if_modified(|state| {
                 state.holder = Some(Holder::Ready);
-                since = state.handed_over.take();
+                handover_start = state.handed_over.take();
                 false
             });
             volume.jobs.upload_wanted.notify_one();
 
-            let Some(since) = since else { continue };
-            let gap = millis(since.elapsed());
+            let Some(handover_start) = handover_start else { continue };
+            let gap = millis(handover_start.elapsed());
             let volume = Arc::clone(volume);
             let handover = Handover { to: self.writer.id, at: SystemClock.now(), gap };
             tracing::info!(volume = %volume.id, instance = %handover.to, %gap, "handed over");

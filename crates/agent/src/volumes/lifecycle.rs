@@ -194,14 +194,15 @@ impl Lifecycle<'_> {
         Ok(Next::Nothing)
     }
 
-    /// Grows it to the planned size, or reports why not.
+    /// Grows the volume to its planned size. If that fails, the reason goes into the volume's report.
     pub(super) fn grow(&self, load: Load) -> Result<(), StepError> {
         let id = self.id;
         let size = self.plan.size;
         let record = self.record.get();
-        let is_waiting = load == Load::InUse && record.grows_when_idle == Some(size);
+        let is_large_enough = record.report.size >= size;
+        let waits_until_idle = load == Load::InUse && record.grows_when_idle == Some(size);
         let is_writable = record.report.condition == Condition::Ready && !record.is_fenced;
-        if record.report.size >= size || is_waiting || !is_writable {
+        if is_large_enough || waits_until_idle || !is_writable {
             return Ok(());
         }
 
@@ -214,6 +215,7 @@ impl Lifecycle<'_> {
         };
 
         match grown {
+            // `Shrink` means that the volume is already larger than planned.
             Ok(()) | Err(holdfast_pool::Error::Shrink { .. }) => {
                 self.record.update(|record| {
                     record.report.size = size;

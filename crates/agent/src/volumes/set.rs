@@ -55,8 +55,8 @@ impl Volumes {
         volumes
     }
 
-    /// Puts a stored plan in effect, or the current one again. Call it before instances follow that plan. Blocks on the
-    /// disk if the plan has new volumes.
+    /// Applies `plan` to the volumes, or applies the current plan again if it is `None`. Call this before instances
+    /// follow the plan. Blocks on the disk if the plan has new volumes.
     pub(crate) fn apply(&self, plan: Option<&Arc<NodePlan>>) {
         let _turn = self.applying.lock();
         if let Some(plan) = plan {
@@ -64,6 +64,7 @@ impl Volumes {
         }
         let Some(plan) = self.context.plans.borrow().clone() else { return };
 
+        // Update the known volumes, and wake the watchers of each one whose plan has changed.
         for volume in self.list() {
             let planned = plan.volumes.get(&volume.id);
             let mut is_changed = false;
@@ -80,6 +81,7 @@ impl Volumes {
             });
         }
 
+        // Add the volumes that are new in this plan.
         let mut unreadable = BTreeMap::new();
         for (&id, planned) in &plan.volumes {
             if self.get(id).is_none()
@@ -231,10 +233,12 @@ impl Volumes {
         }
     }
 
+    /// Measures the usage of each volume and the room that is left in the pool.
     fn measure(&self) {
         let pool = &self.context.pool;
 
-        // Before the room: a volume that is created in between is then counted twice, and never not at all.
+        // Measure the volumes before the room. A volume that is created in between is then counted twice, which is safer
+        // than missing it.
         let mut usage = BTreeMap::new();
         for volume in self.planned() {
             if let Some(volume_usage) = inspect(&volume) {
@@ -242,7 +246,7 @@ impl Volumes {
             }
         }
 
-        // Servers show those that their log does not know.
+        // Include the volumes that are not in the plan, so that the servers can show them to operators.
         for id in pool.volumes().unwrap_or_default() {
             let is_unplanned = self.get(id).is_none_or(|volume| volume.state.borrow().is_unplanned);
             if is_unplanned {
@@ -257,14 +261,16 @@ impl Volumes {
         };
 
         let mut measured = self.measured.lock();
-        if !measured.usage.keys().eq(usage.keys()) {
+        let has_same_volumes = measured.usage.keys().eq(usage.keys());
+        if !has_same_volumes {
             self.room_changed.notify_one();
         }
         *measured = NodeVolumes { room, unsupported, usage };
     }
 }
 
-/// Looks for errors of a volume, and measures it if it has its room. Blocks.
+/// Checks a volume for errors and measures its usage. Returns `None` if the volume takes no space or cannot be measured.
+/// Blocks on the disk.
 fn inspect(volume: &Volume) -> Option<Usage> {
     let pool = &volume.context.pool;
     let record = volume.record();
@@ -276,6 +282,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         Condition::Deleted => return None,
         Condition::Creating | Condition::Failed(_) if activity.is_none() => return None,
         Condition::Creating | Condition::Failed(_) => {
+            // A job is still filling the volume, so report its planned size.
             let free = volume.plan.borrow().size;
             return Some(Usage { free, activity, memory_wait, ..Usage::default() });
         }
@@ -283,11 +290,12 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         Condition::Ready => note_pool_errors(volume),
     }
 
-    // While a guest has the volume, only its kernel knows the current figures.
-    let is_marked = pool.is_marked(volume.id);
+    let is_guest_written = pool.is_marked(volume.id);
     let holdfast_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
         pool.usage(volume.id).ok()?;
-    if is_marked && let Some(space) = volume.context.runtime.volume_space(volume.id) {
+
+    // While a microVM has the volume mounted, only the guest's kernel knows the current figures.
+    if is_guest_written && let Some(space) = volume.context.runtime.volume_space(volume.id) {
         used = ByteSize::from_bytes(space.used).min(size);
         free = ByteSize::from_bytes(space.free).min(size);
         if let Some(inodes) = space.inodes {

@@ -115,11 +115,12 @@ fn last_written(volume: &Volume, number: u32) -> Option<Timestamp> {
     Some(SystemClock.now().minus(millis(age)))
 }
 
-/// Adds the snapshots that the record does not know, with the result of their task, and drops those that are gone.
+/// Makes `record` list exactly the snapshots `in_pool`, given by number and time. If an interrupted task did create its
+/// snapshot, this also records the task's result.
 fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
     let report = &mut record.report;
-    let state = &mut record.jobs.snapshots;
-    let unfinished = state.unfinished.take();
+    let bookkeeping = &mut record.jobs.snapshots;
+    let unfinished = bookkeeping.unfinished.take();
     report.snapshots.retain(|snapshot| in_pool.iter().any(|(number, _)| *number == snapshot.number));
 
     for &(number, at) in in_pool {
@@ -127,8 +128,8 @@ fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
             continue;
         }
 
-        // Only the purpose of the last number is recorded.
-        let purpose = if number == state.last { unfinished } else { None };
+        // Only the newest snapshot can be the interrupted one, whose purpose is known.
+        let purpose = if number == bookkeeping.last { unfinished } else { None };
         let mut before_release = None;
         match purpose {
             Some(Purpose::Task(task)) => {
@@ -147,7 +148,7 @@ fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
     }
 
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
-    state.last = in_pool.iter().map(|(number, _)| *number).fold(state.last, u32::max);
+    bookkeeping.last = in_pool.iter().map(|(number, _)| *number).fold(bookkeeping.last, u32::max);
 }
 
 #[cfg(test)]

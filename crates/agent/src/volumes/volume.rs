@@ -265,7 +265,7 @@ impl Volume {
         Some(self.error(Reason::VolumeUnavailable, &why))
     }
 
-    /// Why its writer has to stop. A lost record is no reason.
+    /// Returns the reason why the instance that writes to this volume must stop, or `None` if it may continue.
     fn revocation(&self) -> Option<StartError> {
         let record = self.record();
         let desired = self.plan.borrow().desired;

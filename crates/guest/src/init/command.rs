@@ -58,7 +58,8 @@ impl Group {
     }
 }
 
-/// Starts a command from a thread that is in the app's namespaces. The app's own becomes process 1 of a new one.
+/// Starts `command`, or the app's own program if the command has no arguments. The calling thread must be in the app's
+/// namespaces.
 pub(super) fn start(app: &'static App, command: &Command, group: Group) -> io::Result<Running> {
     let Process { user, env, cwd, .. } = &app.process;
     let is_app = command.args.is_empty();
@@ -83,7 +84,7 @@ pub(super) fn start(app: &'static App, command: &Command, group: Group) -> io::R
     // SAFETY: the closure allocates, which the C library allows after a fork, and takes no other lock.
     unsafe { child.pre_exec(move || setup.apply()) };
 
-    // The next child of this thread becomes process 1 of the new namespace.
+    // The app gets a new PID namespace, in which the next child of this thread becomes process 1.
     if is_app {
         super::unshare(UnshareFlags::NEWPID)?;
     }
@@ -218,6 +219,8 @@ impl Running {
         })
     }
 
+    /// Sends the command's output to the host, and handles requests to resize its terminal. Returns when `ended` signals
+    /// the command's exit and no output is waiting.
     fn send_output(&mut self, mut stream: &TcpStream, ended: &io::PipeReader) -> io::Result<()> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
@@ -237,12 +240,13 @@ impl Running {
                     resize(terminal, rows, columns);
                 }
             }
-            // A process that it has left behind may keep the streams open.
+
+            // Do not wait for the outputs to close, because a background process may keep them open.
             if has_ended && !ready_outputs.contains(&true) {
                 return Ok(());
             }
 
-            // Only the open outputs were polled, so each of them takes the next flag.
+            // `ready_outputs` has one flag for each output that is still open, in the same order.
             let mut ready_outputs = ready_outputs.iter();
             for (output, frame) in self.outputs.iter_mut().zip([Frame::Stdout, Frame::Stderr]) {
                 let Some(file) = output else { continue };
@@ -253,7 +257,7 @@ impl Running {
                     Ok(length @ 1..) => {
                         stream.write_all(&protocol::encode(&frame(chunk[..length].into())))?
                     }
-                    // A terminal ends with an error.
+                    // The output has ended. A pipe signals this with a length of zero, and a terminal with an error.
                     _ => *output = None,
                 }
             }

@@ -224,6 +224,7 @@ impl Guest {
         Ok(served?)
     }
 
+    /// Mounts the disks, runs the app until it exits, and sends its last measurements and exit code to the host.
     fn run_app(&self, stream: &TcpStream, app: &'static App, command: &Command) -> Result<(), Failure> {
         disks::mount_root()?;
         let mut volumes = BTreeMap::new();
@@ -231,7 +232,7 @@ impl Guest {
             volumes.insert(volume.id.clone(), disks::prepare_volume(index, volume)?);
         }
 
-        let (mut running, tables) = start_app(app, command)?;
+        let (mut running, tcp_tables) = start_app(app, command)?;
         let pid = running.pid;
         let at = Instant::now();
         let process = rustix::process::pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from)?;
@@ -249,11 +250,13 @@ impl Guest {
         })?;
 
         let last_sample = Sample { survivors, ..self.sample() };
-        // QEMU is killed next. A volume that the host has frozen is on its disk already.
+
+        // Freeze the volumes to flush them, because QEMU is killed next. This fails for a volume that the host has
+        // frozen, but such a volume is flushed already.
         for disk in started.volumes.values() {
             let _ = disks::freeze(&disk.top);
         }
-        self.linger(&tables);
+        self.linger(&tcp_tables);
         protocol::send(stream, &Reply::Sample(Box::new(last_sample)))?;
         Ok(protocol::send(stream, &Reply::Exited(code))?)
     }

@@ -81,10 +81,11 @@ fn make_devices() -> io::Result<()> {
     Ok(())
 }
 
+/// Creates the mount point of `mount`, and mounts it. `source` is the opened source if this is a bind mount.
 fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
     let target = &mount.destination;
     let mut flags = MountFlags::empty();
-    let mut data = Vec::new();
+    let mut fs_options = Vec::new();
     for option in &mount.options {
         match option.as_str() {
             "ro" => flags |= MountFlags::RDONLY,
@@ -92,32 +93,33 @@ fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
             "noexec" => flags |= MountFlags::NOEXEC,
             "nodev" => flags |= MountFlags::NODEV,
             "bind" | "rw" | "exec" | "relatime" | "strictatime" => {}
-            other => data.push(other),
+            other => fs_options.push(other),
         }
     }
 
-    let hidden = fs::metadata(target).ok();
+    let hidden_dir = fs::metadata(target).ok();
     match &source {
         Some(source) if !source.is_dir => make_file(target)?,
         _ => make_dirs(target)?,
     }
 
     if let Some(source) = source {
-        let how = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
-        rustix::mount::move_mount(&source.tree, c"", CWD, target, how)?;
+        let move_flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
+        rustix::mount::move_mount(&source.tree, c"", CWD, target, move_flags)?;
         return Ok(mount_remount(target, MountFlags::BIND | flags, c"")?);
     }
     let kind = mount.r#type.as_str();
+    // `mount_proc` mounts this later, because only a process in the app's PID namespace can.
     if kind == "proc" {
         return Ok(());
     }
-    let options = CString::new(data.join(","))?;
+    let options = CString::new(fs_options.join(","))?;
     rustix::mount::mount(&mount.source, target, kind, flags, options.as_c_str())?;
 
-    // A tmpfs without a mode of its own gets that of the directory which it hides.
-    let keeps_mode = kind == "tmpfs" && !data.iter().any(|option| option.starts_with("mode="));
-    if keeps_mode && let Some(hidden) = hidden {
-        fs::set_permissions(target, hidden.permissions())?;
+    // A tmpfs without a `mode` option takes the permissions of the directory that it hides.
+    let keeps_mode = kind == "tmpfs" && !fs_options.iter().any(|option| option.starts_with("mode="));
+    if keeps_mode && let Some(hidden_dir) = hidden_dir {
+        fs::set_permissions(target, hidden_dir.permissions())?;
     }
     Ok(())
 }

@@ -41,18 +41,19 @@ pub(super) fn enter(network: Option<Network>, sysctl: &BTreeMap<String, String>)
     set_link(LOOPBACK, libc::IFF_UP, &[])?;
 
     let Some(Network { ipv6, ipv4, gateway }) = network else { return Ok(()) };
-    // No address of its own making: the host passes only those that it has assigned.
+
+    // Turn off generated IPv6 addresses, because the host forwards only the addresses that it has assigned.
     fs::write("/proc/sys/net/ipv6/conf/default/addr_gen_mode", "1")?;
 
     // The app's interface is in the init's namespace, and can be moved only from there.
     let app_namespace = current_namespace()?;
     enter_namespace(&init_namespace)?;
-    let moved = [
+    let move_and_rename = [
         attribute(libc::IFLA_NET_NS_FD, &app_namespace.as_raw_fd().to_ne_bytes()),
         attribute(libc::IFLA_IFNAME, b"eth0\0"),
     ];
     let (_, index_before_move) = find(protocol::APP_MAC)?;
-    set_link(index_before_move, 0, &moved.concat())?;
+    set_link(index_before_move, 0, &move_and_rename.concat())?;
     enter_namespace(&app_namespace)?;
 
     let index = index_of("eth0")?;

@@ -127,32 +127,37 @@ impl Ownership {
     }
 }
 
-/// Gives what the old user has below a directory to the new one, with the new group where it has the old group. Each
-/// entry is opened before it is looked at, since other instances may rename things in a shared volume meanwhile.
+/// Changes the owner of everything below `top` that belongs to the user of `from` to the user of `to`. The group changes
+/// too if it was the group of `from`.
 fn pass_below(top: &File, from: Owner, to: Owner) -> io::Result<()> {
-    let mut open = vec![Dir::read_from(top)?];
-    while let Some(dir) = open.last_mut() {
+    let mut dir_stack = vec![Dir::read_from(top)?];
+    while let Some(dir) = dir_stack.last_mut() {
         let Some(entry) = dir.read().transpose()? else {
-            open.pop();
+            dir_stack.pop();
             continue;
         };
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         if matches!(entry.file_name().to_bytes(), b"." | b"..") {
             continue;
         }
+
+        // Open the entry before inspecting it, because other instances may rename files in a shared volume meanwhile.
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = match fs::openat(dir.fd()?, entry.file_name(), flags, Mode::empty()) {
             Err(Errno::NOENT) => continue,
             file => file?,
         };
+
         let stat = fs::fstat(&file)?;
         if stat.st_uid == from.uid {
             let group = (stat.st_gid == from.gid).then(|| Gid::from_raw(to.gid));
             let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
             fs::chownat(&file, c"", Some(Uid::from_raw(to.uid)), group, flags)?;
         }
-        if FileType::from_raw_mode(stat.st_mode) == FileType::Directory && open.len() < DEPTH_MAX {
+
+        if FileType::from_raw_mode(stat.st_mode) == FileType::Directory && dir_stack.len() < DEPTH_MAX {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            open.push(Dir::new(fs::openat(&file, c".", flags, Mode::empty())?)?);
+            let subdir = fs::openat(&file, c".", flags, Mode::empty())?;
+            dir_stack.push(Dir::new(subdir)?);
         }
     }
     Ok(())

@@ -128,9 +128,12 @@ fn elf(root: &Path, program: String, file: &File, start: &[u8]) -> Result<(), Un
     }
 }
 
-/// Returns the loader that the program headers of a 64-bit program name, if it is not in the image.
+/// Returns the path of the dynamic loader that a 64-bit ELF program needs, if the image at `root` lacks it. `start` holds
+/// the first bytes of `file`.
 fn missing_loader(root: &Path, file: &File, start: &[u8]) -> Option<PathBuf> {
-    const LOADER: [u8; 4] = 3_u32.to_le_bytes();
+    // The type of the program header that names the loader. This and all offsets below are from elf(5).
+    const PT_INTERP: [u8; 4] = 3_u32.to_le_bytes();
+
     let is_64_bit = start.get(4) == Some(&2);
     if !is_64_bit {
         return None;
@@ -143,7 +146,7 @@ fn missing_loader(root: &Path, file: &File, start: &[u8]) -> Option<PathBuf> {
         let mut header = [0; 56];
         let offset = table_offset.saturating_add(index * header_size);
         file.read_exact_at(&mut header, offset).ok()?;
-        if header[..4] != LOADER {
+        if header[..4] != PT_INTERP {
             continue;
         }
 

@@ -11,33 +11,39 @@ const SCRATCH_FILES: usize = 10_000;
 /// Directories with temporary files.
 const TEMPORARY: [&str; 7] = ["tmp", "run", "dev", "var/tmp", "var/run", "var/cache", "var/log"];
 
-/// The bytes of files that are not temporary, and the directory with most of them. Blocks on the disk, and checks a
-/// limited number of files.
+/// Returns the total size of the files in `scratch`, and the directory that holds the most data. Skips temporary
+/// directories, and stops after a limited number of entries. Blocks on the disk.
 pub fn written(scratch: &Path) -> (u64, String) {
-    let mut folders = VecDeque::from([PathBuf::new()]);
-    let mut count = 0;
-    let mut sum = 0;
-    let mut largest = (0, PathBuf::new());
-    while let Some(folder) = folders.pop_front() {
-        let mut size = 0;
-        for entry in std::fs::read_dir(scratch.join(&folder)).into_iter().flatten().flatten() {
-            count += 1;
-            let path = folder.join(entry.file_name());
-            // This does not follow links.
+    let mut pending_dirs = VecDeque::from([PathBuf::new()]);
+    let mut entry_count = 0;
+    let mut total_size = 0;
+    let mut largest_size = 0;
+    let mut largest_dir = PathBuf::new();
+
+    while let Some(dir) = pending_dirs.pop_front() {
+        let mut dir_size = 0;
+        let readable_entries = std::fs::read_dir(scratch.join(&dir)).into_iter().flatten().flatten();
+        for entry in readable_entries {
+            entry_count += 1;
+            let path = dir.join(entry.file_name());
+            // `metadata` does not follow symbolic links.
             let Ok(metadata) = entry.metadata() else { continue };
-            if metadata.is_dir() && !TEMPORARY.iter().any(|dir| path == Path::new(dir)) {
-                folders.push_back(path);
+            let is_temporary = TEMPORARY.iter().any(|temporary| path == Path::new(temporary));
+            if metadata.is_dir() && !is_temporary {
+                pending_dirs.push_back(path);
             } else if metadata.is_file() {
-                size += metadata.blocks() * 512;
+                dir_size += metadata.blocks() * 512;
             }
         }
-        sum += size;
-        if size > largest.0 {
-            largest = (size, folder);
+
+        total_size += dir_size;
+        if dir_size > largest_size {
+            largest_size = dir_size;
+            largest_dir = dir;
         }
-        if count > SCRATCH_FILES {
+        if entry_count > SCRATCH_FILES {
             break;
         }
     }
-    (sum, largest.1.display().to_string())
+    (total_size, largest_dir.display().to_string())
 }

@@ -199,11 +199,12 @@ impl VolumeRoot<'_> {
 /// links. Devices, pipes and sockets are left out.
 pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let mut pending = vec![(from.to_owned(), to.to_owned())];
+    // This maps each inode with several hard links to its first copy.
     let mut linked: HashMap<(u64, u64), PathBuf> = HashMap::new();
     while let Some((from, to)) = pending.pop() {
         for entry in fs::read_dir(&from)? {
             let entry = entry?;
-            // This does not follow links.
+            // `metadata` does not follow symbolic links.
             let metadata = entry.metadata()?;
             let inode = (metadata.dev(), metadata.ino());
             let target = to.join(entry.file_name());

@@ -38,6 +38,8 @@ impl Import<'_> {
         }
     }
 
+    /// Receives a dump, loads it into a temporary server, and archives the parts to import. The app's database keeps
+    /// serving meanwhile.
     async fn load_while_serving(
         &self,
         throwaway: &Throwaway<'_>,
@@ -56,16 +58,20 @@ impl Import<'_> {
         client.show_progress("Loading it into a temporary server").await;
         let failed_statements = run_dump(throwaway, source).await?;
 
-        let query = throwaway.program("the inventory of the dump", Step::Query { database: source.name() });
-        let inventory = query.json(&source.inventory_query()).await?;
-        let query = self.serving.program("the inventory of the database", Session::Server.command());
-        let target = query.json(staging::TARGET_QUERY).await?;
+        // Compare the contents of the dump with the serving database to plan the import.
+        let dump_query =
+            throwaway.program("the inventory of the dump", Step::Query { database: source.name() });
+        let inventory = dump_query.json(&source.inventory_query()).await?;
+        let target_query = self.serving.program("the inventory of the database", Session::Server.command());
+        let target = target_query.json(staging::TARGET_QUERY).await?;
         let plan = Plan::new(source, inventory, &target)?;
 
-        if outline.completeness() == Completeness::Unknown
-            && client.ask(&Message::IsComplete(plan.tables.clone())).await? != Answer::Complete
-        {
-            return Err(Error::ClientLeft);
+        // If the dump does not show whether it was cut short, the client must confirm that it is complete.
+        if outline.completeness() == Completeness::Unknown {
+            let answer = client.ask(&Message::IsComplete(plan.tables.clone())).await?;
+            if answer != Answer::Complete {
+                return Err(Error::ClientLeft);
+            }
         }
 
         let archive = Step::Archive { database: source.name(), options: &plan.dump_options };

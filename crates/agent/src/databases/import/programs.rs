@@ -55,7 +55,7 @@ impl Program<'_> {
         step.await.map_err(|error| Error::Program(error.to_string()))
     }
 
-    /// Runs it with this input, and gives all of its output to `consume`, also if it fails.
+    /// Runs the program with `input` on its standard input. Passes all of its output to `consume`, even if it fails.
     pub(super) async fn stream(
         &self,
         input: &str,
@@ -67,11 +67,12 @@ impl Program<'_> {
         let mut output_reader = pipe::Receiver::from_owned_fd(output_reader.into())?;
 
         let write = async move {
-            // The exit code tells why a program has not read its input.
-            let _is_unread = input_writer.write_all(input.as_bytes()).await;
+            // A failed write is ignored, because the program's exit code explains why it stopped reading.
+            let _ = input_writer.write_all(input.as_bytes()).await;
             drop(input_writer);
             pending().await
         };
+        // The program's result is wrapped in `Ok`, so that its failure does not stop `read` before the output ends.
         let run = async {
             tokio::select! {
                 result = self.run(Some(stdin.into()), Some(stdout.into())) => Ok::<_, Error>(result),
@@ -89,7 +90,8 @@ impl Program<'_> {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::try_join!(run, read)?.0
+        let (program_result, ()) = tokio::try_join!(run, read)?;
+        program_result
     }
 
     /// Runs it with this input, and appends what it prints to `output`, also if it fails.

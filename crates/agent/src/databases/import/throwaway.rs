@@ -43,7 +43,8 @@ impl<'a> Throwaway<'a> {
         Self { volume, disk: Image::Import(volume.id), reservation: OnceLock::new() }
     }
 
-    /// Makes the disk, and starts the instance like the serving one. Call [`Self::remove`] also after an error.
+    /// Creates the disk of the temporary server, and starts its instance with the image and limits of `serving`. The
+    /// caller must call [`Self::remove`] afterwards, even if this fails.
     pub(super) async fn start(&self, serving: &InstanceSpec) -> Result<(), Error> {
         let context = &self.volume.context;
         let tool = self.volume.tool(self.disk, "the import", &["sleep", "infinity"]);
@@ -67,8 +68,9 @@ impl<'a> Throwaway<'a> {
         let reservation = reserved.map_err(|error| Error::Start(error.to_string()))?;
         let reservation = self.reservation.get_or_init(|| reservation);
 
-        // The serving instance keeps this image from being evicted, and the import ends with that instance.
         let data = self.create_disk(&spec).await?;
+
+        // The image need not be held here: the serving instance uses it for as long as the import runs.
         let started = context.one_offs.start(OneOff { spec, image, data, ..tool }, reservation).await;
         started.map_err(|error| Error::Start(error.to_string()))
     }

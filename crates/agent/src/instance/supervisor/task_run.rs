@@ -183,7 +183,8 @@ impl Supervisor {
         std::future::pending().await
     }
 
-    /// Waits until the program has ended, or stops it.
+    /// Waits for a task's program to exit, and records the outcome. Stops the program early at its timeout, on request,
+    /// or when it loses a volume.
     async fn finish(&self, run: Run) {
         let runtime = &self.shared.runtime;
         let id = self.id;
@@ -191,9 +192,10 @@ impl Supervisor {
         let spec = self.shared.started_with(id).map(|started| started.spec);
         let build = spec.as_ref().filter(|spec| spec.builds_for().is_some());
 
-        // The timeout counts from the mark, so a restart of the agent does not extend it.
+        // The timeout counts from the stored start time, so a restart of the agent does not extend it.
         let timeout = spec.as_ref().and_then(|spec| spec.run).map_or(Task::TIMEOUT, |run| run.timeout);
-        let time_left = Duration::from_millis((mark.at + timeout.as_ms()).saturating_sub(since_boot()));
+        let deadline = mark.at + timeout.as_ms();
+        let time_left = Duration::from_millis(deadline.saturating_sub(since_boot()));
 
         let mut build_failure = None;
         let revoked = OptionFuture::from(run.volumes.as_ref().map(Attachment::revoked));
@@ -207,7 +209,7 @@ impl Supervisor {
             why = self.serve_build(&run, &mut build_failure), if build.is_some() => Some(why),
         };
 
-        // The reason is stored before the stop, so that the next agent knows it too.
+        // Store the reason before stopping the program, so that it survives a restart of the agent.
         if interrupted.is_some() {
             mark.interrupted = interrupted;
             if let Err(error) = self.store_mark(&mark).await {
@@ -220,14 +222,13 @@ impl Supervisor {
         let has_lacked_memory = survived_kills.max(runtime.usage(id).oom_kills) > 0;
         let mut exit = runtime.exit(id, survived_kills).await;
 
-        // The exit code of a builder tells a user little, so the best known cause replaces it.
-        if let Some(build) = build
-            && !exit.is_clean()
-            && exit.code.is_some()
-        {
+        // A builder's exit code tells the user little, so replace it with the most specific known cause.
+        let has_failure_code = !exit.is_clean() && exit.code.is_some();
+        if has_failure_code && let Some(build) = build {
             let cause = if let Some(why) = mark.interrupted.take() {
                 why
             } else if run.cache.is_none() {
+                // Only a build that was adopted after a restart has no cache.
                 AGENT_RESTARTED.to_owned()
             } else if has_lacked_memory {
                 format!(

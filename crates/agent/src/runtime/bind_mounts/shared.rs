@@ -45,8 +45,8 @@ const EMPTY_DIRS_MAX: usize = 64;
 /// Steps of the resolution of one path in an image.
 const PATH_STEPS_MAX: usize = 256;
 
-/// Prepares the shared volumes of an instance whose image has this root, and returns those that are prepared.
-/// Subdirectories are mounted in [`InstancePaths::staged_mounts`]. Blocks.
+/// Prepares the shared volumes of an instance, and returns the binds that are ready to mount. `root` is the root of the
+/// instance's image. Subdirectories of volumes are mounted in [`InstancePaths::staged_mounts`]. Blocks on the disk.
 ///
 /// # Errors
 /// The manifest does not fit the image, or a volume cannot be written.
@@ -66,20 +66,22 @@ pub(crate) fn prepare(
     let mut prepared = Vec::new();
     for (index, mut bind) in binds.into_iter().enumerate() {
         let Some(sharing) = bind.mount.sharing.clone() else { continue };
-        // A reader changes no owner, so its image need not know that user.
+        // A read-only mount never changes the owner of files, so the owner need not exist in this image.
         if sharing.read_only {
             bind.mount.owner = None;
         }
-        let top = VolumeRoot {
+        let volume = VolumeRoot {
             seed: seeds.get(&bind.mount.path).cloned(),
             ..volume_root(&bind, root, spec, user)?
         };
+
+        // The volume's settings are now validated, but it must not be changed while another instance may have it.
         if access == Access::Waiting {
             continue;
         }
 
         let path = &bind.mount.path;
-        let dir = prepare_shared(&top, &sharing, access).map_err(|error| unavailable(path, &error))?;
+        let dir = prepare_shared(&volume, &sharing, access).map_err(|error| unavailable(path, &error))?;
         let Some(dir) = dir else { continue };
         let source = if sharing.subdir.is_some() {
             let target = paths.staged_mounts.join(format!("subdir-{index}"));
@@ -98,18 +100,20 @@ fn mount_dir(dir: &File, target: PathBuf) -> io::Result<PathBuf> {
     Ok(target)
 }
 
-/// Opens the directory to mount, and makes it if it is missing. For a writer, it also sets the directory's owner, and
-/// fills a directory without files from the image. Returns `None` if a snapshot has to be taken first.
-fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io::Result<Option<File>> {
+/// Opens the directory of a shared volume that is to be mounted, and creates it if it is missing. For a writable mount,
+/// this also sets the directory's owner, and copies the image's content into it if it has no files yet.
+///
+/// Returns `None` if existing files need a new owner, which requires a snapshot first.
+fn prepare_shared(volume: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io::Result<Option<File>> {
     // Instances that start at the same time prepare the volume one after another.
-    let lock = File::open(top.dir.parent().expect("it is in the volume's file system"))?;
+    let lock = File::open(volume.dir.parent().expect("it is in the volume's file system"))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
 
-    let mut dir = open_dir(CWD, top.dir)?;
-    if let Some(seed) = &top.seed
+    let mut dir = open_dir(CWD, volume.dir)?;
+    if let Some(seed) = &volume.seed
         && dirs_without_files(&dir)?.is_some()
     {
-        fill_from_folder(top, seed, sharing, &dir)?;
+        fill_from_folder(volume, seed, sharing, &dir)?;
     }
 
     let mut is_new = false;
@@ -126,39 +130,40 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io
     let empty_dirs = dirs_without_files(&dir)?;
     let has_files = empty_dirs.is_none();
     let role = if sharing.is_first { Role::First } else { Role::Other };
-    let ownership = top.ownership(dir.try_clone()?, role)?;
+    let ownership = volume.ownership(dir.try_clone()?, role)?;
     if access == Access::WriterWithoutSnapshot && has_files && ownership.needs_snapshot()? {
         return Ok(None);
     }
     ownership.settle()?;
 
-    let current = owner_of(&dir)?;
-    let default_owner = if is_unowned { top.usual_owner()? } else { current };
-    let wanted = top.owners.declared.unwrap_or(default_owner);
+    // The manifest's owner wins. Otherwise a directory keeps the owner that it already has.
+    let current_owner = owner_of(&dir)?;
+    let default_owner = if is_unowned { volume.usual_owner()? } else { current_owner };
+    let new_owner = volume.owners.declared.unwrap_or(default_owner);
 
     if let Some(empty_dirs) = empty_dirs {
-        // Readers that started first have left their directories to root.
+        // Instances with read-only mounts may have created subdirectories, which still belong to root.
         for empty_dir in &empty_dirs {
             if owner_of(empty_dir).is_ok_and(|owner| owner == Owner::ROOT) {
-                fchown(empty_dir, Some(wanted.uid), Some(wanted.gid))?;
+                fchown(empty_dir, Some(new_owner.uid), Some(new_owner.gid))?;
             }
         }
 
-        // A folder of the manifest takes the place of the image's content.
-        if top.seed.is_none()
-            && let Some(content) = top.content_path()
+        // Copy the image's content, unless the manifest names a folder to fill the volume from.
+        if volume.seed.is_none()
+            && let Some(content) = volume.content_path()
         {
-            let new = top.dir.with_file_name(UNFINISHED);
-            let filled = fill(&content, &new, &dir);
-            remove_tree(&new).and(filled)?;
+            let staging_dir = volume.dir.with_file_name(UNFINISHED);
+            let filled = fill(&content, &staging_dir, &dir);
+            remove_tree(&staging_dir).and(filled)?;
             if is_unowned {
                 dir.set_permissions(fs::metadata(content)?.permissions())?;
             }
         }
     }
 
-    if wanted != current {
-        fchown(&dir, Some(wanted.uid), Some(wanted.gid))?;
+    if new_owner != current_owner {
+        fchown(&dir, Some(new_owner.uid), Some(new_owner.gid))?;
     }
     Ok(Some(dir))
 }

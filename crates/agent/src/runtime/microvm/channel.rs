@@ -89,22 +89,33 @@ impl GuestExec {
         command.has_input = stdin.is_some();
         let has_terminal = command.terminal.is_some();
 
-        let connection = blocking(open(namespace, &Request::Exec(command)).await?)?;
+        // The threads below use blocking sockets.
+        let stream = open(namespace, &Request::Exec(command)).await?;
+        let connection = blocking(stream)?;
         if has_terminal && let Some(streams) = &mut streams {
             let connection = Arc::clone(&connection);
             streams.resize = Some(Box::new(move |size| send_resize(&connection, size)));
         }
 
-        let (exited, exit) = watch::channel(None);
+        // One thread relays the output, and then publishes how the command has ended.
+        let (exit_sender, exit) = watch::channel(None);
         let mut started = Self { shim, connections: vec![Arc::clone(&connection)], exit, streams };
-        thread().spawn(move || exited.send(Some(relay(&connection, stdout, stderr))))?;
+        thread().spawn(move || {
+            let outcome = relay(&connection, stdout, stderr);
+            exit_sender.send(Some(outcome))
+        })?;
 
+        // The input has a connection and a thread of its own.
         if let Some(stdin) = stdin {
-            let input = blocking(send(namespace, &Request::Input(exec.name.to_owned())).await?)?;
-            // If the agent is killed, the command must see a reset, and not the end of its input.
+            let stream = send(namespace, &Request::Input(exec.name.to_owned())).await?;
+            let input = blocking(stream)?;
+            // Reset the connection if the agent is killed, so that the command does not take its input for complete.
             SockRef::from(&*input).set_linger(Some(Duration::ZERO))?;
             started.connections.push(Arc::clone(&input));
-            thread().spawn(move || copy(stdin, &input).and_then(|()| input.shutdown(Shutdown::Write)))?;
+            thread().spawn(move || {
+                copy(stdin, &input)?;
+                input.shutdown(Shutdown::Write)
+            })?;
         }
         Ok(started)
     }

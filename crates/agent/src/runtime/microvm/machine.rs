@@ -133,7 +133,7 @@ impl Machine {
         Ok(Volume { id: bind.mount.volume.to_string(), path, owners, seed })
     }
 
-    /// Describes the app for the guest, from the `config.json` that it would have as a container.
+    /// Converts a container's `config.json` into the description from which the guest starts the app.
     fn app(&self, config: &Value, volumes: Vec<Volume>) -> io::Result<App> {
         let mut app = App {
             hostname: part(&config["hostname"])?,
@@ -156,10 +156,12 @@ impl Machine {
             app.sysctl.insert("user.max_user_namespaces".to_owned(), "1024".to_owned());
         }
 
-        // A tool mounts and checks its disk itself, so it needs more capabilities and the guest's devices.
+        // One of Holdfast's own tools, such as the file system check, mounts its disk itself. So it needs more
+        // capabilities and the guest's devices.
         if self.is_tool {
             app.process.capabilities.bounding.extend(["CAP_SYS_ADMIN", "CAP_SYS_RESOURCE"].map(String::from));
-            app.mounts.retain(|mount| ["/proc", "/sys"].map(Path::new).contains(&&*mount.destination));
+            let kept_mounts = ["/proc", "/sys"].map(Path::new);
+            app.mounts.retain(|mount| kept_mounts.contains(&mount.destination.as_path()));
             app.mounts.push(Mount {
                 destination: "/dev".into(),
                 r#type: "devtmpfs".into(),
@@ -194,22 +196,24 @@ impl Machine {
         })
     }
 
-    /// Writes what the shim reads, in memory, and makes the scratch disk.
+    /// Writes the files from which the shim starts the microVM, and creates the guest's scratch disk. The files may hold
+    /// secrets, so they go into a tmpfs.
     fn write(&self, app: App) -> io::Result<()> {
-        let memory = &self.own.secrets;
+        let memory_dir = &self.own.secrets;
         let files = files::source(&self.own, "");
-        let dir = memory.join(SHIM_DIR);
+        let dir = memory_dir.join(SHIM_DIR);
         let scratch = self.own.disk.join("guest");
         for path in [&dir, &scratch, &files] {
             fs::create_dir_all(path)?;
         }
         if let Some(network) = app.network {
-            fs::write(memory.join(RULES), rules(network))?;
+            fs::write(memory_dir.join(RULES), rules(network))?;
         }
         if self.hypervisor.config.emulate {
-            fs::write(memory.join(EMULATED), "")?;
+            fs::write(memory_dir.join(EMULATED), "")?;
         }
 
+        // The app's files reach the guest as one archive.
         archive::pack(&File::open(&files)?, Path::new(""), &mut File::create(dir.join(shim::FILES))?)?;
         fs::remove_dir_all(files)?;
 
@@ -242,15 +246,15 @@ impl Machine {
     /// Builds the command line of QEMU.
     fn qemu(&self) -> Vec<String> {
         let (accelerator, clock) = if self.hypervisor.config.emulate {
-            // With `erms` an emulated guest copies memory at half the speed. It cannot measure its own clock on a busy
-            // host, and would take that for unstable.
+            // The CPU feature `erms` halves the speed of memory copies under emulation. The guest is also told its clock
+            // rate, because it cannot measure the rate on a busy host and would treat the clock as unstable.
             ("-accel tcg,tb-size=64 -cpu max,erms=off", format!(" tsc_early_khz={} tsc=reliable", *TSC_KHZ))
         } else {
             // Nested guests and performance counters would give a guest much more of the host's kernel to attack.
             ("-accel kvm -cpu host,vmx=off,svm=off,pmu=off", String::new())
         };
 
-        // A build has next to no share of the processors, and uses what the others leave.
+        // A build gets several CPUs despite its tiny share, because it runs on whatever time other instances leave.
         let wanted_cpus = if self.spec.builds_for().is_some() {
             BUILD_CPUS
         } else {
@@ -274,9 +278,11 @@ impl Machine {
             );
         }
         for Disk { name, file, options } in self.disks() {
-            // The pool frees only whole extents, so holes in a volume would take room that is not reserved.
+            // Only the scratch disk may punch holes. In a volume they would need unreserved space, because the pool
+            // frees only whole extents.
             let holes = if name == "scratch" { "on" } else { "off" };
-            // By default a full disk of the host would pause the guest.
+
+            // `werror=report` passes a full disk on to the guest as an error. By default QEMU would pause the guest.
             line += &format!(
                 " -drive id={name},file={file},format=raw,if=none,werror=report,rerror=report,{options} \
                  -device virtio-blk-device,drive={name},serial={name},discard={holes},write-zeroes={holes},\
@@ -308,7 +314,7 @@ impl Machine {
         disks
     }
 
-    /// Replaces the program, root, mounts and limits of a container by those of the shim and QEMU.
+    /// Rewrites a container's `config.json` so that it runs the shim and QEMU instead of the app.
     fn confine(&self, config: &mut Value) -> io::Result<()> {
         let root = self.own.bundle.join("root");
         fs::create_dir(&root)?;
@@ -326,7 +332,7 @@ impl Machine {
         });
         config["mounts"] = self.qemu_mounts(config).into();
 
-        // The container's memory is that of the guest, and what QEMU needs beside it.
+        // Raise the memory limits to cover both the guest and QEMU's overhead.
         let linux = &mut config["linux"];
         let limit = microvm::host_memory(self.spec.memory).bytes();
         if let Some(memory_limits) = linux["resources"]["memory"].as_object_mut() {
@@ -335,15 +341,16 @@ impl Machine {
             }
         }
 
+        // Give QEMU access to the devices that it needs.
         let mut device_paths = vec!["/dev/net/tun"];
         if !self.hypervisor.config.emulate {
             device_paths.push(KVM);
         }
         let mut devices = Vec::new();
         for path in device_paths {
-            let number = fs::metadata(path)?.rdev();
-            let major = rustix::fs::major(number);
-            let minor = rustix::fs::minor(number);
+            let device_number = fs::metadata(path)?.rdev();
+            let major = rustix::fs::major(device_number);
+            let minor = rustix::fs::minor(device_number);
             devices.push(json!({"path": path, "type": "c", "major": major, "minor": minor, "fileMode": 0o600, "uid": GUEST_OWNER}));
             if let Some(rules) = linux["resources"].get_mut("devices").and_then(Value::as_array_mut) {
                 rules.push(

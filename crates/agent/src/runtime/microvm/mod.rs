@@ -197,6 +197,7 @@ impl Runtime for MicroVms {
             return self.containers.create(id, parts).await;
         }
 
+        // The probe finds out whether this host supports microVMs, so it skips `prepare`, which requires that support.
         let is_tool = parts.image.layers == [self.hypervisor.tools()];
         let is_probe = is_tool && id == support::PROBE;
         if !is_probe {
@@ -216,6 +217,7 @@ impl Runtime for MicroVms {
         let created =
             self.containers.create_wrapped(id, parts, |config, user| machine.wrap(config, user)).await?;
 
+        // Create the guest's tap interfaces in the container's network namespace.
         let namespace = self.namespace(id).map_err(|error| StartError::io("its process", &error))?;
         let taps = self.containers.tools.ip_in_namespace(namespace.pid(), &machine::taps()).await;
         taps.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
@@ -227,6 +229,7 @@ impl Runtime for MicroVms {
             return self.containers.start(id, spec).await;
         }
 
+        // Load the rules that forward traffic between the container's interface and the guest.
         let rules = self.in_memory(id, machine::RULES);
         let tools = &self.containers.tools;
         if rules.exists() {
@@ -234,7 +237,8 @@ impl Runtime for MicroVms {
             let nft = [&*tools.nft.to_string_lossy(), "-f", &rules.to_string_lossy()];
             let joined = tools.in_namespace(namespace.pid(), &nft, "").await;
             joined.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
-            // Until now the container has answered for the guest's addresses, and the host would keep its MAC address.
+
+            // Flush the host's neighbor cache, which still maps the guest's addresses to the container's MAC address.
             let flushed =
                 tools.ip(&format!("neigh flush dev {}\n", holdfast_agent_network::veth::host_end(id))).await;
             flushed.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
@@ -251,7 +255,8 @@ impl Runtime for MicroVms {
         if cause == Cause::RootDisk
             && let Some(image) = self.images.cached(&spec.image.digest)
         {
-            let _made_again_by_the_next_start = std::fs::remove_file(&image.disk);
+            // Delete the damaged root disk, so that the next start rebuilds it.
+            let _ = std::fs::remove_file(&image.disk);
         }
         Err(StartError::new(reason(cause), &text))
     }
