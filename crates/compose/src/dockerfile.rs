@@ -118,10 +118,10 @@ impl Translator<'_> {
             }
             // The processes of a Procfile are worth a manifest even without an image.
             Err(problem) if self.exists("Procfile") => {
-                self.note(at, problem);
+                self.note(at, problem.to_string());
                 self.note(at, "a Procfile names no image: add a Dockerfile, or replace `image.build` by `image = \"NAME\"`");
             }
-            Err(problem) => self.refuse(at, problem),
+            Err(problem) => self.refuse(at, problem.to_string()),
         }
         None
     }

@@ -13,6 +13,7 @@
 
 mod dockerfile;
 mod dockerfile_reader;
+mod error;
 mod extension;
 mod manifest_text;
 mod mounts;
@@ -28,7 +29,8 @@ mod volumes;
 mod yaml;
 
 pub use dockerfile_reader::{Instruction, possible_readings};
-pub use holdfast_dockerfile::{Entry, FILE_BYTES, Folder};
+pub use error::LoadError;
+pub use holdfast_dockerfile::{Entry, FILE_BYTES, Folder, ReadError};
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -215,7 +217,7 @@ pub fn app_name(input: &Input<'_>) -> Name {
 ///
 /// # Errors
 /// Its value needs a variable that is not set, or lists too many files.
-pub fn listed_files(input: &Input<'_>) -> Result<Vec<String>, String> {
+pub fn listed_files(input: &Input<'_>) -> Result<Vec<String>, LoadError> {
     Translator::new(input).listed_files()
 }
 
@@ -254,12 +256,12 @@ impl<'a> Translator<'a> {
         }
     }
 
-    fn charge_bytes(&mut self, bytes: usize) -> Result<(), String> {
+    fn charge_bytes(&mut self, bytes: usize) -> Result<(), LoadError> {
         self.spent_bytes += bytes;
         if self.is_pasted && self.spent_bytes > pasted::EXPANDED_BYTES_MAX {
-            Err(format!("too large once its aliases and variables are expanded; {}", pasted::USE_APPLY))
+            Err(LoadError::PastedTooLarge)
         } else if self.spent_bytes > ADDED_BYTES_MAX {
-            Err("the project is too large with its files and variables".into())
+            Err(LoadError::TooLarge)
         } else {
             Ok(())
         }
@@ -284,8 +286,8 @@ impl<'a> Translator<'a> {
     }
 
     /// Returns the value of a result. An error is recorded at `at` instead.
-    fn ok_or_refuse<T>(&mut self, at: &At, result: Result<T, String>) -> Option<T> {
-        result.map_err(|problem| self.refuse(at, problem)).ok()
+    fn ok_or_refuse<T>(&mut self, at: &At, result: Result<T, impl fmt::Display>) -> Option<T> {
+        result.map_err(|problem| self.refuse(at, problem.to_string())).ok()
     }
 }
 

@@ -3,7 +3,7 @@
 //! A server translates it, so it gets none of the server's files or variables: [`Pasted`] has no way to name a folder,
 //! and the translation's own has nothing. Keys that need one are refused earlier, for a better message.
 
-use crate::{Deployed, Entry, File, Folder, Input, Message, Translation, Translator, yaml::Node};
+use crate::{Deployed, Entry, File, Folder, Input, Message, ReadError, Translation, Translator, yaml::Node};
 use holdfast_types::Name;
 use std::collections::BTreeSet;
 
@@ -27,8 +27,8 @@ pub struct Pasted {
 struct NoFolder;
 
 impl Folder for NoFolder {
-    fn read(&self, _: &str) -> Result<Entry, String> {
-        Err(format!("pasted text reads no files; {USE_APPLY}"))
+    fn read(&self, _: &str) -> Result<Entry, ReadError> {
+        Err(ReadError::Pasted { advice: USE_APPLY })
     }
 
     fn variable(&self, _: &str) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use crate::yaml::ValueProblem;
 use crate::{
-    Entry, Translator, name_of,
+    Entry, LoadError, Translator, name_of,
     passwords::{MARK, references_in},
     pasted,
     variables::Quoting,
@@ -88,7 +88,7 @@ impl Translator<'_> {
     }
 
     /// The paths in `COMPOSE_FILE`, relative to the folder.
-    pub(crate) fn listed_files(&mut self) -> Result<Vec<String>, String> {
+    pub(crate) fn listed_files(&mut self) -> Result<Vec<String>, LoadError> {
         self.load_variables();
         let separator = self.variable("COMPOSE_PATH_SEPARATOR")?.filter(|separator| !separator.is_empty());
         let listed = self.variable("COMPOSE_FILE")?.unwrap_or_default();
@@ -96,7 +96,7 @@ impl Translator<'_> {
         let names = listed.split(separator.as_deref().unwrap_or(":")).filter(|name| !name.is_empty());
         let paths: Vec<String> = names.map(|name| resolve(&self.input.directory, name)).collect();
         if paths.len() > FILES_MAX || listed.contains(MARK) {
-            return Err(format!("COMPOSE_FILE must list at most {FILES_MAX} paths, and no password"));
+            return Err(LoadError::InvalidFileList { max: FILES_MAX });
         }
         Ok(paths)
     }
@@ -111,12 +111,16 @@ impl Translator<'_> {
         }
     }
 
-    pub(crate) fn read(&mut self, path: &str) -> Result<Entry, String> {
+    pub(crate) fn read(&mut self, path: &str) -> Result<Entry, LoadError> {
         self.reads += 1;
         if self.reads > READS_MAX {
-            return Err(format!("too many files (maximum {READS_MAX})"));
+            return Err(LoadError::TooManyFiles { max: READS_MAX });
         }
-        let entry = self.input.folder.read(path).map_err(|why| format!("{path} cannot be read: {why}"))?;
+        let entry = self
+            .input
+            .folder
+            .read(path)
+            .map_err(|error| LoadError::Unreadable { path: path.to_owned(), error })?;
         self.charge_bytes(if let Entry::File { bytes, .. } = &entry { bytes.len() } else { 0 })?;
         Ok(entry)
     }
@@ -134,7 +138,7 @@ impl Translator<'_> {
     pub(crate) fn read_text(&mut self, at: &At, path: &str) -> Option<String> {
         let text = self.read(path).and_then(|entry| match entry {
             Entry::File { bytes, .. } => text_of(path, bytes),
-            _ => Err(format!("there is no file {path}; create it, or remove this line")),
+            _ => Err(LoadError::MissingFile { path: path.to_owned() }),
         });
         self.ok_or_refuse(at, text)
     }
@@ -329,9 +333,9 @@ impl Translator<'_> {
     }
 }
 
-pub(crate) fn text_of(path: &str, bytes: Vec<u8>) -> Result<String, String> {
+pub(crate) fn text_of(path: &str, bytes: Vec<u8>) -> Result<String, LoadError> {
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains(MARK));
-    text.ok_or_else(|| format!("{path} is not text; put binary files into the image"))
+    text.ok_or_else(|| LoadError::NotText { path: path.to_owned() })
 }
 
 fn services_mut(root: &mut Node) -> impl Iterator<Item = &mut Node> {

@@ -8,7 +8,7 @@ use crate::{
     project::Project,
     toml_tree::{Key, Toml},
     translated_service::Service,
-    value_syntax,
+    value_syntax::{self, SyntaxError},
     variables::Quoting,
     yaml::{self, At, Node, Value},
 };
@@ -570,7 +570,7 @@ impl Translator<'_> {
     pub(crate) fn parse_or_refuse<T>(
         &mut self,
         node: Option<&Node>,
-        parse: fn(&str) -> Result<T, String>,
+        parse: fn(&str) -> Result<T, SyntaxError>,
     ) -> Option<T> {
         let node = node?;
         let text = self.plain_text(node).filter(|text| !text.is_empty())?;
@@ -724,12 +724,12 @@ fn in_shell(words: &[String]) -> Vec<String> {
     command
 }
 
-fn decimal(text: &str) -> Result<f64, String> {
-    text.parse().map_err(|_| "expected a number".to_owned())
+fn decimal(text: &str) -> Result<f64, SyntaxError> {
+    text.parse().map_err(|_| SyntaxError::Decimal)
 }
 
-fn number(text: &str) -> Result<i64, String> {
-    text.parse().map_err(|_| format!("{text:?} is not a whole number"))
+fn number(text: &str) -> Result<i64, SyntaxError> {
+    text.parse().map_err(|_| SyntaxError::WholeNumber { text: text.to_owned() })
 }
 
 fn known_image(node: &Node) -> Option<KnownImage> {

@@ -5,12 +5,14 @@ use holdfast_dockerfile::GENERATED_HEADER;
 struct Files<'a>(&'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
-    fn read(&self, path: &str) -> Result<Entry, String> {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
         let prefix = if path == "." { String::new() } else { format!("{path}/") };
         let below = self.0.iter().filter_map(|(name, _)| name.strip_prefix(&prefix)?.split('/').next());
         let names: BTreeSet<String> = below.map(str::to_owned).collect();
         Ok(match self.0.iter().find(|(name, _)| *name == path) {
-            Some((_, text)) if text.len() > FILE_BYTES => return Err("too large".into()),
+            Some((_, text)) if text.len() > FILE_BYTES => {
+                return Err(ReadError::Io(std::io::Error::other("too large")));
+            }
             Some((_, text)) => Entry::File { bytes: text.as_bytes().to_vec(), is_executable: false },
             None if names.is_empty() => Entry::Missing,
             None => Entry::Directory(names.into_iter().collect()),

@@ -1,17 +1,36 @@
 //! Commands, durations and sizes as Compose reads them.
 
-use holdfast_types::{ByteSize, DurationMs};
+use holdfast_types::{ByteSize, DurationMs, ParseError};
 
-const UNCLOSED: &str = "a quote or a parenthesis is not closed; write the command as a list";
 /// The units of a duration, each with its milliseconds.
 const UNITS: [(&str, f64); 7] =
     [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 36e5), ("d", 864e5)];
+
+/// A value does not have the syntax that its key needs.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SyntaxError {
+    /// A command ends inside quotes, a substitution or an escape.
+    #[error("a quote or a parenthesis is not closed; write the command as a list")]
+    Unclosed,
+    /// The text is not a duration.
+    #[error("{text:?} is not a duration; expected one like 30s or 1m30s")]
+    Duration { text: String },
+    /// The text is not a size.
+    #[error(transparent)]
+    Size(#[from] ParseError),
+    /// The text is not a number.
+    #[error("expected a number")]
+    Decimal,
+    /// The text is not a whole number.
+    #[error("{text:?} is not a whole number")]
+    WholeNumber { text: String },
+}
 
 /// Splits a command line into words by the shell's quoting rules, as Compose does.
 ///
 /// The command ends at the first unquoted shell operator, such as `&` or `;`. Returns the words before that operator,
 /// and the operator if there is one.
-pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
+pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), SyntaxError> {
     let mut words = Vec::new();
     // The current word is `None` between words. It is an empty string after an empty pair of quotes.
     let mut word = None::<String>;
@@ -23,7 +42,7 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
         // Each arm yields the character to append to the current word, or skips it with `continue`.
         let literal = match (char, closer) {
             // A backslash escapes the next character, except inside single quotes.
-            ('\\', _) if closer != Some('\'') => match chars.next().ok_or(UNCLOSED)? {
+            ('\\', _) if closer != Some('\'') => match chars.next().ok_or(SyntaxError::Unclosed)? {
                 'n' => '\n',
                 't' => '\t',
                 escaped => escaped,
@@ -72,16 +91,16 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
     }
 
     if closer.is_some() {
-        return Err(UNCLOSED.to_owned());
+        return Err(SyntaxError::Unclosed);
     }
     words.extend(word);
     Ok((words, None))
 }
 
 /// A duration like `1m30s`.
-pub(crate) fn duration(text: &str) -> Result<DurationMs, String> {
+pub(crate) fn duration(text: &str) -> Result<DurationMs, SyntaxError> {
     let Some(total_ms) = milliseconds(text) else {
-        return Err(format!("{text:?} is not a duration; expected one like 30s or 1m30s"));
+        return Err(SyntaxError::Duration { text: text.to_owned() });
     };
     Ok(DurationMs::from_ms(u64::from(total_ms as u32)))
 }
@@ -107,8 +126,6 @@ const fn is_number_char(char: char) -> bool {
 }
 
 /// A size; without a unit it is in bytes.
-pub(crate) fn size(text: &str) -> Result<ByteSize, String> {
-    text.parse()
-        .map(ByteSize::from_bytes)
-        .or_else(|_| text.parse::<ByteSize>().map_err(|error| error.to_string()))
+pub(crate) fn size(text: &str) -> Result<ByteSize, SyntaxError> {
+    text.parse().map(ByteSize::from_bytes).or_else(|_| text.parse::<ByteSize>().map_err(SyntaxError::Size))
 }

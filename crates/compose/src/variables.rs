@@ -2,7 +2,7 @@
 
 use crate::yaml::ValueProblem;
 use crate::{
-    Translator, name_of,
+    LoadError, Translator, name_of,
     passwords::{MARK, reference},
     yaml::{self, At, ENTRIES_MAX, Node, Value},
 };
@@ -101,7 +101,7 @@ impl Translator<'_> {
             ));
         }
 
-        let mut current = self.variable(name).map_err(ValueProblem::only)?;
+        let mut current = self.variable(name).map_err(|error| ValueProblem::only(error.to_string()))?;
         if current.is_none() && name == "COMPOSE_PROJECT_NAME" {
             current = self.variables.project_name.clone();
         }
@@ -139,12 +139,12 @@ impl Translator<'_> {
             },
         };
 
-        self.charge_bytes(value.len()).map_err(ValueProblem::only)?;
+        self.charge_bytes(value.len()).map_err(|error| ValueProblem::only(error.to_string()))?;
         Ok(self.secrets.hide_variable(name, value))
     }
 
     /// The value of a variable, if it is set.
-    pub(crate) fn variable(&mut self, name: &str) -> Result<Option<String>, String> {
+    pub(crate) fn variable(&mut self, name: &str) -> Result<Option<String>, LoadError> {
         let copied = self.variables.from_files.get(name).and_then(Node::text).map_or(0, str::len);
         self.charge_bytes(copied)?;
 
@@ -162,10 +162,11 @@ impl Translator<'_> {
         }
 
         match self.variables.from_files.get(name) {
-            Some(Node { value: Value::Invalid(_), at, .. }) => Err(format!(
-                "the value of {name} at {}:{} needs a variable that is not set; if its $ is text, use single quotes",
-                at.file, at.line
-            )),
+            Some(Node { value: Value::Invalid(_), at, .. }) => Err(LoadError::InvalidVariable {
+                name: name.to_owned(),
+                file: at.file.to_string(),
+                line: at.line,
+            }),
             Some(node) => Ok(node.text().map(str::to_owned)),
             None => Ok(self.coolify_variable(name)),
         }
@@ -236,7 +237,7 @@ impl Translator<'_> {
                 None => match self.variable(name) {
                     Ok(Some(text)) => Value::Text(text),
                     Ok(None) => continue,
-                    Err(problem) => Value::Invalid(ValueProblem::only(problem)),
+                    Err(problem) => Value::Invalid(ValueProblem::only(problem.to_string())),
                 },
             };
             let node = Node::new(&at, value);

@@ -1,5 +1,7 @@
 //! The folder of a project. The caller reads the files, so that neither this crate nor its pure users do I/O.
 
+use std::io;
+
 /// The largest file that is read.
 pub const FILE_BYTES: usize = 1 << 20;
 
@@ -9,7 +11,7 @@ pub trait Folder {
     ///
     /// # Errors
     /// Why it cannot be read: it is no regular file, or has more than [`FILE_BYTES`].
-    fn read(&self, path: &str) -> Result<Entry, String>;
+    fn read(&self, path: &str) -> Result<Entry, ReadError>;
 
     /// The value of a variable of the shell.
     fn variable(&self, name: &str) -> Option<String>;
@@ -33,6 +35,20 @@ pub enum Entry {
     },
     /// A directory, with its names in order.
     Directory(Vec<String>),
+}
+
+/// A [`Folder`] cannot read a path. The message does not name the path.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The system refuses, or the path is no regular file, or the file is too large.
+    #[error("{0}")]
+    Io(io::Error),
+    /// The user has no permission to list a directory.
+    #[error("{0}; if it is the data of a local database, mount a named volume instead")]
+    ForbiddenDirectory(io::Error),
+    /// The project is pasted text, which has no files.
+    #[error("pasted text reads no files; {advice}")]
+    Pasted { advice: &'static str },
 }
 
 /// A path of a file as one relative to the folder. A path outside the folder begins with `..`, `/` or `~`.

@@ -1,6 +1,7 @@
 //! Go: the main package in the module's root, and those in `cmd`.
 
 use super::{
+    error::GenerateError,
     source::{Source, lines},
     syntax::{Generated, PORT, is_word, start},
     versions::{numbers, tool_version},
@@ -10,11 +11,10 @@ use super::{
 const MINOR_MIN: u32 = 26;
 
 /// Generates a Dockerfile that builds all main packages of a Go module, and runs one of them.
-pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
+pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> {
     let go_mod = source.text("go.mod")?;
     let minor = minor_version(source, &go_mod)?;
-    let module_name =
-        program_name(&go_mod).ok_or("go.mod names no valid module; correct its `module` line")?;
+    let module_name = program_name(&go_mod).ok_or(GenerateError::NoGoModule)?;
 
     // By convention, main packages are in the root, in `cmd`, or in a directory directly below `cmd`.
     let mut packages = vec![".".to_owned(), "./cmd".to_owned()];
@@ -36,11 +36,11 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
         [module_name, "server", "web", "api"].into_iter().find(|program| programs.contains(program));
     let preferred_command = source.procfile_command.as_deref().or(usual_program);
     let command = match (preferred_command, programs.as_slice()) {
-        (_, []) => return Err("found no `package main` beside go.mod or in cmd; add a Dockerfile".into()),
+        (_, []) => return Err(GenerateError::NoGoProgram),
         (Some(command), _) => command,
         (None, &[only_program]) => only_program,
-        (None, [first, ..]) => {
-            return Err(format!("cmd has several programs; name one in a Procfile, as in `web: {first}`"));
+        (None, &[first, ..]) => {
+            return Err(GenerateError::SeveralGoPrograms { first: first.to_owned() });
         }
     };
 
@@ -88,7 +88,7 @@ fn directive<'a>(module: &'a str, keyword: &str) -> Option<&'a str> {
 }
 
 /// The newest Go 1.x that the project declares anywhere, and at least [`MINOR_MIN`].
-fn minor_version(source: &Source<'_>, module: &str) -> Result<u32, String> {
+fn minor_version(source: &Source<'_>, module: &str) -> Result<u32, GenerateError> {
     let tool = tool_version(source, &["golang", "go"])?;
 
     let mut newest = MINOR_MIN;

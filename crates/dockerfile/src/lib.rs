@@ -4,6 +4,7 @@
 //! - The text has no heredocs, `--link` or bind mounts, so that Buildah 1.28 builds it correctly.
 //! - The source is copied as late as possible, because Buildah commits an image for each instruction after a change.
 
+mod error;
 mod folder;
 mod source;
 mod syntax;
@@ -15,7 +16,8 @@ mod node;
 mod node_packages;
 mod python;
 
-pub use folder::{Entry, FILE_BYTES, Folder, resolve};
+pub use error::GenerateError;
+pub use folder::{Entry, FILE_BYTES, Folder, ReadError, resolve};
 pub use syntax::{GENERATED_HEADER, Generated, PORT, declare_build_args, with_exec};
 
 use source::Source;
@@ -56,12 +58,10 @@ const OTHER_LANGUAGES: &str =
 ///
 /// # Errors
 /// Fails if the kind of project is not recognised. The message says which files were looked for, and what to do.
-pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, String> {
+pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, GenerateError> {
     let source = Source::open(folder, directory)?;
     if let Some(file) = source.present(OTHER_LANGUAGES).first() {
-        return Err(format!(
-            "Holdfast cannot generate a Dockerfile for a project with {file}; add a Dockerfile"
-        ));
+        return Err(GenerateError::OtherLanguage { file });
     }
 
     // The first of `PROJECT_FILES` that exists decides the kind of project.
@@ -71,12 +71,7 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
         Some("go.mod") => go::generate(&source)?,
         // All other project files belong to Python.
         Some(_) => python::generate(&source)?,
-        None => {
-            let names = PROJECT_FILES.join(", ");
-            return Err(format!(
-                "found no Dockerfile and none of {names}; use the app's folder, or add a Dockerfile"
-            ));
-        }
+        None => return Err(GenerateError::NoProject),
     };
 
     // A Node.js project has returned above. Another project may still have a `package.json`, usually for its frontend.

@@ -1,6 +1,7 @@
 //! Node.js: a server, or a site that is built with Node.js and served by nginx.
 
 use super::{
+    error::GenerateError,
     nginx::{self, MANY_PAGES, SINGLE_PAGE, Site},
     node_packages::{Installer, Package},
     source::{Source, quoted_after},
@@ -22,10 +23,9 @@ enum Output {
 }
 
 /// Generates a Dockerfile for a project with a `package.json`.
-pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
+pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> {
     let text = source.text("package.json")?;
-    let json =
-        serde_json::from_str(&text).map_err(|error| format!("package.json is not valid JSON: {error}"))?;
+    let json = serde_json::from_str(&text).map_err(GenerateError::InvalidPackageJson)?;
     let package = Package(json);
 
     // `framework` is the name of a package, and `title` begins the description of the project.
@@ -36,14 +36,12 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let has_build = package.script("build").is_some();
     let output = match detect_output(source, &package, framework)? {
         Some(Output::Site(_)) if !has_build => {
-            return Err("package.json has no `build` script; add one that builds the site".into());
+            return Err(GenerateError::NoBuildScript);
         }
         Some(output) => output,
         None if source.has("index.html") && !has_build => return Ok(nginx::static_folder(source)),
         None => {
-            return Err("found no `start` script for production, server.js, index.js or known framework; \
-                add a `start` script to package.json, or a Dockerfile"
-                .into());
+            return Err(GenerateError::NoStartScript);
         }
     };
 
@@ -83,7 +81,11 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
 /// no way to start the project.
 ///
 /// `framework` is the package name of the project's framework, or empty if it uses no known framework.
-fn detect_output(source: &Source<'_>, package: &Package, framework: &str) -> Result<Option<Output>, String> {
+fn detect_output(
+    source: &Source<'_>,
+    package: &Package,
+    framework: &str,
+) -> Result<Option<Output>, GenerateError> {
     // The configuration file may have any of these extensions. A missing file reads as empty.
     let mut config = String::new();
     for extension in ["js", "mjs", "ts", "mts"] {
@@ -110,12 +112,12 @@ fn detect_output(source: &Source<'_>, package: &Package, framework: &str) -> Res
             Output::Server("node build".into())
         }
         "@sveltejs/kit" => {
-            return Err("SvelteKit's adapter is for another platform; use @sveltejs/adapter-node".into());
+            return Err(GenerateError::SvelteKitAdapter);
         }
 
         "astro" if package.has("@astrojs/node") => Output::Server("node dist/server/entry.mjs".into()),
         "astro" if has_adapter(package, "@astrojs/", "vercel netlify cloudflare") => {
-            return Err("Astro's adapter is for another platform; run `npx astro add node`".into());
+            return Err(GenerateError::AstroAdapter);
         }
         "astro" => site(&config, "dist", Some("/_astro/"), MANY_PAGES)?,
 
@@ -139,12 +141,10 @@ fn site(
     default_directory: &str,
     hashed: Option<&'static str>,
     fallback: &'static str,
-) -> Result<Output, String> {
+) -> Result<Output, GenerateError> {
     let directory = quoted_after(config, "outDir").unwrap_or(default_directory);
     if !is_word(directory) {
-        return Err(format!(
-            "`outDir` is {directory:?}, which is not a plain path; change it, or add a Dockerfile"
-        ));
+        return Err(GenerateError::InvalidOutDir { directory: directory.to_owned() });
     }
     Ok(Output::Site(Site { directory: directory.into(), hashed, fallback }))
 }
@@ -199,7 +199,7 @@ fn app_instructions(
     package: &Package,
     installer: &Installer,
     output: &Output,
-) -> Result<String, String> {
+) -> Result<String, GenerateError> {
     let Installer { install_all, install_production, .. } = installer;
     let needs_source = package.install_needs_source(source)?;
 
@@ -274,7 +274,11 @@ fn build_step(package: &Package, installer: &Installer, copy: &str) -> String {
 }
 
 /// Whether the start script or the Procfile runs one of the devDependencies, itself or through another script.
-fn runs_development_tool(source: &Source<'_>, package: &Package, script: &str) -> Result<bool, String> {
+fn runs_development_tool(
+    source: &Source<'_>,
+    package: &Package,
+    script: &str,
+) -> Result<bool, GenerateError> {
     let commands = format!("{script} {}", source.text("Procfile")?);
     let words: Vec<&str> = commands.split_whitespace().collect();
 

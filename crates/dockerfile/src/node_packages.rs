@@ -1,6 +1,7 @@
 //! A `package.json`, and the package manager that installs it.
 
 use super::{
+    error::GenerateError,
     source::Source,
     versions::{choose, numbers, tool_version},
 };
@@ -43,7 +44,7 @@ impl Package {
     }
 
     /// Whether the installation reads more of the project than its lists of dependencies.
-    pub fn install_needs_source(&self, source: &Source<'_>) -> Result<bool, String> {
+    pub fn install_needs_source(&self, source: &Source<'_>) -> Result<bool, GenerateError> {
         let ranges = format!("{}{}", self.0["dependencies"], self.0["devDependencies"]);
         Ok(["preinstall", "install", "postinstall"].iter().any(|name| self.script(name).is_some())
             || ["\"file:", "\"link:", "\"workspace:"].iter().any(|scheme| ranges.contains(scheme))
@@ -68,12 +69,10 @@ const LOCK_FILES: [(&str, &str); 3] =
 impl Installer {
     /// Detects a project's package manager and its version, and prepares the instructions that install dependencies.
     /// `node_version` is the version of Node.js in the image.
-    pub fn detect(source: &Source<'_>, package: &Package, node_version: &str) -> Result<Self, String> {
+    pub fn detect(source: &Source<'_>, package: &Package, node_version: &str) -> Result<Self, GenerateError> {
         let name = manager_name(source, package);
         let Some((program, lock_files)) = LOCK_FILES.into_iter().find(|(program, _)| *program == name) else {
-            return Err(format!(
-                "the package manager {name:?} is not supported; use npm, pnpm or Yarn, or add a Dockerfile"
-            ));
+            return Err(GenerateError::UnsupportedPackageManager { name: name.to_owned() });
         };
         let lock_file = source.present(lock_files).first().copied();
 
@@ -94,7 +93,7 @@ impl Installer {
         let pinned_version = package.pinned_manager().map(|(_, version)| version);
         let range = pinned_version.or(tool_file_version.as_deref()).or(package.range(program)).unwrap_or("*");
         let version = choose(range, suitable_majors).ok_or_else(|| {
-            format!("{range:?} is not a version of {program}; correct `packageManager` in package.json")
+            GenerateError::UnknownPackageManagerVersion { range: range.to_owned(), program }
         })?;
         let major = numbers(&version)[0];
 
@@ -139,7 +138,7 @@ fn suitable_pnpm_majors(
     package: &Package,
     lock: &str,
     node_version: &str,
-) -> Result<&'static str, String> {
+) -> Result<&'static str, GenerateError> {
     if lock.starts_with("lockfileVersion: '6") {
         return Ok("8");
     }

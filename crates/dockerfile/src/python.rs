@@ -1,6 +1,7 @@
 //! Python with uv or pip: Django, FastAPI, Flask, or the command of a Procfile.
 
 use super::{
+    error::GenerateError,
     source::{Source, lines, quoted_after},
     syntax::{Generated, PORT, copy_for_install, is_word, start, system_packages, write_file},
     versions::PYTHON,
@@ -58,9 +59,9 @@ struct Installer {
 }
 
 /// Generates a Dockerfile for a Python project.
-pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
-    let pyproject: Value = toml::from_str(&source.text("pyproject.toml")?)
-        .map_err(|error| format!("pyproject.toml is not valid TOML: {}", error.message()))?;
+pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> {
+    let pyproject: Value =
+        toml::from_str(&source.text("pyproject.toml")?).map_err(GenerateError::InvalidPyproject)?;
     let version = PYTHON.version(source, pyproject["project"]["requires-python"].as_str())?;
     let Installer { program, setup, mut install, add: add_command, finish, listed: declared_packages } =
         installer(source, &pyproject)?;
@@ -100,18 +101,16 @@ ENV PORT={PORT} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
     Ok(Generated::new(format!("a {framework} app, built with {program} on Python {version}"), &stages, notes))
 }
 
-fn installer(source: &Source<'_>, pyproject: &Value) -> Result<Installer, String> {
+fn installer(source: &Source<'_>, pyproject: &Value) -> Result<Installer, GenerateError> {
     let dependency_files = source.present("uv.lock requirements.txt poetry.lock pdm.lock Pipfile");
     match dependency_files.first().copied() {
         Some("uv.lock") | None if pyproject["project"].is_object() => Ok(uv(source, pyproject)),
         Some("requirements.txt") | None => pip(source),
-        Some(file) => Err(format!(
-            "Holdfast cannot install from {file}; export it to requirements.txt, or add a Dockerfile"
-        )),
+        Some(file) => Err(GenerateError::UnsupportedDependencyFile { file }),
     }
 }
 
-fn app(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String> {
+fn app(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, GenerateError> {
     if source.text("manage.py")?.contains("django") {
         return django(source, listed);
     }
@@ -149,7 +148,7 @@ fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
     }
 }
 
-fn pip(source: &Source<'_>) -> Result<Installer, String> {
+fn pip(source: &Source<'_>) -> Result<Installer, GenerateError> {
     let mut text = source.text("requirements.txt")?;
     let files = if lines(&text).any(refers_to_local_file) { "." } else { "requirements.txt" };
 
@@ -183,13 +182,13 @@ fn package_name(requirement: &str) -> String {
 }
 
 /// Works out the start command, the Dockerfile instructions and the notes for a Django project.
-fn django(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Result<App, String> {
+fn django(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Result<App, GenerateError> {
     // `manage.py` names the settings module in `setdefault("DJANGO_SETTINGS_MODULE", "…")`. A formatter may have broken
     // that call after the comma, so join such lines first.
     let manage = source.text("manage.py")?.replace(",\n", ",");
     let module = quoted_after(&manage, "DJANGO_SETTINGS_MODULE")
         .filter(|module| is_word(module))
-        .ok_or("manage.py names no module in DJANGO_SETTINGS_MODULE; name one there, or add a Dockerfile")?;
+        .ok_or(GenerateError::NoDjangoSettings)?;
     let settings = source.text(&format!("{}.py", module.replace('.', "/")))?;
 
     let package = module.split('.').next().unwrap_or(module);
@@ -238,7 +237,7 @@ fn django(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Result<A
 }
 
 /// Looks for the object of a FastAPI or Flask app in the files where their tutorials put it.
-fn find_app(source: &Source<'_>) -> Result<App, String> {
+fn find_app(source: &Source<'_>) -> Result<App, GenerateError> {
     let mut packages = source.children(".", "");
     packages.retain(|path| !path.starts_with("./test") && source.has(&format!("{path}/__init__.py")));
 
@@ -256,9 +255,7 @@ fn find_app(source: &Source<'_>) -> Result<App, String> {
         }
     }
 
-    Err("found no manage.py, and no FastAPI or Flask app in a file such as main.py or app.py; \
-         name the command in a Procfile, as in `web: python serve.py`"
-        .into())
+    Err(GenerateError::NoPythonApp)
 }
 
 /// The FastAPI or Flask app that `code` defines. `path` begins with `./` and has no extension.

@@ -1,6 +1,7 @@
 //! The files of the project that a Dockerfile is written for.
 
 use super::{
+    error::GenerateError,
     folder::{Entry, Folder, resolve},
     syntax::is_word,
 };
@@ -18,10 +19,10 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn open(folder: &'a dyn Folder, directory: &'a str) -> Result<Self, String> {
+    pub fn open(folder: &'a dyn Folder, directory: &'a str) -> Result<Self, GenerateError> {
         let path = resolve(directory, ".");
         let Entry::Directory(names) = folder.read(&path)? else {
-            return Err(format!("there is no directory {path}"));
+            return Err(GenerateError::NoDirectory { path });
         };
         let mut source = Self { folder, directory, names, procfile_command: None };
 
@@ -43,12 +44,12 @@ impl<'a> Source<'a> {
     }
 
     /// The text of a file, which is empty if the file is missing.
-    pub fn text(&self, path: &str) -> Result<String, String> {
+    pub fn text(&self, path: &str) -> Result<String, GenerateError> {
         if !self.has(path) {
             return Ok(String::new());
         }
         let path = resolve(self.directory, path);
-        match self.folder.read(&path).map_err(|why| format!("{path} cannot be read: {why}"))? {
+        match self.folder.read(&path).map_err(|error| GenerateError::Unreadable { path, error })? {
             // Windows tools write byte order marks, and `pip freeze` in PowerShell writes UTF-16.
             Entry::File { bytes, .. } => {
                 Ok(String::from_utf8_lossy(&bytes).replace(['\0', '\u{feff}', '\u{fffd}'], ""))

@@ -1,6 +1,9 @@
 //! Chooses the version of a runtime from what a project declares.
 
-use super::source::{Source, lines};
+use super::{
+    error::GenerateError,
+    source::{Source, lines},
+};
 
 pub(super) struct Runtime {
     /// The name of the official image.
@@ -42,7 +45,7 @@ const ALIASES: [(&str, &str); 7] = [
 
 impl Runtime {
     /// The version to use. A version file wins over the `range` of the project's own manifest.
-    pub fn version(&self, source: &Source<'_>, range: Option<&str>) -> Result<String, String> {
+    pub fn version(&self, source: &Source<'_>, range: Option<&str>) -> Result<String, GenerateError> {
         let file = match source.present(self.files).first() {
             Some(name) => source.text(name)?,
             None => String::new(),
@@ -53,10 +56,7 @@ impl Runtime {
         let range = ALIASES.iter().find(|(name, _)| *name == declared).map_or(declared, |(_, range)| range);
         choose(range.trim_start_matches("python-"), self.current).ok_or_else(|| {
             let file = self.files.split(' ').next().unwrap_or_default();
-            format!(
-                "no image of {} is known for the version {declared:?}; put a version number into {file}",
-                self.image
-            )
+            GenerateError::UnknownVersion { image: self.image, declared: declared.to_owned(), file }
         })
     }
 
@@ -67,7 +67,7 @@ impl Runtime {
     }
 }
 
-pub(super) fn tool_version(source: &Source<'_>, names: &[&str]) -> Result<Option<String>, String> {
+pub(super) fn tool_version(source: &Source<'_>, names: &[&str]) -> Result<Option<String>, GenerateError> {
     let text = source.text(".tool-versions")?;
     for line in lines(&text) {
         let mut words = line.split_whitespace();

@@ -33,9 +33,9 @@ impl Annotated {
     ///
     /// # Errors
     /// The annotations are invalid.
-    pub fn read(value: Json) -> Result<Self, String> {
+    pub fn read(value: Json) -> Result<Self, serde_json::Error> {
         if value.as_object().is_some_and(is_annotated) {
-            serde_json::from_value(value).map_err(|error| error.to_string())
+            serde_json::from_value(value)
         } else {
             Ok(Self { kind: None, value, description: None, tags: None })
         }

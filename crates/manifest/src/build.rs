@@ -43,23 +43,32 @@ impl Build {
     }
 }
 
+/// What is wrong with a [`Build`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidBuild {
+    /// It has both the path and the text of a Dockerfile.
+    #[error("a build has `dockerfile` or `dockerfile_inline`; remove one of them")]
+    TwoDockerfiles,
+    /// The name of a secret, an argument or a variable is not a plain word.
+    #[error("the name {name:?} may have only letters, digits, dots, hyphens and underscores")]
+    Name { name: String },
+}
+
 /// The different builds of a manifest.
 #[derive(Debug, Default)]
 pub struct Builds(Vec<Build>);
 
 impl Builds {
     /// Returns the reference that stands for a build, or what is wrong with it.
-    pub(super) fn add(&mut self, build: Build) -> Result<String, String> {
+    pub(super) fn add(&mut self, build: Build) -> Result<String, InvalidBuild> {
         if build.dockerfile.is_some() && build.dockerfile_inline.is_some() {
-            return Err("a build has `dockerfile` or `dockerfile_inline`; remove one of them".to_owned());
+            return Err(InvalidBuild::TwoDockerfiles);
         }
 
         // Builders take these names within lists of options, where a comma or a space would begin another option.
         let mut names = build.secrets.keys().chain(build.args.keys()).chain(build.variables());
         if let Some(name) = names.find(|name| !is_word(name)) {
-            return Err(format!(
-                "the name {name:?} may have only letters, digits, dots, hyphens and underscores"
-            ));
+            return Err(InvalidBuild::Name { name: name.clone() });
         }
         drop(names);
 

@@ -14,14 +14,46 @@ use crate::{
 };
 use holdfast_types::{Name, limits, manifest::schema};
 use serde::{Deserialize as _, de::IntoDeserializer as _};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io, path::PathBuf};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
 /// Reads the file that a `source` names, or says why it cannot.
-pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, SourceError>;
+
+/// The `source` of a file cannot be replaced by its content.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    /// The value is not a string.
+    #[error("expected a path in quotes, relative to the manifest")]
+    NotAPath,
+    /// The file has a `content` too.
+    #[error("a file has `source` or `content`; remove one of them")]
+    HasContent,
+    /// Nothing is at the path.
+    #[error("no such file in {}", folder.display())]
+    NotFound {
+        /// The folder in which the path begins.
+        folder: PathBuf,
+    },
+    /// The system refuses, or the path is no regular file, or the file is too large.
+    #[error("cannot be read: {0}")]
+    Unreadable(io::Error),
+    /// The file is not text.
+    #[error("is not UTF-8; put binary files into the image")]
+    NotUtf8,
+    /// The file does not fit beside the earlier ones.
+    #[error("the files of a manifest are at most {} KiB together", limits::MANIFEST_BYTES >> 10)]
+    TooLarge,
+    /// The manifest is pasted text, which has no files.
+    #[error("pasted text reads no files; write `content`, or {advice}")]
+    Pasted {
+        /// What the user can do instead.
+        advice: &'static str,
+    },
+}
 
 /// The keys of a process that `like` does not take.
 pub const NOT_INHERITED: [&str; 8] =
@@ -154,7 +186,7 @@ fn expand_image(image: &mut Value<'_>, builds: &mut Builds, report: &mut Report<
         Build::default()
     });
     let reference = builds.add(build).unwrap_or_else(|problem| {
-        report.at(&span, problem);
+        report.at(&span, problem.to_string());
         "invalid".to_owned()
     });
     *image.get_mut() = DeValue::String(reference.into());
@@ -509,29 +541,24 @@ fn expand_tmpfs(workload: &mut Value<'_>, report: &mut Report<'_>) {
 fn read_source(file: &mut Value<'_>, read: ReadFile<'_>, room: &mut usize, report: &mut Report<'_>) {
     let Some(source) = take(file, "source") else { return };
     let result = match source.get_ref().as_str() {
-        None => Err("expected a path in quotes, relative to the manifest".to_owned()),
-        Some(_) if file.get_ref().get("content").is_some() => {
-            Err("a file has `source` or `content`; remove one of them".to_owned())
-        }
+        None => Err(SourceError::NotAPath),
+        Some(_) if file.get_ref().get("content").is_some() => Err(SourceError::HasContent),
         Some(_) if report.is_full() => Ok(String::new()),
         Some(path) => read_within(read, path, *room),
     };
 
     let content = result.unwrap_or_else(|problem| {
-        report.at(&source.span(), problem);
+        report.at(&source.span(), problem.to_string());
         String::new()
     });
     *room -= content.len();
     insert(file, "content", Value::new(source.span(), DeValue::String(content.into())));
 }
 
-fn read_within(read: ReadFile<'_>, path: &str, room: usize) -> Result<String, String> {
+fn read_within(read: ReadFile<'_>, path: &str, room: usize) -> Result<String, SourceError> {
     let text = read(path)?;
     if text.len() > room {
-        return Err(format!(
-            "the files of a manifest are at most {} KiB together",
-            limits::MANIFEST_BYTES >> 10
-        ));
+        return Err(SourceError::TooLarge);
     }
     Ok(text)
 }

@@ -23,6 +23,6 @@ pub use build::{Build, BuildSecret, Builds, LOCAL};
 pub use compose::{at_origins, deployed};
 pub use database_keys::{DATABASE_MEMORY, DATABASE_PROCESS_KEYS, DATABASE_SIZE, DATABASE_VOLUME_KEYS};
 pub use error::{Location, ManifestError, ManifestErrors};
-pub use expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, ReadFile, TMPFS_SIZE};
+pub use expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, ReadFile, SourceError, TMPFS_SIZE};
 pub use parse::{Target, absolute_reference, parse};
 pub use pasted::{parse_pasted, to_text};

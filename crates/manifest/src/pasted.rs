@@ -3,6 +3,7 @@
 use crate::{
     build::LOCAL,
     error::{ManifestErrors, Report},
+    expand::SourceError,
     parse::{Target, parse},
     spans::{Spans, Value},
 };
@@ -54,8 +55,8 @@ pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Man
     report.finish().map(|()| manifest)
 }
 
-fn refuse_file(_path: &str) -> Result<String, String> {
-    Err(format!("pasted text reads no files; write `content`, or {USE_APPLY}"))
+fn refuse_file(_path: &str) -> Result<String, SourceError> {
+    Err(SourceError::Pasted { advice: USE_APPLY })
 }
 
 /// Whether a tree is within the limits even if each `like` and each environment copies all of it.

@@ -422,7 +422,7 @@ env.COMMIT = "{commit}"
             "[tasks.report]\nmemory = \"64Mi\"\ncommand = [\"report\"]\nschedule = \"* * * * *\"\n",
         );
     }
-    let read = |_: &str| -> Result<String, String> {
+    let read = |_: &str| {
         let lines: Vec<String> = (0..1000).map(|nth| format!("option_{nth:04} = {app:05}")).collect();
         Ok(lines.join("\n"))
     };

@@ -341,7 +341,7 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
     let generated = holdfast_dockerfile::generate_dockerfile(consent, "");
     settle(consent)?;
-    let generated = generated.map_err(|why| Failure::of_manifest(vec![why]))?;
+    let generated = generated.map_err(|why| Failure::of_manifest(vec![why.to_string()]))?;
 
     write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
     let mut paths = vec!["Dockerfile"];
@@ -367,7 +367,7 @@ fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Projec
         })?;
     if let Some(problem) = &project.problem {
         settle(&project.consent)?;
-        return Err(Failure::usage(problem.clone(), "correct COMPOSE_FILE, or name the files with -f"));
+        return Err(Failure::usage(problem.to_string(), "correct COMPOSE_FILE, or name the files with -f"));
     }
     Ok(project)
 }

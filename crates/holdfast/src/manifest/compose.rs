@@ -7,11 +7,11 @@ use crate::{
     consent::{Consent, Grants, Thing},
     files::{self, directory},
 };
-use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input};
+use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input, LoadError, ReadError};
 use holdfast_dockerfile::PROJECT_FILES;
 use holdfast_types::Name;
 use std::{
-    io::ErrorKind,
+    io::{self, ErrorKind},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     rc::Rc,
@@ -39,13 +39,42 @@ pub struct Project {
     /// What it may read outside the folder, and what it has asked for.
     pub consent: Rc<Consent>,
     /// Why the files in `COMPOSE_FILE` cannot be read. It may quote what has no consent yet.
-    pub problem: Option<String>,
+    pub problem: Option<ProjectError>,
     files: Vec<File>,
     /// The files with variables, if they are not just the `.env` beside the first file.
     env_files: Vec<File>,
     /// The directory of the first file, relative to the folder.
     directory: String,
     directory_name: String,
+}
+
+/// A [`Project`] cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum ProjectError {
+    /// The system refuses a file or a directory.
+    #[error("{}: {error}", path.display())]
+    Path { path: PathBuf, error: io::Error },
+    /// A file cannot be read through the folder.
+    #[error("{name}: {error}")]
+    Unreadable { name: String, error: ReadError },
+    /// A file is not text.
+    #[error("{name}: it is not UTF-8")]
+    NotUtf8 { name: String },
+    /// The directory of the first named file is outside the project's folder.
+    #[error("{} is not in --folder", directory.display())]
+    OutsideFolder { directory: PathBuf },
+    /// The value of `COMPOSE_FILE` cannot be used.
+    #[error(transparent)]
+    FileList(#[from] LoadError),
+    /// The first file in `COMPOSE_FILE` is outside the project's folder.
+    #[error("the first file in COMPOSE_FILE, {path}, is not a path in the project's folder")]
+    FirstListedOutside { path: String },
+    /// A file in `COMPOSE_FILE` does not exist.
+    #[error("COMPOSE_FILE lists {path}, and there is no such file")]
+    ListedMissing { path: String },
+    /// Nothing in the folder describes an app.
+    #[error("{}", no_project())]
+    NoProject,
 }
 
 /// Whether `apply` translates these files, or without any the current directory, instead of reading a manifest.
@@ -109,7 +138,7 @@ pub fn app_here(grants: &Grants) -> Option<Name> {
 struct OnlyAllowed<'a>(&'a Project);
 
 impl Folder for OnlyAllowed<'_> {
-    fn read(&self, path: &str) -> Result<Entry, String> {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
         let real = self.0.consent.resolve(Path::new(path));
         let is_allowed = real.is_ok_and(|real| self.0.consent.allows(&Thing::Path(real)));
         if is_allowed { self.0.consent.read(path) } else { Ok(Entry::Missing) }
@@ -122,9 +151,9 @@ impl Folder for OnlyAllowed<'_> {
 }
 
 /// Reads a file that the user names.
-fn named_file(path: &Path) -> Result<File, String> {
+fn named_file(path: &Path) -> Result<File, ProjectError> {
     let name = path.display().to_string();
-    let text = files::read_text(path, FILE_BYTES as u64).map_err(|error| format!("{name}: {error}"))?;
+    let text = files::read_text(path, FILE_BYTES as u64).map_err(|error| path_error(path, error))?;
     Ok(File { name, text })
 }
 
@@ -133,7 +162,7 @@ pub(super) fn read_env_files(
     named: &[PathBuf],
     consent: &Consent,
     shell: impl Fn(&str) -> Option<String>,
-) -> Result<Vec<File>, String> {
+) -> Result<Vec<File>, ProjectError> {
     let mut paths = named.to_vec();
     if paths.is_empty() {
         let listed = shell("COMPOSE_ENV_FILES").unwrap_or_default();
@@ -149,13 +178,13 @@ pub(super) fn read_env_files(
     paths.iter().map(|path| named_file(path)).collect()
 }
 
-fn path_error(path: &Path, error: &std::io::Error) -> String {
-    format!("{}: {error}", path.display())
+fn path_error(path: &Path, error: io::Error) -> ProjectError {
+    ProjectError::Path { path: path.to_owned(), error }
 }
 
 impl Project {
     /// Opens the named Compose files, or those of the current directory. `home` defaults to the directory of the first.
-    pub fn open(named: &[PathBuf], home: Option<&Path>, grants: &Grants) -> Result<Self, String> {
+    pub fn open(named: &[PathBuf], home: Option<&Path>, grants: &Grants) -> Result<Self, ProjectError> {
         Self::open_with(named, home, &[], grants)
     }
 
@@ -169,15 +198,15 @@ impl Project {
         home: Option<&Path>,
         env_files: &[PathBuf],
         grants: &Grants,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ProjectError> {
         let first_directory = named.first().map_or(Path::new("."), |path| files::parent(path));
         let home = home.unwrap_or(first_directory);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
 
-        let real_directory = first_directory.canonicalize().map_err(|error| path_error(home, &error))?;
-        let real_home = home.canonicalize().map_err(|error| path_error(home, &error))?;
+        let real_directory = first_directory.canonicalize().map_err(|error| path_error(home, error))?;
+        let real_home = home.canonicalize().map_err(|error| path_error(home, error))?;
         let Ok(relative) = real_directory.strip_prefix(real_home) else {
-            return Err(format!("{} is not in --folder", first_directory.display()));
+            return Err(ProjectError::OutsideFolder { directory: first_directory.to_owned() });
         };
         let directory = relative.display().to_string();
         let directory_name = real_directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -232,18 +261,16 @@ impl Project {
 
     /// Reads the Compose files that the variable `COMPOSE_FILE` lists. As in Compose, relative paths are then resolved
     /// from the directory of the first file.
-    pub(super) fn take_listed_files(&mut self) -> Result<(), String> {
+    pub(super) fn take_listed_files(&mut self) -> Result<(), ProjectError> {
         let paths = holdfast_compose::listed_files(&self.input())?;
         let Some(first) = paths.first() else { return Ok(()) };
         if first.starts_with(['/', '~']) || first.starts_with("../") {
-            return Err(format!(
-                "the first file in COMPOSE_FILE, {first}, is not a path in the project's folder"
-            ));
+            return Err(ProjectError::FirstListedOutside { path: first.clone() });
         }
 
         for path in &paths {
             let Some(file) = self.text_file(path)? else {
-                return Err(format!("COMPOSE_FILE lists {path}, and there is no such file"));
+                return Err(ProjectError::ListedMissing { path: path.clone() });
             };
             self.files.push(file);
         }
@@ -268,26 +295,31 @@ impl Project {
             .home
             .join(new_directory)
             .canonicalize()
-            .map_err(|error| format!("{new_directory}: {error}"))?;
+            .map_err(|error| path_error(Path::new(new_directory), error))?;
         self.directory = new_directory.to_owned();
         self.directory_name = real_directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(())
     }
 
     /// The file at a path relative to the folder, if there is one.
-    fn text_file(&self, path: &str) -> Result<Option<File>, String> {
-        let Entry::File { bytes, .. } = self.consent.read(path).map_err(|why| format!("{path}: {why}"))?
-        else {
-            return Ok(None);
-        };
-        let text = String::from_utf8(bytes).map_err(|_| format!("{path}: it is not UTF-8"))?;
+    fn text_file(&self, path: &str) -> Result<Option<File>, ProjectError> {
+        let entry = self
+            .consent
+            .read(path)
+            .map_err(|error| ProjectError::Unreadable { name: path.to_owned(), error })?;
+        let Entry::File { bytes, .. } = entry else { return Ok(None) };
+        let text = String::from_utf8(bytes).map_err(|_| ProjectError::NotUtf8 { name: path.to_owned() })?;
         Ok(Some(File { name: path.to_owned(), text }))
     }
 
     /// Takes the first Compose file that exists, and its override file.
-    fn find_files(&mut self) -> Result<(), String> {
+    fn find_files(&mut self) -> Result<(), ProjectError> {
         let Some(main) = self.first_of(&FILE_NAMES)? else {
-            return if can_name_app(&self.home.join(&self.directory)) { Ok(()) } else { Err(no_project()) };
+            return if can_name_app(&self.home.join(&self.directory)) {
+                Ok(())
+            } else {
+                Err(ProjectError::NoProject)
+            };
         };
 
         let stem = main.name.split('.').next().unwrap_or_default();
@@ -298,14 +330,17 @@ impl Project {
         Ok(())
     }
 
-    fn first_of(&self, names: &[&str]) -> Result<Option<File>, String> {
-        for name in names {
+    fn first_of(&self, names: &[&str]) -> Result<Option<File>, ProjectError> {
+        for &name in names {
             let path = Path::new(&self.directory).join(name).display().to_string();
-            if let Entry::File { bytes, .. } =
-                self.consent.read(&path).map_err(|why| format!("{name}: {why}"))?
-            {
-                let text = String::from_utf8(bytes).map_err(|_| format!("{name}: it is not UTF-8"))?;
-                return Ok(Some(File { name: (*name).to_owned(), text }));
+            let entry = self
+                .consent
+                .read(&path)
+                .map_err(|error| ProjectError::Unreadable { name: name.to_owned(), error })?;
+            if let Entry::File { bytes, .. } = entry {
+                let text =
+                    String::from_utf8(bytes).map_err(|_| ProjectError::NotUtf8 { name: name.to_owned() })?;
+                return Ok(Some(File { name: name.to_owned(), text }));
             }
         }
         Ok(None)
@@ -328,7 +363,7 @@ impl Project {
 }
 
 impl Folder for Consent {
-    fn read(&self, path: &str) -> Result<Entry, String> {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
         let entry = self.open(Path::new(path)).and_then(|entry| match entry {
             directory::Entry::Directory(_, names) => {
                 Ok(Entry::Directory(names.iter().map(|name| name.to_string_lossy().into_owned()).collect()))
@@ -345,9 +380,9 @@ impl Folder for Consent {
             Err(error)
                 if error.kind() == ErrorKind::PermissionDenied && self.folder().join(path).is_dir() =>
             {
-                Err(format!("{error}; if it is the data of a local database, mount a named volume instead"))
+                Err(ReadError::ForbiddenDirectory(error))
             }
-            entry => entry.map_err(|error| error.to_string()),
+            entry => entry.map_err(ReadError::Io),
         }
     }
 

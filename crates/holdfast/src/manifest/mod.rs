@@ -16,6 +16,7 @@ use crate::{
         directory::{self, Entry},
     },
 };
+use holdfast_manifest::SourceError;
 use holdfast_types::{SecretKey, limits, manifest::Manifest};
 use std::{
     collections::BTreeSet,
@@ -107,16 +108,16 @@ pub fn load(
 }
 
 /// The text of a `source`.
-fn read_source(consent: &Consent, source: &str) -> Result<String, String> {
+fn read_source(consent: &Consent, source: &str) -> Result<String, SourceError> {
     let content = consent.open(Path::new(source)).and_then(|entry| match entry {
         Entry::File(file) => files::read_to_limit(file, MAX_BYTES),
         Entry::Directory(..) => Err(io::Error::other("it is a directory; name each file")),
     });
     let bytes = content.map_err(|error| match error.kind() {
-        ErrorKind::NotFound => format!("no such file in {}", consent.folder().display()),
-        _ => format!("cannot be read: {error}"),
+        ErrorKind::NotFound => SourceError::NotFound { folder: consent.folder().to_owned() },
+        _ => SourceError::Unreadable(error),
     })?;
-    String::from_utf8(bytes).map_err(|_| "is not UTF-8; put binary files into the image".to_owned())
+    String::from_utf8(bytes).map_err(|_| SourceError::NotUtf8)
 }
 
 /// The content of a regular file or of standard input. A pipe or a device might never end.

@@ -26,8 +26,10 @@ proxy_protocol = "off"
 "#;
 
 fn parse(name: &str, text: &str) -> Result<Manifest, ManifestErrors> {
-    holdfast_manifest::parse(name, text, "prod", &|_| Err("no such file".to_owned()))
-        .map(|(manifest, _)| manifest)
+    holdfast_manifest::parse(name, text, "prod", &|_| {
+        Err(holdfast_manifest::SourceError::NotFound { folder: ".".into() })
+    })
+    .map(|(manifest, _)| manifest)
 }
 
 fn read(path: Option<&Path>) -> Result<Manifest, ManifestErrors> {

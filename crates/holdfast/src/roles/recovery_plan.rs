@@ -12,13 +12,18 @@ use holdfast_api::shell::quoted;
 use holdfast_domain::Confirmed;
 use holdfast_log::{
     Head,
-    wal::{self, Position},
+    wal::{self, Position, RecoverError},
 };
-use holdfast_rt::{Clock as _, Disk, RealDisk, SystemClock};
-use holdfast_server::{Ended, Journal, LogPosition, Note, cluster::Settings, peer::Authority};
+use holdfast_rt::{Clock as _, Disk, DiskError, RealDisk, SystemClock};
+use holdfast_server::{
+    Ended, Journal, LogPosition, Note,
+    cluster::{Settings, SettingsError},
+    peer::{Authority, CaError},
+};
 use holdfast_types::{EventId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::{
+    fmt::Display,
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -57,6 +62,26 @@ pub(crate) struct Plan {
     #[serde(default)]
     pub keeps_database: bool,
     pub why: Confirmed,
+}
+
+/// A step of a recovery has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoveryError {
+    /// A file or a directory cannot be moved or deleted.
+    #[error("{}: {error}", path.display())]
+    Path { path: PathBuf, error: io::Error },
+    /// The disk refuses a write or a sync.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The new authority or certificate cannot be made or saved.
+    #[error("{}", process::error_chain(.0))]
+    Certificates(CaError),
+    /// The log cannot be given to the new cluster.
+    #[error("{}", process::error_chain(.0))]
+    Log(RecoverError),
+    /// The new settings cannot be saved.
+    #[error("{}", process::error_chain(.0))]
+    Settings(SettingsError),
 }
 
 /// Completes an interrupted recovery of this directory. No server may be running on it.
@@ -106,22 +131,23 @@ pub(crate) fn plan_of(data_dir: &Path, path: &Path) -> Result<Option<Plan>, Fail
 }
 
 /// Creates a new authority and certificate beside the old ones, and writes the plan last.
-pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
+pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), RecoveryError> {
     let dir = data_dir.join(STAGE);
     match fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(about(&dir)(error)),
-        _ => RealDisk.create_dir(&dir).map_err(|error| error.to_string())?,
+        _ => RealDisk.create_dir(&dir)?,
     }
 
     let now = SystemClock.now();
-    let authority = Authority::make(&plan.cluster, now).map_err(|error| process::error_chain(&error))?;
-    authority.save(&dir).map_err(|error| process::error_chain(&error))?;
-    let identity = authority.issue(plan.node, now).map_err(|error| process::error_chain(&error))?;
-    identity.save(&dir).map_err(|error| process::error_chain(&error))?;
+    let authority = Authority::make(&plan.cluster, now).map_err(RecoveryError::Certificates)?;
+    authority.save(&dir).map_err(RecoveryError::Certificates)?;
+    let identity = authority.issue(plan.node, now).map_err(RecoveryError::Certificates)?;
+    identity.save(&dir).map_err(RecoveryError::Certificates)?;
 
     let text = serde_json::to_vec(plan).expect("a plan is plain data");
-    holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text).map_err(|error| error.to_string())?;
-    RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
+    holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text)?;
+    RealDisk.sync_dir(data_dir)?;
+    Ok(())
 }
 
 /// Executes a recovery `plan`, and returns the last position of the recovered log.
@@ -132,12 +158,12 @@ pub(crate) fn execute(
     data_dir: &Path,
     plan: &Plan,
     settings: &Settings,
-) -> Result<Position, String> {
+) -> Result<Position, RecoveryError> {
     let log_dir = data_dir.join("log");
     let why = serde_json::to_vec(&plan.why).expect("plain data");
     let log_end =
         holdfast_log::cluster::recover(disk, &log_dir, &plan.cluster, plan.node, settings.member(), &why)
-            .map_err(|error| process::error_chain(&error))?;
+            .map_err(RecoveryError::Log)?;
 
     // The staged certificates replace the old ones, which are kept under another name.
     let stage = data_dir.join(STAGE);
@@ -147,31 +173,27 @@ pub(crate) fn execute(
         if peer.exists() {
             let old_peer = old_peer_dir(data_dir, plan.old_node);
             fs::rename(&peer, &old_peer).map_err(about(&old_peer))?;
-            sync_dir(disk, data_dir)?;
+            disk.sync_dir(data_dir)?;
         }
         fs::rename(&staged_peer, &peer).map_err(about(&peer))?;
-        sync_dir(disk, &stage)?;
-        sync_dir(disk, data_dir)?;
+        disk.sync_dir(&stage)?;
+        disk.sync_dir(data_dir)?;
     }
 
     // Record the event at which the recovery happened, because earlier events still list the old cluster's servers.
     let recovered_at = Some(log_end.tail.event.get());
     let postgres = if plan.keeps_database { settings.postgres.clone() } else { None };
     let new_settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
-    new_settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
+    new_settings.save(data_dir).map_err(RecoveryError::Settings)?;
 
     // Moving the plan out of the staging directory marks the recovery as done. If a crash leaves the directory behind,
     // the next start deletes it and does not repeat the recovery.
     fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
-    sync_dir(disk, &stage)?;
-    sync_dir(disk, data_dir)?;
+    disk.sync_dir(&stage)?;
+    disk.sync_dir(data_dir)?;
     fs::remove_dir_all(&stage).map_err(about(&stage))?;
-    sync_dir(disk, data_dir)?;
+    disk.sync_dir(data_dir)?;
     Ok(log_end)
-}
-
-fn sync_dir(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), String> {
-    disk.sync_dir(dir).map_err(|error| error.to_string())
 }
 
 /// Where the old certificates are kept.
@@ -179,8 +201,8 @@ fn old_peer_dir(data_dir: &Path, node: NodeId) -> PathBuf {
     data_dir.join(format!("peer-of-{node}"))
 }
 
-pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
+pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
+    move |error| RecoveryError::Path { path: path.to_owned(), error }
 }
 
 pub(crate) fn settings(data_dir: &Path) -> Result<Settings, Failure> {
@@ -216,9 +238,9 @@ pub(crate) fn executed(journal: &Journal, data_dir: &Path, plan: &Plan, log_end:
     }
 }
 
-pub(crate) fn failed(data_dir: &Path, why: &str) -> Failure {
+pub(crate) fn failed(data_dir: &Path, why: &impl Display) -> Failure {
     let dir = quoted(&data_dir.display().to_string());
-    Failure::local(why).with_hint(format!(
+    Failure::local(why.to_string()).with_hint(format!(
         "holdfast cluster recover --data-dir {dir} --reason TEXT (continues where it stopped)"
     ))
 }

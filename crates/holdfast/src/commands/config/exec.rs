@@ -14,21 +14,29 @@
 use super::{
     render::SignalName,
     subscription::{FollowArgs, Kind, Subscription},
-    template::{Text, TextArgs},
+    template::{RenderError, Text, TextArgs},
 };
 use crate::{
     context::Context, failure::Failure, files::replace::replace, interrupt::stop_with_parent, output,
 };
 use clap::{Args, ValueEnum as _};
 use holdfast_client::{Document, render};
+use holdfast_formats::Unwritable;
 use holdfast_types::{DurationMs, limits};
 use rustix::process::{
     Pid, Resource, Signal, WaitOptions, getrlimit, kill_process, kill_process_group, test_kill_process_group,
     waitpgid,
 };
 use std::{
-    collections::BTreeMap, ffi::OsString, io::IsTerminal as _, os::unix::process::ExitStatusExt as _,
-    path::PathBuf, process::ExitStatus, str::FromStr, sync::Arc, time::Duration,
+    collections::BTreeMap,
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    os::unix::process::ExitStatusExt as _,
+    path::PathBuf,
+    process::ExitStatus,
+    str::FromStr,
+    sync::Arc,
+    time::Duration,
 };
 use tokio::{
     process::{Child, Command},
@@ -129,6 +137,29 @@ struct Program {
     input: Arc<Input>,
 }
 
+/// The values cannot be given to the program.
+#[derive(Debug, thiserror::Error)]
+enum UpdateError {
+    /// The values cannot be variables.
+    #[error(transparent)]
+    Variables(#[from] Unwritable),
+    /// The variables exceed the system's limit.
+    #[error(
+        "as variables the values have {bytes} bytes, and the limit is {limit}; \
+         select some with --prefix, or use a file: --to FILE --no-env"
+    )]
+    TooLarge { bytes: usize, limit: usize },
+    /// The text of the file cannot be rendered.
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    /// The file cannot be written.
+    #[error("{} cannot be written: {error}", path.display())]
+    Write { path: PathBuf, error: io::Error },
+    /// The program does not start.
+    #[error("{} cannot be run: {error}", program.display())]
+    Start { program: OsString, error: io::Error },
+}
+
 /// Runs a program with the values of a namespace, and updates the program when the values change. When the program
 /// ends, this process exits with the same exit code.
 pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
@@ -177,23 +208,24 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
                 let prepared = prepare_input(&args, text.as_ref(), &document, &input);
                 is_input_current = prepared.is_ok();
 
-                let result = match prepared {
+                let input_error = match prepared {
                     Ok(Some(new_input)) => {
                         input = Arc::new(new_input);
                         program_result = update(&args, &input, &mut program, &mut signals).await?;
-                        program_result.clone()
+                        None
                     }
                     // The input is unchanged, so the previous result still applies.
-                    Ok(None) => program_result.clone(),
-                    Err(why) => Err(why),
+                    Ok(None) => None,
+                    Err(error) => Some(error),
                 };
-                failed_update = subscription.report(&result, failed_update, "the program keeps the previous values");
+                let error = input_error.as_ref().or(program_result.as_ref().err());
+                failed_update = subscription.report(error, failed_update, "the program keeps the previous values");
             }
         }
     }
 }
 
-fn not_started(why: String) -> Failure {
+fn not_started(why: UpdateError) -> Failure {
     Failure::usage(format!("{why}; the program was not started"), "fix the error and try again")
 }
 
@@ -208,7 +240,7 @@ fn prepare_input(
     text: Option<&Text>,
     document: &Document,
     current: &Input,
-) -> Result<Option<Input>, String> {
+) -> Result<Option<Input>, UpdateError> {
     let input = render_input(args, text, document)?;
     if input == *current {
         return Ok(None);
@@ -217,12 +249,8 @@ fn prepare_input(
     Ok(Some(input))
 }
 
-fn render_input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, String> {
-    let mut variables = if args.no_env {
-        BTreeMap::new()
-    } else {
-        render::variables(document).map_err(|error| error.to_string())?
-    };
+fn render_input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, UpdateError> {
+    let mut variables = if args.no_env { BTreeMap::new() } else { render::variables(document)? };
     variables.retain(|name, value| {
         let Some(why) = exclusion(args, name, value) else { return true };
         output::note(&format!("note: {name} {why}"));
@@ -256,7 +284,7 @@ fn exclusion(args: &ExecArgs, name: &str, value: &str) -> Option<String> {
 
 /// Checks the system's limit for arguments and variables: a quarter of the stack, including a zero byte and a pointer for
 /// each.
-fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Result<(), String> {
+fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Result<(), UpdateError> {
     let inherited: usize = std::env::vars_os()
         .filter(|(name, _)| !name.to_str().is_some_and(|name| variables.contains_key(name)))
         .map(|(name, value)| variable_size(name.len(), value.len()))
@@ -270,8 +298,7 @@ fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Res
     if values <= limit {
         return Ok(());
     }
-    let next = "select some with --prefix, or use a file: --to FILE --no-env";
-    Err(format!("as variables the values have {values} bytes, and the limit is {limit}; {next}"))
+    Err(UpdateError::TooLarge { bytes: values, limit })
 }
 
 /// The space that an argument takes with its zero byte and its pointer.
@@ -292,13 +319,13 @@ fn is_protected(name: &str) -> bool {
     })
 }
 
-fn write(args: &ExecArgs, input: &Input) -> Result<(), String> {
+fn write(args: &ExecArgs, input: &Input) -> Result<(), UpdateError> {
     let (Some(path), Some(text)) = (&args.to, &input.file) else { return Ok(()) };
     let written = replace(path, text.as_bytes());
-    written.map(drop).map_err(|error| format!("{} cannot be written: {error}", path.display()))
+    written.map(drop).map_err(|error| UpdateError::Write { path: path.clone(), error })
 }
 
-fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, String> {
+fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, UpdateError> {
     let (program, arguments) = args.program.split_first().expect("the arguments require one");
     let mut command = Command::new(program);
     // The token is only for reading the values.
@@ -309,7 +336,7 @@ fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, String> {
     }
     stop_with_parent(&mut command);
 
-    let child = command.spawn().map_err(|error| format!("{} cannot be run: {error}", program.display()))?;
+    let child = command.spawn().map_err(|error| UpdateError::Start { program: program.clone(), error })?;
     let group = if on_terminal { None } else { pid(&child) };
     Ok(Program { child, group, is_terminated: false, is_stopped: false, input: input.clone() })
 }
@@ -328,7 +355,7 @@ async fn update(
     input: &Arc<Input>,
     program: &mut Program,
     signals: &mut mpsc::Receiver<Signal>,
-) -> Result<Result<(), String>, Failure> {
+) -> Result<Result<(), UpdateError>, Failure> {
     match args.on_change {
         OnChange::Nothing => return Ok(Ok(())),
         OnChange::Signal(name) => {
@@ -373,7 +400,7 @@ async fn update(
     let previous = program.input.clone();
     match write(args, &previous).and_then(|()| start(args, &previous)) {
         Ok(restored) => *program = restored,
-        Err(_) => return Err(Failure::local(start_error)),
+        Err(_) => return Err(Failure::local(start_error.to_string())),
     }
     Ok(Err(start_error))
 }
@@ -461,8 +488,8 @@ mod tests {
             let large = |nth: usize| (format!("V{nth}"), "x".repeat(100_000));
             check_size(&["server".into()], &(0..count).map(large).collect())
         };
-        assert_eq!(with(1), Ok(()));
-        let refused = with(VARIABLES / 100_000 + 1).expect_err("Linux refuses them");
+        with(1).expect("one fits");
+        let refused = with(VARIABLES / 100_000 + 1).expect_err("Linux refuses them").to_string();
         assert!(refused.contains("--prefix"), "{refused}");
     }
 

@@ -6,7 +6,7 @@
 
 use super::{
     subscription::{FollowArgs, Kind, Subscription},
-    template::{Text, TextArgs},
+    template::{RenderError, Text, TextArgs},
 };
 use crate::{
     context::{Context, WAIT_DEFAULT},
@@ -19,6 +19,7 @@ use holdfast_client::Document;
 use holdfast_types::{DurationMs, limits};
 use rustix::{
     fs::{Access, access},
+    io::Errno,
     process::{Pid, Signal, kill_process},
 };
 use std::{
@@ -26,7 +27,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{ExitStatus, Stdio},
 };
 
 #[derive(Debug, Args)]
@@ -65,6 +66,43 @@ pub enum SignalName {
     Term,
 }
 
+/// The file cannot be brought up to date, or its reader cannot be notified.
+#[derive(Debug, thiserror::Error)]
+enum UpdateError {
+    /// The text of the file cannot be rendered.
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    /// The file cannot be written.
+    #[error("{} cannot be written: {error}", path.display())]
+    Write { path: PathBuf, error: io::Error },
+    /// The process of `--pid-file` cannot be signalled.
+    #[error("no signal was sent: {}: {error}", pid_file.display())]
+    Signal { pid_file: PathBuf, error: SignalError },
+    /// The shell for `--command` does not start.
+    #[error("{command:?} cannot be run: {error}")]
+    CommandNotRun { command: String, error: io::Error },
+    /// The command has ended without success.
+    #[error("{command:?} ended with {status}")]
+    CommandFailed { command: String, status: ExitStatus },
+    /// The command has not ended in time.
+    #[error("{command:?} timed out after {WAIT_DEFAULT} and was killed")]
+    CommandTimedOut { command: String },
+}
+
+/// Why the process of `--pid-file` got no signal.
+#[derive(Debug, thiserror::Error)]
+enum SignalError {
+    /// The file cannot be read.
+    #[error("{0}")]
+    Unreadable(io::Error),
+    /// The file has no id of a process that may be signalled.
+    #[error("it has no process id")]
+    NoPid,
+    /// The system refuses the signal.
+    #[error("{0}")]
+    Refused(Errno),
+}
+
 /// What happens after a failed notification.
 const RETRIED: &str = "it is retried";
 
@@ -83,22 +121,27 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), Failure> {
     let notified = notify(&args, &mut is_pending).await;
     if args.once {
         subscription.end().await;
-        return notified.map_err(Failure::local);
+        return notified.map_err(|error| Failure::local(error.to_string()));
     }
 
-    let mut failed = subscription.report(&notified, None, RETRIED);
+    let mut failed = subscription.report(notified.as_ref().err(), None, RETRIED);
     loop {
         document = subscription.next(&document, failed.as_ref(), args.spread).await?;
         let (result, instead) = match write(&text, &args, &document, &mut is_pending) {
             Ok(()) => (notify(&args, &mut is_pending).await, RETRIED),
             Err(why) => (Err(why), unchanged.as_str()),
         };
-        failed = subscription.report(&result, failed, instead);
+        failed = subscription.report(result.as_ref().err(), failed, instead);
     }
 }
 
 /// Writes the file, and notes whether its reader must be notified.
-fn write(text: &Text, args: &RenderArgs, document: &Document, is_pending: &mut bool) -> Result<(), String> {
+fn write(
+    text: &Text,
+    args: &RenderArgs,
+    document: &Document,
+    is_pending: &mut bool,
+) -> Result<(), UpdateError> {
     let to = &args.to;
     let has_reader = args.signal.is_some() || args.command.is_some();
     let new = text.render(document)?;
@@ -109,7 +152,7 @@ fn write(text: &Text, args: &RenderArgs, document: &Document, is_pending: &mut b
         has_new_values.set(!has_same_values);
         if has_reader && !has_same_values { create_marker(&marker(to)) } else { Ok(()) }
     })
-    .map_err(|error| format!("{} cannot be written: {error}", to.display()))?;
+    .map_err(|error| UpdateError::Write { path: to.clone(), error })?;
 
     *is_pending |= has_new_values.get();
     if is_changed {
@@ -142,7 +185,7 @@ fn create_marker(marker: &Path) -> io::Result<()> {
 }
 
 /// Notifies the reader of the file, if that is pending: the marker file says so, or memory where there can be none.
-async fn notify(args: &RenderArgs, is_pending: &mut bool) -> Result<(), String> {
+async fn notify(args: &RenderArgs, is_pending: &mut bool) -> Result<(), UpdateError> {
     let marker = marker(&args.to);
     let is_due = marker.exists() || (!can_create(&marker) && *is_pending);
     if !is_due {
@@ -151,7 +194,7 @@ async fn notify(args: &RenderArgs, is_pending: &mut bool) -> Result<(), String> 
 
     if let (Some(signal), Some(pid_file)) = (args.signal, &args.pid_file) {
         send_signal(pid_file, signal)
-            .map_err(|why| format!("no signal was sent: {}: {why}", pid_file.display()))?;
+            .map_err(|error| UpdateError::Signal { pid_file: pid_file.clone(), error })?;
     } else if let Some(command) = &args.command {
         run_shell(command).await?;
     } else {
@@ -164,27 +207,30 @@ async fn notify(args: &RenderArgs, is_pending: &mut bool) -> Result<(), String> 
     Ok(())
 }
 
-async fn run_shell(command: &str) -> Result<(), String> {
+async fn run_shell(command: &str) -> Result<(), UpdateError> {
     let mut shell = tokio::process::Command::new("/bin/sh");
     let ended = shell.arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).status();
-    match tokio::time::timeout(WAIT_DEFAULT.into(), ended).await {
+    let result = tokio::time::timeout(WAIT_DEFAULT.into(), ended).await;
+
+    let command = command.to_owned();
+    match result {
         Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("{command:?} ended with {status}")),
-        Ok(Err(error)) => Err(format!("{command:?} cannot be run: {error}")),
-        Err(_) => Err(format!("{command:?} timed out after {} and was killed", WAIT_DEFAULT)),
+        Ok(Ok(status)) => Err(UpdateError::CommandFailed { command, status }),
+        Ok(Err(error)) => Err(UpdateError::CommandNotRun { command, error }),
+        Err(_) => Err(UpdateError::CommandTimedOut { command }),
     }
 }
 
-fn send_signal(file: &Path, signal: SignalName) -> Result<(), String> {
-    let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
+fn send_signal(file: &Path, signal: SignalName) -> Result<(), SignalError> {
+    let text = fs::read_to_string(file).map_err(SignalError::Unreadable)?;
 
     // A damaged file must not signal a process group or the init process.
     let pid = match text.trim().parse::<i32>() {
         Ok(number) if number > 1 => Pid::from_raw(number),
         _ => None,
     };
-    let pid = pid.ok_or("it has no process id")?;
-    kill_process(pid, signal.into()).map_err(|error| error.to_string())
+    let pid = pid.ok_or(SignalError::NoPid)?;
+    kill_process(pid, signal.into()).map_err(SignalError::Refused)
 }
 
 impl From<SignalName> for Signal {

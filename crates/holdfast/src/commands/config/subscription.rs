@@ -9,6 +9,7 @@ use holdfast_client::{
 use holdfast_types::{Backoff, ClientId, DurationMs, NamespacePath, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    error::Error,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -225,21 +226,21 @@ impl Subscription {
         Ok(self.config.settle(spread, &holdfast_rt::OsRandom).await.document)
     }
 
-    /// Reports the result of an update to the user and to the servers, unless it is the same as before.
+    /// Reports the error of an update, or its success, to the user and to the servers, unless it is the same as before.
     pub fn report(
         &self,
-        result: &Result<(), String>,
+        error: Option<&impl Error>,
         before: Option<FailedUpdate>,
         instead: &str,
     ) -> Option<FailedUpdate> {
-        let error = result.as_ref().err();
+        let error = error.map(ToString::to_string);
         let reported = before.as_ref().map(|before| &before.why);
-        if let Some(why) = error.filter(|why| reported != Some(*why)) {
+        if let Some(why) = error.as_ref().filter(|why| reported != Some(*why)) {
             output::note(&format!("note: {why}; {instead}"));
         }
-        self.config.report_error(error.map(String::as_str));
+        self.config.report_error(error.as_deref());
         let retries = before.map_or(0, |before| before.retries.saturating_add(1));
-        error.map(|why| FailedUpdate { why: why.clone(), retries })
+        error.map(|why| FailedUpdate { why, retries })
     }
 
     /// Stops the client, which saves the age of its copy and informs the servers.

@@ -6,6 +6,7 @@ use holdfast_client::{
     Document,
     render::{self, Format, Keys},
 };
+use holdfast_formats::Unwritable;
 use holdfast_types::ValueKind;
 use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig, value::Serde};
 use serde_json::json;
@@ -43,6 +44,20 @@ pub enum Text {
     },
     /// A format.
     Form(Format, Keys),
+}
+
+/// Values cannot be rendered as a [`Text`].
+#[derive(Debug, thiserror::Error)]
+pub enum RenderError {
+    /// The format cannot represent them.
+    #[error(transparent)]
+    Unwritable(#[from] Unwritable),
+    /// The template has failed.
+    #[error("{}", describe(name, error))]
+    Template { name: String, error: minijinja::Error },
+    /// The template uses an undefined value, which may be one of the secrets that were left out.
+    #[error("{}; clients do not get secrets", describe(name, error))]
+    MaybeSecret { name: String, error: minijinja::Error },
 }
 
 impl Text {
@@ -86,10 +101,10 @@ impl Text {
     ///
     /// # Errors
     /// The values cannot be rendered. For a template, the message names the line that has failed.
-    pub fn render(&self, document: &Document) -> Result<String, String> {
+    pub fn render(&self, document: &Document) -> Result<String, RenderError> {
         match self {
             Self::Form(format, keys) => {
-                let written = render::write(document, *format, *keys).map_err(|error| error.to_string())?;
+                let written = render::write(document, *format, *keys)?;
                 for lost in written.lost() {
                     crate::output::note(&format!(
                         "note: {lost}; use --format json or holdfast config exec NAMESPACE -- COMMAND for them"
@@ -116,9 +131,9 @@ impl Text {
                 let variables = json!({"values": values, "event": event, "release": release});
                 template.render(Serde(variables)).map_err(|error| match error.kind() {
                     ErrorKind::UndefinedError if has_secrets => {
-                        format!("{}; clients do not get secrets", describe(name, &error))
+                        RenderError::MaybeSecret { name: name.clone(), error }
                     }
-                    _ => describe(name, &error),
+                    _ => RenderError::Template { name: name.clone(), error },
                 })
             }
         }
@@ -165,16 +180,19 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let values = document(&[("db/host", json!("<h>")), ("ports", json!([1, 2]))]);
         let text = "{{ values['db/host'] }}\n{% for p in values.ports %}{{ p }};{% endfor %}\n";
-        assert_eq!(template(dir.path(), text).expect("sound").render(&values).as_deref(), Ok("<h>\n1;2;\n"));
+        assert_eq!(
+            template(dir.path(), text).expect("sound").render(&values).expect("rendered"),
+            "<h>\n1;2;\n"
+        );
         let error = template(dir.path(), "a\nb {{ values.nope }}\n").expect("sound").render(&values);
-        let error = error.expect_err("strict");
+        let error = error.expect_err("strict").to_string();
         assert!(error.contains("t.conf, line 2") && error.contains("undefined"), "{error}");
         assert!(!error.contains("secrets"), "{error}");
         let mut values = values;
         let secret = values.values.values_mut().next().expect("a row");
         *secret = Arc::new(ValueRow { kind: ValueKind::Secret, value: json!(null), ..(**secret).clone() });
         let error = template(dir.path(), "{{ values['db/host'] }}").expect("sound").render(&values);
-        assert_wording!("secret in a template", error.expect_err("a secret"));
+        assert_wording!("secret in a template", error.expect_err("a secret").to_string());
         let error = template(dir.path(), "a\n\n{% for %}\n").expect_err("no template");
         assert!(error.contains("t.conf, line 3"), "{error}");
     }

@@ -203,7 +203,7 @@ async fn replace_log(
     target: &Target,
     cluster: &str,
 ) -> Result<(), Failure> {
-    disk.create_dir(data_dir).map_err(|error| failed(data_dir, &error.to_string()))?;
+    disk.create_dir(data_dir).map_err(|error| failed(data_dir, &error))?;
     let _no_server_runs = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
 
     let log_dir = data_dir.join("log");
@@ -211,8 +211,7 @@ async fn replace_log(
     let now = SystemClock.now();
     let _left_by_an_earlier_run = fs::remove_dir_all(&copy_dir);
     let node = NodeId::from_parts(now, OsRandom.u128());
-    wal::Wal::create_member(disk, &copy_dir, cluster, node)
-        .map_err(|error| failed(data_dir, &error.to_string()))?;
+    wal::Wal::create_member(disk, &copy_dir, cluster, node).map_err(|error| failed(data_dir, &error))?;
     postgres::copy_from(&copy_dir, target, || Ok(())).await.map_err(database::failure)?;
 
     if log_dir.exists() {
@@ -220,7 +219,7 @@ async fn replace_log(
         fs::rename(&log_dir, kept_dir).map_err(about(&log_dir)).map_err(|why| failed(data_dir, &why))?;
     }
     fs::rename(&copy_dir, &log_dir).map_err(about(&copy_dir)).map_err(|why| failed(data_dir, &why))?;
-    disk.sync_dir(data_dir).map_err(|error| failed(data_dir, &error.to_string()))
+    disk.sync_dir(data_dir).map_err(|error| failed(data_dir, &error))
 }
 
 /// Names the log in a database and its last event.
@@ -319,7 +318,7 @@ fn recover(
     match result {
         Ok(new_log) => executed(&journal, data_dir, &plan, &new_log),
         Err(why) => {
-            let _best_effort = note(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.clone());
+            let _best_effort = note(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.to_string());
             remove_stage_without_plan(data_dir);
             return Err(failed(data_dir, &why));
         }

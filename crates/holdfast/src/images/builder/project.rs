@@ -13,7 +13,7 @@ use holdfast_api::{
     builds::{BuildJob, Checkout, CommitApply},
     git::VALUES_OF_PREVIEWS,
 };
-use holdfast_compose::{Entry, Folder, Input, Message, Topic, Translation};
+use holdfast_compose::{Entry, Folder, Input, Message, ReadError, Topic, Translation};
 use holdfast_manifest::{at_origins, deployed};
 use holdfast_types::SecretKey;
 use std::{
@@ -145,7 +145,7 @@ fn translate(
     Ok((loaded, secrets))
 }
 
-fn no_project(problem: &str) -> Failure {
+fn no_project(problem: &compose::ProjectError) -> Failure {
     failure(format!("{problem}; if the app is in another folder: holdfast git connect --dir FOLDER"))
 }
 
@@ -191,7 +191,7 @@ fn placeholder(name: &SecretKey) -> String {
 }
 
 impl Folder for WithVariables<'_> {
-    fn read(&self, path: &str) -> Result<Entry, String> {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
         self.project.consent.read(path)
     }
 

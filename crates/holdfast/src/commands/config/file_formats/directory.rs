@@ -4,7 +4,7 @@
 //! `@about.json` the types are detected, and hidden files are ignored. Links are followed only within the directory
 //! (`crate::files::directory`).
 
-use super::{InvalidEntry, Source, Values, kind};
+use super::{EntryError, InvalidEntry, Source, Values, kind};
 use crate::{
     commands::config::{edits::unreadable, parse_value},
     failure::Failure,
@@ -221,12 +221,12 @@ impl Reading<'_> {
     /// Imports one file, or rejects it if its key or its content is invalid.
     fn add_file(&mut self, path: &str, key: &str, content: io::Result<Vec<u8>>) {
         let location = self.dir.join(path).display().to_string();
-        let key = key.parse::<ConfigKey>().map_err(|error| error.to_string());
+        let key = key.parse::<ConfigKey>().map_err(EntryError::Key);
         let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
         match (content, annotations) {
             (Ok(bytes), None) => self.source.add_untyped(&location, key, &bytes),
             (Ok(bytes), Some(annotations)) => self.source.add(&location, key, value_of(&bytes, annotations)),
-            (Err(error), _) => self.source.add(&location, key, Err(error.to_string())),
+            (Err(error), _) => self.source.add(&location, key, Err(EntryError::Unreadable(error))),
         }
     }
 }
@@ -240,8 +240,8 @@ fn is_exported(about: &About, text: &str) -> bool {
 fn value_of(
     bytes: &[u8],
     Annotations { kind, description, tags }: &Annotations,
-) -> Result<ValueBody, String> {
-    let body = parse_value::body(*kind, bytes).map_err(|error| error.to_string())?;
+) -> Result<ValueBody, EntryError> {
+    let body = parse_value::body(*kind, bytes)?;
     Ok(ValueBody { description: Some(description.clone()), tags: Some(tags.clone()), ..body })
 }
 

@@ -1,6 +1,6 @@
 //! Values as a JSON, YAML or TOML document, with types and descriptions where they are needed ([`Annotated`]).
 
-use super::{Source, Values, kind};
+use super::{EntryError, Source, Values, kind};
 use crate::commands::config::parse_value;
 use holdfast_api::{ValueBody, config_display, exact_json};
 use holdfast_client::render::Keys;
@@ -36,7 +36,7 @@ pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
                 pending.extend(level.into_iter().map(|(field, value)| (format!("{name}/{field}"), value)));
             }
             value => {
-                let key = name.parse::<ConfigKey>().map_err(|error| error.to_string());
+                let key = name.parse::<ConfigKey>().map_err(EntryError::Key);
                 if key.as_ref().is_ok_and(|key| source.has(key)) {
                     return Err(Fault { position: None, what: format!("duplicate key {name}") });
                 }
@@ -68,20 +68,21 @@ fn add_respelled(source: &mut Source, format: Format, respelled: Respelled) {
     }
 }
 
-fn body(value: Json) -> Result<ValueBody, String> {
+fn body(value: Json) -> Result<ValueBody, EntryError> {
     if exact_json::is_lost(&value) {
-        return Err(exact_json::LOST.to_owned());
+        return Err(EntryError::LongNumber);
     }
-    let Annotated { kind: given, value, description, tags } = Annotated::read(value)?;
+    let Annotated { kind: given, value, description, tags } =
+        Annotated::read(value).map_err(EntryError::Annotations)?;
     let kind = given.unwrap_or_else(|| holdfast_formats::kind(&value));
     let bytes = match (kind, &value) {
-        (ValueKind::Binary, value) => config_display::decoded(value).ok_or("it is not base64")?,
+        (ValueKind::Binary, value) => config_display::decoded(value).ok_or(EntryError::NotBase64)?,
         (ValueKind::Json, value) => value.to_string().into_bytes(),
         (_, Json::String(text)) => text.clone().into_bytes(),
         (ValueKind::Number | ValueKind::Boolean, value) => value.to_string().into_bytes(),
-        (kind, _) => return Err(format!("a value of type {kind} must be a string")),
+        (kind, _) => return Err(EntryError::NotString { kind }),
     };
-    let body = parse_value::body(kind, &bytes).map_err(|error| error.to_string())?;
+    let body = parse_value::body(kind, &bytes)?;
     Ok(ValueBody { kind: given, description, tags, ..body })
 }
 

@@ -1,7 +1,7 @@
 //! Values as dotenv files. Most keys change, because names of variables are letters, digits and underscores; and quoted JSON
 //! becomes text. The export reports what is lost.
 
-use super::{Source, Values, Written, kind};
+use super::{EntryError, Source, Values, Written, kind};
 use crate::commands::config::parse_value::detect_kind;
 use holdfast_api::env_var_names::variable;
 use holdfast_formats::{Fault, Format, Unwritable, dotenv};
@@ -66,7 +66,7 @@ pub fn read(text: &str) -> Result<Source, Fault> {
         }
 
         let line = if entry.quote.is_none() { entry.line } else { 0 };
-        let key = entry.name.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
+        let key = entry.name.parse().map_err(EntryError::Key);
         source.add_text(&entry.name, key, kind, entry.text.as_bytes(), line);
     }
     Ok(source)

@@ -12,12 +12,14 @@ mod round_trips;
 use super::{edits, parse_value};
 use crate::failure::Failure;
 use clap::ValueEnum;
-use holdfast_api::{Code, Problem, ValueBody};
+use holdfast_api::{Code, Problem, ValueBody, exact_json};
 use holdfast_client::render::Keys;
+use holdfast_domain::config::InvalidValue;
 use holdfast_formats::{Respelled, without_line_end};
-use holdfast_types::{ConfigKey, ValueKind, limits};
+use holdfast_types::{ConfigKey, ParseError, ValueKind, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     path::Path,
 };
 
@@ -80,6 +82,38 @@ pub struct InvalidEntry {
     pub why: String,
 }
 
+/// Why a key or a value is not imported.
+#[derive(Debug, thiserror::Error)]
+pub enum EntryError {
+    /// The key is invalid.
+    #[error(transparent)]
+    Key(#[from] ParseError),
+    /// A key of etcd is not text.
+    #[error("its key is not UTF-8")]
+    KeyNotUtf8,
+    /// A key of etcd consists of the prefix alone.
+    #[error("it is empty without the prefix")]
+    EmptyKey,
+    /// The file with the value cannot be read.
+    #[error("{0}")]
+    Unreadable(io::Error),
+    /// The type, description or tags of the value are invalid.
+    #[error("{0}")]
+    Annotations(serde_json::Error),
+    /// The value does not have its type.
+    #[error(transparent)]
+    Value(#[from] InvalidValue),
+    /// The value has a number that cannot be kept exactly.
+    #[error("{}", exact_json::LOST)]
+    LongNumber,
+    /// A binary value cannot be decoded.
+    #[error("it is not base64")]
+    NotBase64,
+    /// The type needs a string, and the document has something else.
+    #[error("a value of type {kind} must be a string")]
+    NotString { kind: ValueKind },
+}
+
 impl Source {
     /// Whether a key may have a value. An invalid one can be a directory with more keys.
     pub fn has(&self, key: &ConfigKey) -> bool {
@@ -90,7 +124,7 @@ impl Source {
     }
 
     /// Adds a value, or rejects an invalid or duplicate one.
-    pub fn add(&mut self, at: &str, key: Result<ConfigKey, String>, body: Result<ValueBody, String>) {
+    pub fn add(&mut self, at: &str, key: Result<ConfigKey, EntryError>, body: Result<ValueBody, EntryError>) {
         match (key, body) {
             (Ok(key), Ok(_)) if self.values.contains_key(&key) => {
                 self.rejected.push(InvalidEntry { at: at.to_owned(), why: format!("duplicate key {key}") });
@@ -103,14 +137,14 @@ impl Source {
             }
             (Ok(key), Err(why)) => {
                 self.uncertain.insert(key);
-                self.rejected.push(InvalidEntry { at: at.to_owned(), why });
+                self.rejected.push(InvalidEntry { at: at.to_owned(), why: why.to_string() });
             }
-            (Err(why), _) => self.rejected.push(InvalidEntry { at: at.to_owned(), why }),
+            (Err(why), _) => self.rejected.push(InvalidEntry { at: at.to_owned(), why: why.to_string() }),
         }
     }
 
     /// Adds a value without a type, and without the line end of a single line.
-    pub fn add_untyped(&mut self, at: &str, key: Result<ConfigKey, String>, bytes: &[u8]) {
+    pub fn add_untyped(&mut self, at: &str, key: Result<ConfigKey, EntryError>, bytes: &[u8]) {
         let bytes = without_line_end(bytes);
         self.add_text(at, key, parse_value::detect_kind(bytes), bytes, 0);
     }
@@ -120,7 +154,7 @@ impl Source {
     fn add_text(
         &mut self,
         at: &str,
-        key: Result<ConfigKey, String>,
+        key: Result<ConfigKey, EntryError>,
         kind: ValueKind,
         bytes: &[u8],
         line: usize,
@@ -136,7 +170,7 @@ impl Source {
         let kept_kind = if kind == ValueKind::Binary { Some(kind) } else { None };
         let body = match parse_value::body(kind, bytes) {
             Ok(body) => Ok(ValueBody { kind: kept_kind, ..body }),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(EntryError::Value(error)),
         };
         self.add(at, key, body);
     }

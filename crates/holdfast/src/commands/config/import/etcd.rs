@@ -3,7 +3,10 @@
 //! Credentials are those of `etcdctl`: `ETCDCTL_USER` is `name:password`, or the name with `ETCDCTL_PASSWORD`; `ETCDCTL_CERT`
 //! and `ETCDCTL_KEY` are files with a certificate and its key, `ETCDCTL_CACERT` is one with trusted authorities.
 
-use crate::{commands::config::file_formats::Source, failure::Failure};
+use crate::{
+    commands::config::file_formats::{EntryError, Source},
+    failure::Failure,
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::StreamExt as _;
 use holdfast_api::Code;
@@ -117,14 +120,14 @@ fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// The key without the prefix and without a leading slash.
-fn strip_prefix(key: &[u8], prefix: &str) -> Result<ConfigKey, String> {
-    let text = std::str::from_utf8(key).map_err(|_| "its key is not UTF-8".to_owned())?;
+fn strip_prefix(key: &[u8], prefix: &str) -> Result<ConfigKey, EntryError> {
+    let text = std::str::from_utf8(key).map_err(|_| EntryError::KeyNotUtf8)?;
     let rest = text.strip_prefix(prefix).unwrap_or(text);
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     if rest.is_empty() {
-        return Err("it is empty without the prefix".to_owned());
+        return Err(EntryError::EmptyKey);
     }
-    rest.parse().map_err(|error: holdfast_types::ParseError| error.to_string())
+    rest.parse().map_err(EntryError::Key)
 }
 
 /// A request has failed.
@@ -267,7 +270,9 @@ mod tests {
 
     #[test]
     fn converts_etcd_key_or_reports_reason() {
-        let mapped = |key: &[u8], prefix: &str| strip_prefix(key, prefix).map(|key| key.to_string());
+        let mapped = |key: &[u8], prefix: &str| {
+            strip_prefix(key, prefix).map(|key| key.to_string()).map_err(|error| error.to_string())
+        };
         assert_eq!(mapped(b"/shop/db/pool", "/shop/"), Ok("db/pool".into()));
         assert_eq!(mapped(b"/shop/db", "/shop"), Ok("db".into()));
         assert_eq!(mapped(b"/shop/db", ""), Ok("shop/db".into()));

@@ -1,5 +1,5 @@
 use super::{convert::*, *};
-use crate::commands::config::parse_value;
+use crate::commands::config::{file_formats::EntryError, parse_value};
 use holdfast_api::{ValueBody, WriteRequest};
 use holdfast_golden::assert_wording;
 use holdfast_types::{EventId, limits};
@@ -50,7 +50,7 @@ fn writes_only_changes_and_prunes_only_own_values() {
 #[test]
 fn sends_type_only_when_not_guessed() {
     let mut source = Source::default();
-    let key = |text: &str| text.parse().map_err(|_| text.to_owned());
+    let key = |text: &str| text.parse().map_err(EntryError::Key);
     source.add("typed", key("typed"), Ok(body("x")));
     source.add_untyped("guessed", key("guessed"), b"x");
     source.add_untyped("kept", key("kept"), b"x");
