@@ -168,7 +168,8 @@ impl Translator<'_> {
 
     /// One file, without what it includes or extends.
     fn parse(&mut self, text: &str, at: &At) -> Option<Node> {
-        let mut root = yaml::parse(text, at).map_err(|(at, problem)| self.refuse(&at, problem)).ok()?;
+        let mut root =
+            yaml::parse(text, at).map_err(|(at, problem)| self.refuse(&at, problem.to_string())).ok()?;
         if root.entries_of("services").len() > SERVICES_MAX {
             self.refuse(at, format!("too many services (maximum {SERVICES_MAX})"));
             return None;

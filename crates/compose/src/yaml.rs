@@ -189,18 +189,60 @@ pub(crate) fn set(entries: &mut Vec<(String, Node)>, key: String, value: Node) {
     }
 }
 
+/// A text is not YAML that Compose reads.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum YamlError {
+    /// The parser refuses the text.
+    #[error("invalid YAML: {detail}")]
+    Syntax { detail: String },
+    /// The file is empty, or its top is not a mapping.
+    #[error("expected a mapping with `services`")]
+    NoMapping,
+    /// The file has a second document.
+    #[error("more than one document; put each into a file, and name them all with -f")]
+    SeveralDocuments,
+    /// A scalar contains [`MARK`].
+    #[error("a NUL character")]
+    Nul,
+    /// A tag is not one of YAML or of Compose.
+    #[error("unknown tag {name}; put the value in quotes")]
+    UnknownTag { name: String },
+    /// An alias is inside the value of its anchor.
+    #[error("an alias refers to a value that contains it")]
+    RecursiveAlias,
+    /// Lists and mappings exceed [`DEPTH_MAX`].
+    #[error("nested too deeply")]
+    TooDeep,
+    /// Anchors and aliases copy too much, or too deep a value.
+    #[error("too large once its aliases are expanded")]
+    TooLarge,
+    /// A list or a mapping exceeds [`ENTRIES_MAX`].
+    #[error("too many entries (maximum {ENTRIES_MAX})")]
+    TooManyEntries,
+    /// A mapping has a key twice.
+    #[error("duplicate key {key}; remove one")]
+    DuplicateKey { key: String },
+    /// A key is a list, a mapping or null.
+    #[error("only text can be a key")]
+    KeyNotText,
+    /// The value of `<<` cannot be merged.
+    #[error("<< needs a mapping, or a list of mappings")]
+    InvalidMerge,
+}
+
 /// Parses the file that begins at `start`.
-pub(crate) fn parse(text: &str, start: &At) -> Result<Node, (At, String)> {
+pub(crate) fn parse(text: &str, start: &At) -> Result<Node, (At, YamlError)> {
     let mut builder = Builder::default();
     for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
-        let (event, span) = event
-            .map_err(|error| (position(start, error.marker()), format!("invalid YAML: {}", error.info())))?;
+        let (event, span) = event.map_err(|error| {
+            (position(start, error.marker()), YamlError::Syntax { detail: error.info().to_string() })
+        })?;
         let at = position(start, &span.start);
         builder.add_event(event, &at).map_err(|problem| (at, problem))?;
     }
 
     let root = builder.root.filter(|root| matches!(root.value, Value::Map(_)));
-    root.ok_or_else(|| (start.clone(), "expected a mapping with `services`".to_owned()))
+    root.ok_or_else(|| (start.clone(), YamlError::NoMapping))
 }
 
 fn position(file: &At, marker: &Marker) -> At {
@@ -224,13 +266,13 @@ struct Open {
 }
 
 impl Open {
-    fn new(at: &At, value: Value, anchor: usize, tag: Option<&Tag>) -> Result<Self, String> {
+    fn new(at: &At, value: Value, anchor: usize, tag: Option<&Tag>) -> Result<Self, YamlError> {
         let custom_tag = tag.map(ToString::to_string).filter(|name| !name.starts_with("tag:yaml.org,"));
         if let Some(name) = &custom_tag
             && name != "!reset"
             && name != "!override"
         {
-            return Err(format!("unknown tag {name}; put the value in quotes"));
+            return Err(YamlError::UnknownTag { name: name.clone() });
         }
 
         let is_reset = custom_tag.as_deref() == Some("!reset");
@@ -246,12 +288,12 @@ impl Open {
 impl Builder {
     /// Adds one event of the YAML parser to the tree. `self.open` is the stack of lists and mappings that have started
     /// and not yet ended.
-    fn add_event(&mut self, event: Event<'_>, at: &At) -> Result<(), String> {
+    fn add_event(&mut self, event: Event<'_>, at: &At) -> Result<(), YamlError> {
         match event {
             Event::DocumentStart { .. } if self.root.is_some() => {
-                return Err("more than one document; put each into a file, and name them all with -f".into());
+                return Err(YamlError::SeveralDocuments);
             }
-            Event::Scalar { value, .. } if value.contains(MARK) => return Err("a NUL character".into()),
+            Event::Scalar { value, .. } if value.contains(MARK) => return Err(YamlError::Nul),
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let is_key = self.open.last().is_some_and(Open::expects_key);
                 let is_tagged_as_text = tag.as_deref().and_then(Tag::core_suffix) == Some("str");
@@ -278,7 +320,7 @@ impl Builder {
             Event::Alias { anchor_id, .. } => {
                 // An anchor is recorded only when its value ends, so an unknown anchor belongs to an enclosing value.
                 let Some(node) = self.anchors.get(&anchor_id).cloned() else {
-                    return Err("an alias refers to a value that contains it".into());
+                    return Err(YamlError::RecursiveAlias);
                 };
                 self.count_copy(&node)?;
                 self.put(node)?;
@@ -287,12 +329,12 @@ impl Builder {
         }
 
         if self.open.len() > DEPTH_MAX {
-            return Err("nested too deeply".into());
+            return Err(YamlError::TooDeep);
         }
         Ok(())
     }
 
-    fn close(&mut self, Open { mut node, anchor, is_reset, .. }: Open) -> Result<(), String> {
+    fn close(&mut self, Open { mut node, anchor, is_reset, .. }: Open) -> Result<(), YamlError> {
         if let Some(merged) = node.take("<<") {
             merge_key(&mut node, merged)?;
         }
@@ -306,45 +348,45 @@ impl Builder {
         self.put(node)
     }
 
-    fn count_copy(&mut self, copy: &Node) -> Result<(), String> {
+    fn count_copy(&mut self, copy: &Node) -> Result<(), YamlError> {
         let Weight { bytes, depth } = copy.weight();
         self.copied_bytes += bytes;
         let is_small = self.copied_bytes <= COPIED_BYTES_MAX && depth <= DEPTH_MAX;
-        if is_small { Ok(()) } else { Err("too large once its aliases are expanded".into()) }
+        if is_small { Ok(()) } else { Err(YamlError::TooLarge) }
     }
 
-    fn put(&mut self, node: Node) -> Result<(), String> {
+    fn put(&mut self, node: Node) -> Result<(), YamlError> {
         let Some(open) = self.open.last_mut() else {
             self.root = Some(node);
             return Ok(());
         };
         if open.node.items().len().max(open.node.entries().len()) >= ENTRIES_MAX {
-            return Err(format!("too many entries (maximum {ENTRIES_MAX})"));
+            return Err(YamlError::TooManyEntries);
         }
         match (&mut open.node.value, open.key.take()) {
             (Value::List(items), _) => items.push(node),
             (Value::Map(entries), Some(Node { at, value: Value::Text(key), .. })) => {
                 if entries.iter().any(|(name, _)| *name == key) {
-                    return Err(format!("duplicate key {key}; remove one"));
+                    return Err(YamlError::DuplicateKey { key });
                 }
                 entries.push((key, Node { at, ..node }));
             }
             (_, None) if node.text().is_some() => open.key = Some(node),
-            _ => return Err("only text can be a key".into()),
+            _ => return Err(YamlError::KeyNotText),
         }
         Ok(())
     }
 }
 
 /// Adds the entries of `<<` that a mapping lacks.
-fn merge_key(node: &mut Node, merged: Node) -> Result<(), String> {
+fn merge_key(node: &mut Node, merged: Node) -> Result<(), YamlError> {
     let Value::Map(entries) = &mut node.value else { return Ok(()) };
     if merged.items().iter().all(|item| matches!(item.value, Value::Map(_))) {
         let mut all = Vec::new();
         for (key, value) in merged.items().iter().rev().flat_map(Node::entries).chain(&*entries) {
             set(&mut all, key.clone(), value.clone());
             if all.len() > ENTRIES_MAX {
-                return Err(format!("too many entries (maximum {ENTRIES_MAX})"));
+                return Err(YamlError::TooManyEntries);
             }
         }
         *entries = all;
@@ -352,7 +394,7 @@ fn merge_key(node: &mut Node, merged: Node) -> Result<(), String> {
         // Coolify's parser also merges a list.
         node.value = merged.value;
     } else {
-        return Err("<< needs a mapping, or a list of mappings".into());
+        return Err(YamlError::InvalidMerge);
     }
     Ok(())
 }
