@@ -31,13 +31,22 @@ pub(crate) fn binding(account: &ExternalAccount) -> Result<ExternalAccountKey, C
 
 /// Whether the CA says that it has no such account, or has closed it.
 pub(crate) fn is_gone(error: &Error) -> bool {
-    error.is("accountDoesNotExist") || (error.is("unauthorized") && error.message.contains("deactivated"))
+    error.has_problem_type("accountDoesNotExist")
+        || (error.has_problem_type("unauthorized") && error.message.contains("deactivated"))
 }
 
 impl<H: Host> IssuerState<H> {
-    /// Returns the stored account, or creates one if there is none. `gone` is the URL of an account that the CA no
-    /// longer has, which is replaced too.
-    pub(crate) async fn account(&self, transport: &Transport, gone: Option<&str>) -> Result<Account, Error> {
+    /// Returns the stored account, or creates one if there is none.
+    pub(crate) async fn account(&self, transport: &Transport) -> Result<Account, Error> {
+        self.account_other_than(transport, None).await
+    }
+
+    /// Returns an account to use in place of the one with the URL `gone`, which the CA no longer knows.
+    pub(crate) async fn replace_account(&self, transport: &Transport, gone: &str) -> Result<Account, Error> {
+        self.account_other_than(transport, Some(gone)).await
+    }
+
+    async fn account_other_than(&self, transport: &Transport, gone: Option<&str>) -> Result<Account, Error> {
         let _alone = self.account_turn.lock().await;
 
         let text = self.host.secret(&self.account_secret()).await?;
@@ -84,7 +93,7 @@ impl<H: Host> IssuerState<H> {
             with_nonces!(builder(transport).create(&request, directory.clone(), binding.as_ref()).await);
         let (account, credentials) = result.map_err(no_account)?;
 
-        self.count(Limit::Accounts).await?;
+        self.spend_unchecked(Limit::Accounts).await?;
         let credentials = serde_json::to_value(credentials).expect("credentials are serializable");
         self.store_account(credentials).await?;
         tracing::info!(account = account.id(), "ACME account created");

@@ -46,7 +46,7 @@ pub(crate) fn noted(renewal: &Renewal, failure: Failure, directory: &str, now: T
 }
 
 /// After a try that failed.
-pub(crate) fn failed(
+pub(crate) fn renewal_after_failure(
     wanted: &Wanted,
     failure: Failure,
     directory: &str,
@@ -86,7 +86,7 @@ pub(crate) fn suggestion(
 }
 
 /// How long until the CA is asked for its suggestion again.
-pub(crate) fn next_suggestion(facts: &Facts, retry_after: Option<DurationMs>) -> DurationMs {
+pub(crate) fn delay_until_next_suggestion(facts: &Facts, retry_after: Option<DurationMs>) -> DurationMs {
     let [min, default, max] = ACME_RENEWAL_INFO_INTERVALS;
     retry_after.unwrap_or(default).clamp(min, max).min(part(facts.lifetime(), 4).max(SECOND))
 }

@@ -108,7 +108,7 @@ impl Ca {
     }
 
     /// How long to pause before a request is repeated. `earlier` is the number of pauses so far.
-    pub fn pause(&self, earlier: u32) -> Duration {
+    pub fn retry_delay(&self, earlier: u32) -> Duration {
         Backoff::new(self.pause, ACME_REQUEST_BACKOFF_MAX).nth_wait(earlier).into()
     }
 
@@ -129,7 +129,7 @@ impl Ca {
             match answer {
                 Err(error) if may_retry && is_transient(&error) => {
                     let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
-                    tokio::time::sleep(self.pause(attempts - 1).max(retry_after)).await;
+                    tokio::time::sleep(self.retry_delay(attempts - 1).max(retry_after)).await;
                 }
                 answer => return answer,
             }
@@ -161,6 +161,7 @@ impl Ca {
             body.extend_from_slice(&chunk);
         }
 
+        // `Parts` has no constructor, so an empty response provides one.
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = answer.status();
         head.headers = std::mem::take(answer.headers_mut());
@@ -168,7 +169,7 @@ impl Ca {
         // `badNonce` is not returned as an error. The ACME library needs that response, because it contains the new
         // nonce with which the request is signed again.
         if let Some(error) = refusal(&head, &body)
-            && !error.is("badNonce")
+            && !error.has_problem_type("badNonce")
         {
             return Err(error);
         }
@@ -211,7 +212,7 @@ fn refusal(head: &Parts, body: &[u8]) -> Option<Error> {
         Ok(problem) if problem.r#type.is_some() => Error::of_problem(cause, context, &problem),
         _ => Error::new(cause, format!("{context}: HTTP {}", head.status)),
     };
-    let cause = if error.is("rateLimited") { Cause::RateLimit } else { cause };
+    let cause = if error.has_problem_type("rateLimited") { Cause::RateLimit } else { cause };
     Some(Error { cause, retry_after: retry_after(&head.headers), ..error })
 }
 
@@ -281,7 +282,11 @@ macro_rules! with_nonces {
         let mut calls = 1;
         loop {
             match $call.map_err($crate::error::Error::from) {
-                Err(error) if error.is("badNonce") && calls < $crate::ACME_REQUEST_ATTEMPTS_MAX => calls += 1,
+                Err(error)
+                    if error.has_problem_type("badNonce") && calls < $crate::ACME_REQUEST_ATTEMPTS_MAX =>
+                {
+                    calls += 1
+                }
                 result => break result,
             }
         }

@@ -31,11 +31,13 @@ pub(crate) enum Action {
 }
 
 /// Kills a program with its children, unless it has ended.
-struct KillOnDrop(Option<Pid>);
+struct KillOnDrop {
+    process_group: Option<Pid>,
+}
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        if let Some(group) = self.0 {
+        if let Some(group) = self.process_group {
             kill_process_group(group, Signal::KILL).ok();
         }
     }
@@ -69,7 +71,8 @@ pub(crate) async fn run(
 /// The error says how the command failed, and quotes the end of its standard error.
 async fn run_to_end(mut command: Command, time_limit: DurationMs) -> Result<(), String> {
     let mut child = command.spawn().map_err(|error| format!("cannot be started: {error}"))?;
-    let mut kill_guard = KillOnDrop(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let process_group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+    let mut kill_guard = KillOnDrop { process_group };
     let mut stderr = child.stderr.take().expect("it is piped");
 
     // Standard error is read while the program runs, so that a full pipe does not block it.
@@ -83,7 +86,7 @@ async fn run_to_end(mut command: Command, time_limit: DurationMs) -> Result<(), 
     let failure = match timeout(time_limit.into(), exit).await {
         Ok(Ok(status)) => {
             // The program has exited by itself, so the guard must not kill its process group.
-            kill_guard.0 = None;
+            kill_guard.process_group = None;
             if status.success() {
                 return Ok(());
             }
@@ -95,7 +98,7 @@ async fn run_to_end(mut command: Command, time_limit: DurationMs) -> Result<(), 
 
     // Dropping the guard kills the program if it still runs. Then the rest of its output is read.
     drop(kill_guard);
-    timeout(STDERR_DRAIN_TIMEOUT, read_tail(&mut stderr, &mut stderr_tail)).await.ok();
+    let _best_effort = timeout(STDERR_DRAIN_TIMEOUT, read_tail(&mut stderr, &mut stderr_tail)).await;
 
     let stderr_text = String::from_utf8_lossy(&stderr_tail);
     match stderr_text.trim() {

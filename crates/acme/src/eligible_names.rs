@@ -4,7 +4,8 @@ use crate::{Config, Edges, Wanted, rate_limit::base};
 use holdfast_types::HostName;
 
 /// Top-level domains for which no public CA issues (RFC 2606, RFC 6762, RFC 8375, and ICANN's `.internal`).
-const RESERVED: [&str; 7] = ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
+const PRIVATE_TOP_LEVEL_DOMAINS: [&str; 7] =
+    ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
 
 /// Advice for a name that the DNS command may not be run for.
 pub(crate) const NOT_APPROVED: &str = "DNS-01 is only for routes that an operator of the cluster has added, and for \
@@ -26,10 +27,10 @@ fn is_in_domain(name: &str, domain: &HostName) -> bool {
 
 /// Checks whether the server is set up to order a certificate for a name. If it is not, returns a message that tells
 /// the user what is missing.
-pub(crate) fn lacks_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Option<String> {
+pub(crate) fn missing_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Option<String> {
     let name = &wanted.name;
     let top_level_domain = name.as_str().rsplit_once('.').map(|(_, last_label)| last_label);
-    let is_private_name = top_level_domain.is_none_or(|domain| RESERVED.contains(&domain));
+    let is_private_name = top_level_domain.is_none_or(|domain| PRIVATE_TOP_LEVEL_DOMAINS.contains(&domain));
     let is_public_ca = config.directory.contains(".api.letsencrypt.org/");
     let is_wildcard = name.wildcard_parent().is_some();
     let is_edge_listening = edges.http_port.is_some() || edges.tls_port.is_some();

@@ -38,7 +38,7 @@ impl Error {
         Self { problem, ..Self::new(cause, format!("{context}: {details} ({kind})")) }
     }
 
-    pub fn is(&self, problem: &str) -> bool {
+    pub fn has_problem_type(&self, problem: &str) -> bool {
         self.problem.as_deref() == Some(problem)
     }
 
@@ -61,7 +61,11 @@ impl From<instant_acme::Error> for Error {
         match error {
             instant_acme::Error::Api(problem) => {
                 let error = Self::of_problem(Cause::Refused, "the CA refused", &problem);
-                if error.is("badNonce") { Self { cause: Cause::Unavailable, ..error } } else { error }
+                if error.has_problem_type("badNonce") {
+                    Self { cause: Cause::Unavailable, ..error }
+                } else {
+                    error
+                }
             }
             instant_acme::Error::Other(other) => match other.downcast::<Self>() {
                 Ok(own_error) => *own_error,

@@ -118,7 +118,7 @@ impl<H: Host> IssuerState<H> {
             match job {
                 Job::Order => self.order(&wanted).await,
                 Job::Suggestion => self.refresh_suggestion(&wanted).await,
-                Job::Note(failure, retry_at) => {
+                Job::StoreBlocker(failure, retry_at) => {
                     let noted =
                         backoff::noted(&wanted.renewal, failure, &self.config.directory, self.host.now());
                     Ok(self.host.store_renewal(&wanted.name, Renewal { retry_at, ..noted }).await?)
@@ -161,7 +161,7 @@ impl<H: Host> IssuerState<H> {
         let is_rejected = matches!(error.cause, Cause::Validation | Cause::Refused);
         if affects_all_names(&error, name) {
             // Record an outage of the CA, and forget its directory so that it is fetched again.
-            self.memory.lock().ca_failed(failure.clone(), began, now, random());
+            self.memory.lock().record_ca_outage(failure.clone(), began, now, random());
             *self.directory.lock() = None;
         } else if is_rejected {
             // A CA that rejects an order is working, so any earlier outage is over.
@@ -169,12 +169,13 @@ impl<H: Host> IssuerState<H> {
         }
 
         let has_dns_validation_failed =
-            attempt.needs_dns && (is_rejected || error.cause == Cause::DnsCommand);
+            attempt.has_only_dns_method && (is_rejected || error.cause == Cause::DnsCommand);
         if has_dns_validation_failed {
-            failure = self.memory.lock().dns_failed(wanted, &failure, now, random());
+            failure = self.memory.lock().record_dns_failure(wanted, &failure, now, random());
         }
 
-        let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
+        let mut renewal =
+            backoff::renewal_after_failure(wanted, failure, &self.config.directory, now, random());
         if let Some(wait) = error.retry_after {
             let until = self.record_retry_after(&error, name, wait, now).await?;
             renewal.retry_at = renewal.retry_at.max(until);
@@ -183,15 +184,15 @@ impl<H: Host> IssuerState<H> {
         // Wait until the rate limit on failed validations allows another attempt. An earlier attempt would only fail
         // at that limit, and this failure would replace the more useful error from the CA.
         let attempts_needed = 1;
-        let limit_end = Limit::FailedValidations(name).room_at(&self.ledger.lock(), attempts_needed);
+        let limit_end = Limit::FailedValidations(name).available_at(&self.ledger.lock(), attempts_needed);
         renewal.retry_at = renewal.retry_at.max(limit_end);
 
         if let Some(failed_method) = attempt.failed_method {
-            renewal.validation = self.method_after(failed_method, wanted);
+            renewal.validation = self.next_method_after(failed_method, wanted);
         }
 
         // The failure is not stored if the name is no longer wanted, or has got a new certificate meanwhile.
-        let Some(stored) = self.unchanged(wanted) else { return Ok(()) };
+        let Some(stored) = self.reload_if_same_certificate(wanted) else { return Ok(()) };
 
         // If a user has requested a retry while this attempt ran, keep that request. The user may have fixed the cause.
         let has_new_request = stored.renewal.requested && stored.renewal != wanted.renewal;
@@ -223,7 +224,7 @@ impl<H: Host> IssuerState<H> {
     }
 
     /// The method of validation that the next try prefers, after this one has failed.
-    fn method_after(&self, failed_method: Validation, wanted: &Wanted) -> Option<Validation> {
+    fn next_method_after(&self, failed_method: Validation, wanted: &Wanted) -> Option<Validation> {
         match failed_method {
             Validation::Http => Some(Validation::TlsAlpn),
             // The name may lead to edges that the CA cannot reach.
@@ -243,18 +244,19 @@ impl<H: Host> IssuerState<H> {
         let now = self.host.now();
         let retry_after = match &answer {
             Ok(Some(window)) => window.retry_after,
-            // This CA offers no renewal information, so stop asking for any certificate for as long as possible.
+            // This CA offers no renewal information, so all such requests pause for the longest interval.
             Ok(None) => {
                 let [.., longest_interval] = ACME_RENEWAL_INFO_INTERVALS;
-                self.memory.lock().suggestions_from = now.plus(longest_interval);
+                self.memory.lock().suggestions_paused_until = now.plus(longest_interval);
                 None
             }
+            // A refusal concerns only this certificate, so the requests for the others go on.
             Err(error) if error.cause == Cause::Refused => None,
             // Any other failure pauses the requests for renewal information. Orders are not affected.
             Err(error) => {
                 let wait =
                     error.retry_after.unwrap_or_default().clamp(ACME_REISSUE_MIN_INTERVAL, ACME_RETRY_MAX);
-                self.memory.lock().suggestions_from = now.plus(wait);
+                self.memory.lock().suggestions_paused_until = now.plus(wait);
                 Some(wait)
             }
         };
@@ -263,14 +265,14 @@ impl<H: Host> IssuerState<H> {
         let stored_span = wanted.renewal.suggestion.as_ref().and_then(|suggestion| suggestion.window);
         if let Ok(Some(window)) = answer
             && stored_span != Some(window.span)
-            && let Some(current) = self.unchanged(wanted)
+            && let Some(current) = self.reload_if_same_certificate(wanted)
         {
             let suggestion = Some(backoff::suggestion(facts, window.span, window.explanation, random()));
             self.host.store_renewal(&wanted.name, Renewal { suggestion, ..current.renewal }).await?;
         }
 
-        let next_request = now.plus(backoff::next_suggestion(facts, retry_after));
-        self.memory.lock().suggestion_at.insert(facts.fingerprint.clone(), next_request);
+        let next_request = now.plus(backoff::delay_until_next_suggestion(facts, retry_after));
+        self.memory.lock().next_suggestion_at.insert(facts.fingerprint.clone(), next_request);
         Ok(())
     }
 
@@ -282,7 +284,7 @@ impl<H: Host> IssuerState<H> {
     }
 
     /// The name as it is stored now, if it is still wanted and has the same certificate.
-    fn unchanged(&self, before: &Wanted) -> Option<Wanted> {
+    fn reload_if_same_certificate(&self, before: &Wanted) -> Option<Wanted> {
         self.host
             .wanted()
             .into_iter()
@@ -294,6 +296,6 @@ impl<H: Host> IssuerState<H> {
 fn affects_all_names(error: &Error, name: &HostPattern) -> bool {
     // No field says what a rate limit is about, but CAs name the domain in the message if it is about one.
     let is_account_limit =
-        error.is("rateLimited") && !error.message.contains(rate_limit::registered_domain(name));
+        error.has_problem_type("rateLimited") && !error.message.contains(rate_limit::registered_domain(name));
     error.cause == Cause::Unavailable || is_account_limit
 }

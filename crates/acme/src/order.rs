@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     parse_certificate,
     rate_limit::{self, Limit},
-    reachability_check::{self, Ways},
+    reachability_check::{self, ValidationMethods},
     state::IssuerState,
 };
 use holdfast_types::{
@@ -41,7 +41,7 @@ const ACME_DNS_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(600);
 
 /// The text of a [`Secret::Order`].
 #[derive(Clone, Serialize, Deserialize)]
-struct Stored {
+struct StoredOrder {
     url: String,
     account: String,
     made_at: Timestamp,
@@ -59,16 +59,16 @@ struct Stored {
 pub(crate) struct Attempt<'a, H> {
     shared: &'a IssuerState<H>,
     wanted: &'a Wanted,
-    stored: Option<Stored>,
+    stored: Option<StoredOrder>,
     /// The way of validation that has just failed.
     pub failed_method: Option<Validation>,
     /// Whether the name is no wildcard and leads to no edge, so that DNS-01 is the only way.
-    pub needs_dns: bool,
+    pub has_only_dns_method: bool,
 }
 
 impl<'a, H: Host> Attempt<'a, H> {
     pub fn new(shared: &'a IssuerState<H>, wanted: &'a Wanted) -> Self {
-        Self { shared, wanted, stored: None, failed_method: None, needs_dns: false }
+        Self { shared, wanted, stored: None, failed_method: None, has_only_dns_method: false }
     }
 
     /// Gets a certificate and stores it.
@@ -78,7 +78,7 @@ impl<'a, H: Host> Attempt<'a, H> {
             Ok(certificate) => certificate,
             Err(error) => {
                 if error.cause == Cause::Validation {
-                    shared.count(Limit::FailedValidations(&wanted.name)).await?;
+                    shared.spend_unchecked(Limit::FailedValidations(&wanted.name)).await?;
                 }
                 if !matches!(error.cause, Cause::Unavailable | Cause::RateLimit | Cause::Setup) {
                     self.discard_stored_order().await?;
@@ -92,7 +92,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         let renewal = backoff::issued(&wanted.renewal, facts, &shared.config.directory, shared.host.now());
         tracing::info!(name = %wanted.name, issuer = facts.issuer, expires = %facts.not_after, "certificate issued");
         shared.host.store_certificate(&wanted.name, certificate, renewal).await?;
-        shared.count(Limit::Duplicates(&wanted.name)).await
+        shared.spend_unchecked(Limit::Duplicates(&wanted.name)).await
     }
 
     /// Gets a certificate from the CA. Resumes the order of an earlier attempt if possible, and otherwise places a new
@@ -106,22 +106,21 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
         self.discard_stored_order().await?;
 
-        let Ways { ways, doubt } = self.choose_ways().await?;
+        let ValidationMethods { ways, doubt } = self.choose_methods().await?;
         let transport = shared.transport().await?;
-        let mut account = shared.account(&transport, None).await?;
+        let mut account = shared.account(&transport).await?;
         let mut order = match self.create_order(&transport, &account).await {
             // The CA no longer knows the account, so replace it and order again.
             Err(error) if account::is_gone(&error) => {
-                let lost_account = Some(account.id());
-                account = shared.account(&transport, lost_account).await?;
+                account = shared.replace_account(&transport, account.id()).await?;
                 self.create_order(&transport, &account).await?
             }
             result => result?,
         };
 
         // Store the order before working on it, so that a later attempt can resume it.
-        let stored = Stored {
-            key: KeyPair::generate().map_err(own_fault)?.serialize_pem(),
+        let stored = StoredOrder {
+            key: KeyPair::generate().map_err(local_crypto_error)?.serialize_pem(),
             url: order.url().to_owned(),
             account: account.id().to_owned(),
             made_at: shared.host.now(),
@@ -134,24 +133,24 @@ impl<'a, H: Host> Attempt<'a, H> {
     }
 
     /// Checks where the name leads, and chooses the ways in which the CA may validate it.
-    async fn choose_ways(&mut self) -> Result<Ways, Error> {
+    async fn choose_methods(&mut self) -> Result<ValidationMethods, Error> {
         let Self { shared, wanted, .. } = *self;
-        let Some(host) = wanted.name.exact() else { return Ok(Ways::only_dns()) };
+        let Some(host) = wanted.name.exact() else { return Ok(ValidationMethods::only_dns()) };
         let preferred = wanted.renewal.validation;
         let has_dns = may_use_dns(&shared.config, wanted);
 
         match reachability_check::check(shared, &host, preferred).await {
-            Ok(Ways { mut ways, doubt }) if has_dns => {
+            Ok(ValidationMethods { mut ways, doubt }) if has_dns => {
                 let index = if preferred == Some(Validation::Dns) { 0 } else { ways.len() };
                 ways.insert(index, Validation::Dns);
-                Ok(Ways { ways, doubt })
+                Ok(ValidationMethods { ways, doubt })
             }
             // The name leads to no edge.
             Err(error) if error.cause == Cause::Dns && has_dns => {
-                self.needs_dns = true;
+                self.has_only_dns_method = true;
                 match shared.paused_dns_failure(wanted) {
                     Some(last_error) => Err(last_error),
-                    None => Ok(Ways::only_dns()),
+                    None => Ok(ValidationMethods::only_dns()),
                 }
             }
             Err(error) if error.cause == Cause::Dns && shared.config.dns_command.is_some() => {
@@ -171,7 +170,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
 
         let transport = shared.transport().await?;
-        let account = shared.account(&transport, None).await?;
+        let account = shared.account(&transport).await?;
         if account.id() != stored.account {
             return Ok(None);
         }
@@ -203,9 +202,9 @@ impl<'a, H: Host> Attempt<'a, H> {
 
             // Every request counts against the rate limits, because the CA may have accepted even one that seems to
             // have failed. It counts for the whole cluster, and for the org and the environment that own the name.
-            shared.take(Limit::Orders).await?;
-            for owner_limit in Limit::shares(wanted) {
-                shared.count(owner_limit).await?;
+            shared.spend_or_fail(Limit::Orders).await?;
+            for owner_limit in Limit::owner_limits(wanted) {
+                shared.spend_unchecked(owner_limit).await?;
             }
 
             let error = match with_nonces!(account.new_order(&new_order).await) {
@@ -230,7 +229,7 @@ impl<'a, H: Host> Attempt<'a, H> {
 
             let retries_so_far = attempts - 1;
             let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
-            tokio::time::sleep(transport.ca.pause(retries_so_far).max(retry_after)).await;
+            tokio::time::sleep(transport.ca.retry_delay(retries_so_far).max(retry_after)).await;
         }
     }
 
@@ -253,7 +252,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         // An invalid order goes through `validate` too, because its authorization says why the validation failed.
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
             self.validate(transport, order).await?;
-            with_nonces!(order.refresh().await.map(drop))?;
+            refresh_order(order).await?;
         }
 
         let key = self.stored().key.clone();
@@ -274,9 +273,10 @@ impl<'a, H: Host> Attempt<'a, H> {
                     self.finalize(order, &key).await?;
                     is_finalized = true;
                 }
+                // The CA is still working on the order.
                 _ => {
-                    poll.pause("issued the certificate").await?;
-                    with_nonces!(order.refresh().await.map(drop))?;
+                    poll.wait_for_next("issued the certificate").await?;
+                    refresh_order(order).await?;
                 }
             }
         }
@@ -291,13 +291,14 @@ impl<'a, H: Host> Attempt<'a, H> {
 
     async fn finalize(&self, order: &mut Order, key: &str) -> Result<(), Error> {
         let name = &self.wanted.name;
-        let mut params = CertificateParams::new([name.to_string()]).map_err(own_fault)?;
+        let mut params = CertificateParams::new([name.to_string()]).map_err(local_crypto_error)?;
         params.distinguished_name = DistinguishedName::new();
-        let request =
-            KeyPair::from_pem(key).and_then(|key| params.serialize_request(&key)).map_err(own_fault)?;
+        let request = KeyPair::from_pem(key)
+            .and_then(|key| params.serialize_request(&key))
+            .map_err(local_crypto_error)?;
 
         if self.wanted.certificate.is_none() {
-            self.shared.take(Limit::Domain(name)).await?;
+            self.shared.spend_or_fail(Limit::Domain(name)).await?;
         }
         match with_nonces!(order.finalize_csr(request.der()).await) {
             // The CA may have taken an earlier copy of the request, whose answer was lost.
@@ -317,7 +318,7 @@ impl<'a, H: Host> Attempt<'a, H> {
     /// for if the CA reuses an earlier authorization.
     async fn validate(&mut self, transport: &Transport, order: &mut Order) -> Result<(), Error> {
         let status =
-            with_nonces!(authorization(&mut order.authorizations()).await.map(|state| state.status))?;
+            with_nonces!(only_authorization(&mut order.authorizations()).await.map(|state| state.status))?;
         let mut challenge_refusal = None;
         if status == AuthorizationStatus::Pending {
             challenge_refusal = self.answer_challenge(order).await?;
@@ -325,9 +326,9 @@ impl<'a, H: Host> Attempt<'a, H> {
 
         let mut authorizations = order.authorizations();
         let mut poll = Poll::new(transport);
-        let mut state = authorization(&mut authorizations).await?;
+        let mut state = only_authorization(&mut authorizations).await?;
         while state.status == AuthorizationStatus::Pending {
-            poll.pause("validated the name").await?;
+            poll.wait_for_next("validated the name").await?;
             with_nonces!(state.refresh().await.map(drop))?;
 
             // The CA may have refused our request to validate only because it was a duplicate. So the refusal is an
@@ -344,11 +345,11 @@ impl<'a, H: Host> Attempt<'a, H> {
         if state.status == AuthorizationStatus::Valid {
             return Ok(());
         }
-        Err(self.note_failed_validation(&state))
+        Err(self.record_failed_validation(&state))
     }
 
     /// Remembers which method has failed, and returns the CA's reason as an error.
-    fn note_failed_validation(&mut self, state: &AuthorizationState) -> Error {
+    fn record_failed_validation(&mut self, state: &AuthorizationState) -> Error {
         let failed_challenge = state
             .challenges
             .iter()
@@ -376,7 +377,7 @@ impl<'a, H: Host> Attempt<'a, H> {
     /// because the CA may have accepted an earlier copy of the same request.
     async fn answer_challenge(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
         let mut authorizations = order.authorizations();
-        let mut authorization = authorization(&mut authorizations).await?;
+        let mut authorization = only_authorization(&mut authorizations).await?;
 
         // Continue a challenge that an earlier attempt has begun. Otherwise choose the best one that the CA offers.
         let methods = &self.stored().ways;
@@ -394,13 +395,12 @@ impl<'a, H: Host> Attempt<'a, H> {
         // The edges serve the answer to an HTTP or TLS challenge. The answer to a DNS challenge goes into a TXT record,
         // which an earlier attempt has already set if it began the challenge.
         let answer = challenge.key_authorization();
-        if method != Some(Validation::Dns)
-            && let Some(host) = self.wanted.name.exact()
-        {
+        let is_dns_challenge = method == Some(Validation::Dns);
+        if !is_dns_challenge && let Some(host) = self.wanted.name.exact() {
             let key_authorization = answer.as_str().to_owned();
             self.shared.host.offer(Challenge { host, key_authorization }).await?;
         } else if begun_method.is_none() {
-            self.present_record(&answer.dns_value()).await?;
+            self.publish_txt_record(&answer.dns_value()).await?;
         }
 
         // An earlier attempt has already asked the CA to validate.
@@ -415,10 +415,10 @@ impl<'a, H: Host> Attempt<'a, H> {
     }
 
     /// Adds the TXT record for DNS-01. Its value is stored first, so that a later try can remove the record.
-    async fn present_record(&mut self, value: &str) -> Result<(), Error> {
+    async fn publish_txt_record(&mut self, value: &str) -> Result<(), Error> {
         // An earlier try may have left the record, and providers refuse a second one like it.
         self.withdraw().await?;
-        self.store(Stored { record: Some(value.to_owned()), ..self.stored().clone() }).await?;
+        self.store(StoredOrder { record: Some(value.to_owned()), ..self.stored().clone() }).await?;
 
         let result = self.dns_command(Action::Present, value).await;
         self.failed_method = if result.is_err() { Some(Validation::Dns) } else { None };
@@ -461,19 +461,24 @@ impl<'a, H: Host> Attempt<'a, H> {
         .await
     }
 
-    async fn store(&mut self, stored: Stored) -> Result<(), Error> {
+    async fn store(&mut self, stored: StoredOrder) -> Result<(), Error> {
         let text = serde_json::to_string(&stored).expect("an order is serializable");
         self.stored = Some(stored);
         Ok(self.shared.host.store_secret(&Secret::Order(self.wanted.name.clone()), Some(text)).await?)
     }
 
-    fn stored(&self) -> &Stored {
+    fn stored(&self) -> &StoredOrder {
         self.stored.as_ref().expect("an order is stored before it is worked on")
     }
 }
 
+/// Fetches the current state of an order from the CA.
+async fn refresh_order(order: &mut Order) -> Result<(), Error> {
+    with_nonces!(order.refresh().await.map(drop))
+}
+
 /// The one authorization of an order for one name. The library fetches it once.
-async fn authorization<'a>(all: &'a mut Authorizations<'_>) -> Result<AuthorizationHandle<'a>, Error> {
+async fn only_authorization<'a>(all: &'a mut Authorizations<'_>) -> Result<AuthorizationHandle<'a>, Error> {
     match all.next().await {
         Some(authorization) => Ok(authorization?),
         None => Err(Error::new(Cause::Refused, "the CA's order has no authorization")),
@@ -502,7 +507,7 @@ fn unusable_certificate(why: impl std::fmt::Display) -> Error {
     Error::new(Cause::Refused, format!("the CA's certificate is unusable: {why}"))
 }
 
-fn own_fault(error: rcgen::Error) -> Error {
+fn local_crypto_error(error: rcgen::Error) -> Error {
     Error::new(Cause::Refused, format!("cannot make a certificate request: {error}"))
 }
 
@@ -518,7 +523,7 @@ impl<'a> Poll<'a> {
         Self { transport, pauses: 0, deadline: Instant::now() + Duration::from(ACME_POLL_TIMEOUT) }
     }
 
-    async fn pause(&mut self, awaited: &str) -> Result<(), Error> {
+    async fn wait_for_next(&mut self, awaited: &str) -> Result<(), Error> {
         let poll_after = self.transport.poll_after.lock().take().map(Duration::from).unwrap_or_default();
         // Some CAs ask for a day. The order is looked at once more before the try ends.
         let left = self.deadline.saturating_duration_since(Instant::now());
@@ -527,7 +532,7 @@ impl<'a> Poll<'a> {
                 format!("the CA has not {awaited} within {}; the order is still pending", ACME_POLL_TIMEOUT);
             return Err(Error::new(Cause::Unavailable, message));
         }
-        tokio::time::sleep(self.transport.ca.pause(self.pauses).max(poll_after).min(left)).await;
+        tokio::time::sleep(self.transport.ca.retry_delay(self.pauses).max(poll_after).min(left)).await;
         self.pauses += 1;
         Ok(())
     }

@@ -80,12 +80,12 @@ pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
 
     let leaf_der = &ders[0];
     let facts = read_facts(leaf, leaf_der)?;
-    let pem = CertifiedKey {
+    let certified_key = CertifiedKey {
         fingerprint: facts.fingerprint.clone(),
         key: read_key(key, leaf_der)?,
-        chain: ders.iter().map(|der| pem("CERTIFICATE", der)).collect(),
+        chain: ders.iter().map(|der| encode_pem("CERTIFICATE", der)).collect(),
     };
-    Ok(Certificate { pem, facts })
+    Ok(Certificate { pem: certified_key, facts })
 }
 
 /// Each certificate after the first must have issued an earlier one. That allows cross-signed alternatives.
@@ -96,7 +96,7 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), ReadError> {
                 "the chain is out of order: certificate {} ({}) did not issue any before it; put the server's \
                  certificate first, then its issuer, and so on",
                 index + 1,
-                shown(certificate.subject())
+                display_name(certificate.subject())
             ));
         }
     }
@@ -113,8 +113,9 @@ fn read_facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError
                 names.extend(alternatives.general_names.iter().filter_map(dns_name));
             }
             ParsedExtension::AuthorityKeyIdentifier(authority) => {
-                renewal_id =
-                    authority.key_identifier.as_ref().map(|key| encode_renewal_id(key.0, leaf.raw_serial()));
+                // The CA identifies a certificate to renew by the id of the issuer's key and the serial number.
+                let issuer_key_id = authority.key_identifier.as_ref().map(|identifier| identifier.0);
+                renewal_id = issuer_key_id.map(|key_id| encode_renewal_id(key_id, leaf.raw_serial()));
             }
             ParsedExtension::ExtendedKeyUsage(usage) if !usage.server_auth && !usage.any => {
                 return refuse("the certificate is not for servers: its extended key usage lacks serverAuth");
@@ -128,14 +129,14 @@ fn read_facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError
     if names.is_empty() {
         return refuse(format!(
             "the certificate ({}) has no DNS name; clients ignore the common name, so get one with a subjectAltName",
-            shown(leaf.subject())
+            display_name(leaf.subject())
         ));
     }
 
     Ok(Facts {
         fingerprint: Digest::from_sha256(Sha256::digest(der).into()),
         names,
-        issuer: shown(leaf.issuer()),
+        issuer: display_name(leaf.issuer()),
         not_before: timestamp(leaf.validity().not_before),
         not_after: timestamp(leaf.validity().not_after),
         renewal_id,
@@ -157,7 +158,7 @@ fn timestamp(time: ASN1Time) -> Timestamp {
 }
 
 /// The organization and the common name.
-fn shown(name: &X509Name<'_>) -> String {
+fn display_name(name: &X509Name<'_>) -> String {
     let organization = name.iter_organization().find_map(|part| part.as_str().ok());
     let text = match (organization, name.iter_common_name().find_map(|part| part.as_str().ok())) {
         (Some(organization), Some(common)) if !common.contains(organization) => {
@@ -199,10 +200,10 @@ fn read_key(text: &str, leaf: &CertificateDer<'static>) -> Result<String, ReadEr
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
         _ => "PRIVATE KEY",
     };
-    Ok(pem(label, key.secret_der()))
+    Ok(encode_pem(label, key.secret_der()))
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }

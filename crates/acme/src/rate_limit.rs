@@ -27,7 +27,7 @@ pub(crate) enum Limit<'a> {
 
 impl Limit<'_> {
     /// The shares that an order of this name counts for.
-    pub fn shares(wanted: &Wanted) -> Vec<Self> {
+    pub fn owner_limits(wanted: &Wanted) -> Vec<Self> {
         wanted.owner.map_or_else(Vec::new, |(org, env)| vec![Self::OrgOrders(org), Self::EnvOrders(env)])
     }
 
@@ -57,13 +57,13 @@ impl Limit<'_> {
     }
 
     /// From when on `count` tokens can be taken.
-    pub fn room_at(self, ledger: &Ledger, count: u64) -> Timestamp {
+    pub fn available_at(self, ledger: &Ledger, count: u64) -> Timestamp {
         let (tokens, period) = self.size();
         let full_at = ledger.0.get(&self.bucket()).copied().unwrap_or_default();
         let own = full_at.minus(DurationMs::from_ms((tokens - 1).saturating_sub(count) * (period / tokens)));
         match self {
-            Self::OrgOrders(_) => own.min(Self::Orders.room_at(ledger, count + ORDERS_RESERVED)),
-            Self::EnvOrders(_) => own.min(Self::Orders.room_at(ledger, count + 2 * ORDERS_RESERVED)),
+            Self::OrgOrders(_) => own.min(Self::Orders.available_at(ledger, count + ORDERS_RESERVED)),
+            Self::EnvOrders(_) => own.min(Self::Orders.available_at(ledger, count + 2 * ORDERS_RESERVED)),
             _ => own,
         }
     }

@@ -44,14 +44,14 @@ pub(crate) enum ProbeResult {
 }
 
 /// How the CA may validate a name.
-pub(crate) struct Ways {
+pub(crate) struct ValidationMethods {
     /// The best way is the first.
     pub ways: Vec<Validation>,
     /// What the check of the name could not confirm. It is added to the error if the validation fails.
     pub doubt: Option<String>,
 }
 
-impl Ways {
+impl ValidationMethods {
     pub fn only_dns() -> Self {
         Self { ways: vec![Validation::Dns], doubt: None }
     }
@@ -63,7 +63,7 @@ pub(crate) async fn check<H: Host>(
     shared: &IssuerState<H>,
     host: &HostName,
     preferred: Option<Validation>,
-) -> Result<Ways, Error> {
+) -> Result<ValidationMethods, Error> {
     let edges = shared.host.edges();
 
     // `doubt` notes what this check could not confirm. It is shown to the user if the CA's validation fails later.
@@ -72,7 +72,8 @@ pub(crate) async fn check<H: Host>(
         None => Some(format!("this server could not look up {host}")),
         Some(addresses) => {
             results = probe_all(shared, host, &edges, addresses).await?;
-            evaluate(host, &results, &edges.addresses).map_err(|message| Error::new(Cause::Dns, message))?
+            evaluate_probes(host, &results, &edges.addresses)
+                .map_err(|message| Error::new(Cause::Dns, message))?
         }
     };
 
@@ -87,16 +88,17 @@ pub(crate) async fn check<H: Host>(
         return Err(Error::new(Cause::Setup, "the last edge has stopped listening"));
     }
 
-    // HTTP is first in the list so far. Without a preference, TLS goes first if an address answered only over TLS.
-    let needs_tls = results.iter().any(|(_, result)| *result == ProbeResult::EdgeByTls);
+    // So far HTTP comes before TLS. The order is reversed if the caller prefers TLS, or if the caller has no preference
+    // and some address answered only over TLS.
+    let has_tls_only_address = results.iter().any(|(_, result)| *result == ProbeResult::EdgeByTls);
     let is_tls_first = match preferred {
         Some(method) => method == Validation::TlsAlpn,
-        None => needs_tls,
+        None => has_tls_only_address,
     };
     if is_tls_first {
         ways.reverse();
     }
-    Ok(Ways { ways, doubt })
+    Ok(ValidationMethods { ways, doubt })
 }
 
 /// Finds out what is at each address of a name. Only addresses that are not known to be those of edges are probed.
@@ -137,7 +139,7 @@ fn random_hex() -> String {
 ///
 /// Fails with a message for the user if the name leads elsewhere. On success, returns a note about the addresses that
 /// did not answer, if there are any.
-pub(crate) fn evaluate(
+pub(crate) fn evaluate_probes(
     host: &HostName,
     results: &[(IpAddr, ProbeResult)],
     edge_addresses: &[IpAddr],
@@ -164,11 +166,11 @@ pub(crate) fn evaluate(
         !reached.is_empty() || silent.iter().any(|address| may_be_nat(*address, &edge_addresses));
 
     if has_other_server || !may_reach_edge {
-        let besides =
+        let edge_prefix =
             if reached.is_empty() { String::new() } else { format!("{}, but also to ", join(&reached)) };
         let elsewhere = addresses_with(results, &[ProbeResult::Other, ProbeResult::NoResponse]);
         return Err(format!(
-            "{host} leads to {besides}{}, where no edge of this cluster answers, so the CA was not asked; point its A \
+            "{host} leads to {edge_prefix}{}, where no edge of this cluster answers, so the CA was not asked; point its A \
              and AAAA records at {edges}, or, if an address does lead to an edge, pass it to the server as \
              --public-address",
             join(&elsewhere)
@@ -178,6 +180,7 @@ pub(crate) fn evaluate(
     if silent.is_empty() {
         return Ok(None);
     }
+    // This note is appended to the CA's error if the CA cannot reach the name, which is why it ends in "either".
     Ok(Some(format!("this server could not reach an edge at {} either", join(&silent))))
 }
 
@@ -328,7 +331,7 @@ mod tests {
         let evaluated = |found: &[(&str, ProbeResult)], known: &str| {
             let found: Vec<_> =
                 found.iter().map(|(address, found)| (address.parse().unwrap(), *found)).collect();
-            evaluate(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
+            evaluate_probes(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
         };
         let public = "93.184.215.14";
         let six = "2606:2800::1";

@@ -6,7 +6,7 @@
 use crate::{
     Config, Edges, Wanted,
     backoff::{self, ACME_RECHECK_MAX, ACME_RETRY_MAX},
-    eligible_names::lacks_setup,
+    eligible_names::missing_setup,
     rate_limit::{Limit, base, retry_after_entry},
 };
 use holdfast_types::{
@@ -27,7 +27,7 @@ pub(crate) enum Job {
     /// Try to get a certificate.
     Order,
     /// Store why it is not tried, and the time before which it will not be.
-    Note(Failure, Timestamp),
+    StoreBlocker(Failure, Timestamp),
     /// Ask for renewal information.
     Suggestion,
 }
@@ -41,9 +41,9 @@ pub(crate) struct Memory {
     pub paused_until: BTreeMap<HostPattern, Timestamp>,
     pub outage: Option<Outage>,
     /// When to ask for a certificate's renewal information again.
-    pub suggestion_at: BTreeMap<Digest, Timestamp>,
+    pub next_suggestion_at: BTreeMap<Digest, Timestamp>,
     /// No renewal information is asked for before this time.
-    pub suggestions_from: Timestamp,
+    pub suggestions_paused_until: Timestamp,
     /// Names that lead to no edge, and for which DNS-01 has failed.
     pub dns_failures: BTreeMap<HostPattern, DnsFailure>,
 }
@@ -106,6 +106,7 @@ impl Timer {
 impl<'a> View<'a> {
     /// Decides which jobs to start now, and when to plan again. Orders for certificates come before all other jobs.
     pub fn plan(&self) -> Plan<'a> {
+        // The timer remembers the earliest future time that it is asked about. That is when to plan again.
         let mut timer = Timer { now: self.now, wake: self.now.plus(ACME_RETRY_MAX) };
         let outage_end = self.outage_end();
         let mut due_orders = Vec::new();
@@ -123,9 +124,9 @@ impl<'a> View<'a> {
             }
 
             // A certificate that needs no renewal yet may still need a new suggestion.
-            let renewal_time = self.due(wanted);
+            let renewal_time = self.renewal_time(wanted);
             if !timer.is_due(renewal_time) {
-                let suggestion_time = self.suggestion_due(wanted).max(outage_end);
+                let suggestion_time = self.suggestion_time(wanted).max(outage_end);
                 if timer.is_due(suggestion_time) && !is_fetching_suggestion {
                     is_fetching_suggestion = true;
                     other_jobs.push((wanted, Job::Suggestion));
@@ -141,18 +142,19 @@ impl<'a> View<'a> {
             // The order is due but blocked. Store the reason for the user, unless it is stored already.
             timer.wake_by(blocked_until);
             if !is_reported(wanted, &failure) {
+                // A block without a known end may be lifted at any moment, so it must not delay the next attempt.
                 let retry_at = if blocked_until == NEVER { self.now } else { blocked_until };
-                other_jobs.push((wanted, Job::Note(failure, retry_at)));
+                other_jobs.push((wanted, Job::StoreBlocker(failure, retry_at)));
             }
         }
 
-        let orders = self.first_orders(due_orders).into_iter().map(|wanted| (wanted, Job::Order));
+        let orders = self.most_urgent_orders(due_orders).into_iter().map(|wanted| (wanted, Job::Order));
         let free_slots = ACME_JOBS.saturating_sub(self.memory.running.len());
         Plan { start: orders.chain(other_jobs).take(free_slots).collect(), wake: timer.wake }
     }
 
     /// Chooses the names that may be ordered now, the most urgent of each org and environment first.
-    fn first_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
+    fn most_urgent_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
         let max_orders = if self.memory.outage.is_some() {
             // During an outage the names take turns. Otherwise one that makes the CA fail would hold up all others.
             names.sort_by_key(|wanted| wanted.renewal.last_try.as_ref().map(|last| last.at));
@@ -180,7 +182,7 @@ impl<'a> View<'a> {
     }
 
     fn has_room_for_orders(&self, count: usize) -> bool {
-        !self.config.counts_limits || Limit::Orders.room_at(self.ledger, count as u64) <= self.now
+        !self.config.counts_limits || Limit::Orders.available_at(self.ledger, count as u64) <= self.now
     }
 
     /// Lets holders take turns, first those with the fewest jobs. The names of each keep their order.
@@ -203,7 +205,7 @@ impl<'a> View<'a> {
     }
 
     /// When a name needs its next order.
-    fn due(&self, wanted: &Wanted) -> Timestamp {
+    fn renewal_time(&self, wanted: &Wanted) -> Timestamp {
         let renewal = &wanted.renewal;
         let directory = &self.config.directory;
 
@@ -224,15 +226,15 @@ impl<'a> View<'a> {
         renewal.due(present)
     }
 
-    fn suggestion_due(&self, wanted: &Wanted) -> Timestamp {
+    fn suggestion_time(&self, wanted: &Wanted) -> Timestamp {
         let Some(facts) = &wanted.certificate else { return NEVER };
         let is_from_this_ca = wanted.renewal.issued_by.as_ref() == Some(&self.config.directory);
         if !is_from_this_ca || facts.renewal_id.is_none() || self.now >= facts.not_after {
             return NEVER;
         }
 
-        let planned = self.memory.suggestion_at.get(&facts.fingerprint).copied().unwrap_or_default();
-        planned.max(self.memory.suggestions_from).max(self.retry_after(None))
+        let planned = self.memory.next_suggestion_at.get(&facts.fingerprint).copied().unwrap_or_default();
+        planned.max(self.memory.suggestions_paused_until).max(self.retry_after(None))
     }
 
     /// When the CA is asked again after it has failed.
@@ -251,7 +253,7 @@ impl<'a> View<'a> {
     /// Why a name that is due is not tried now, and until when.
     fn blocker(&self, wanted: &Wanted, outage_end: Timestamp) -> Option<(Failure, Timestamp)> {
         let name = &wanted.name;
-        if let Some(message) = lacks_setup(self.config, self.edges, wanted) {
+        if let Some(message) = missing_setup(self.config, self.edges, wanted) {
             return Some((Failure { cause: Cause::Setup, message }, NEVER));
         }
 
@@ -281,10 +283,10 @@ impl<'a> View<'a> {
         if wanted.certificate.is_none() {
             limits.push(Limit::Domain(name));
         }
-        limits.extend(Limit::shares(wanted));
+        limits.extend(Limit::owner_limits(wanted));
 
-        let limit = limits.into_iter().max_by_key(|limit| limit.room_at(self.ledger, 1))?;
-        let until = limit.room_at(self.ledger, 1);
+        let limit = limits.into_iter().max_by_key(|limit| limit.available_at(self.ledger, 1))?;
+        let until = limit.available_at(self.ledger, 1);
         if until <= self.now {
             return None;
         }
@@ -304,15 +306,21 @@ impl Memory {
     pub fn prune(&mut self, wanted: &[Wanted], now: Timestamp) {
         self.paused_until.retain(|_, until| *until > now);
         self.dns_failures.retain(|_, failure| failure.retry_at.plus(ACME_RETRY_MAX) > now);
-        if self.suggestion_at.len() > 2 * wanted.len() {
+        if self.next_suggestion_at.len() > 2 * wanted.len() {
             let present: BTreeSet<_> =
                 wanted.iter().filter_map(|name| Some(&name.certificate.as_ref()?.fingerprint)).collect();
-            self.suggestion_at.retain(|fingerprint, _| present.contains(fingerprint));
+            self.next_suggestion_at.retain(|fingerprint, _| present.contains(fingerprint));
         }
     }
 
     /// Notes that DNS-01 has failed for a name that leads to no edge. Returns the failure to store.
-    pub fn dns_failed(&mut self, wanted: &Wanted, failure: &Failure, now: Timestamp, random: u64) -> Failure {
+    pub fn record_dns_failure(
+        &mut self,
+        wanted: &Wanted,
+        failure: &Failure,
+        now: Timestamp,
+        random: u64,
+    ) -> Failure {
         let name = &wanted.name;
         // From the third step on, so that a failed validation is always left for HTTP-01.
         let count = self.dns_failures.get(name).map_or(3, |last| last.count.saturating_add(1));
@@ -324,7 +332,7 @@ impl Memory {
     }
 
     /// Notes a failure that concerns all names. Tries that ran side by side count as one.
-    pub fn ca_failed(&mut self, failure: Failure, began: Timestamp, now: Timestamp, random: u64) {
+    pub fn record_ca_outage(&mut self, failure: Failure, began: Timestamp, now: Timestamp, random: u64) {
         let count = match &self.outage {
             None => 1,
             Some(last) if last.last_at <= began => last.count.saturating_add(1),
@@ -404,7 +412,7 @@ mod tests {
         wanted.extend([of("sibling.org", 1, 2), of("stranger.org", 2, 3)]);
         let after = |orders: usize| -> Vec<String> {
             let mut ledger = Ledger::default();
-            for limit in Limit::shares(&wanted[0]).into_iter().chain([Limit::Orders]) {
+            for limit in Limit::owner_limits(&wanted[0]).into_iter().chain([Limit::Orders]) {
                 (0..orders).for_each(|_| ledger.merge(&limit.take(&ledger, NOW), NOW));
             }
             let (start, _) = plan(&wanted, &ledger, &Memory::default());
@@ -447,7 +455,7 @@ mod tests {
     fn lets_encrypt_is_never_asked_for_a_reserved_name() {
         let message = |wanted: Wanted| {
             let (start, _) = plan(&[wanted], &Ledger::default(), &Memory::default());
-            let [(_, Job::Note(failure, _))] = &start[..] else { panic!("{start:?}") };
+            let [(_, Job::StoreBlocker(failure, _))] = &start[..] else { panic!("{start:?}") };
             failure.message.clone()
         };
         let owner = Some((holdfast_types::OrgId::from_u128(1), holdfast_types::EnvId::from_u128(2)));

@@ -58,14 +58,14 @@ impl<H: Host> IssuerState<H> {
 
     /// Fails if a limit has no token left.
     pub fn check(&self, limit: Limit<'_>, ledger: &Ledger) -> Result<(), Error> {
-        if self.config.counts_limits && limit.room_at(ledger, 1) > self.host.now() {
+        if self.config.counts_limits && limit.available_at(ledger, 1) > self.host.now() {
             return Err(Error::new(Cause::RateLimit, limit.message()));
         }
         Ok(())
     }
 
     /// Takes a token before the act that needs it.
-    pub async fn take(&self, limit: Limit<'_>) -> Result<(), Error> {
+    pub async fn spend_or_fail(&self, limit: Limit<'_>) -> Result<(), Error> {
         let spent = {
             let mut ledger = self.ledger.lock();
             self.check(limit, &ledger)?;
@@ -75,7 +75,7 @@ impl<H: Host> IssuerState<H> {
     }
 
     /// Takes a token for what has happened, even if there is none.
-    pub async fn count(&self, limit: Limit<'_>) -> Result<(), Error> {
+    pub async fn spend_unchecked(&self, limit: Limit<'_>) -> Result<(), Error> {
         let spent = self.debit(limit, &mut self.ledger.lock());
         self.store(spent).await
     }

@@ -29,27 +29,32 @@ impl FromRequestParts<Console> for PageContext {
 
         // An open page refreshes itself in the background. Such requests are marked as unattended, so that they do
         // not keep the session alive.
-        let mut headers = login::forwarded(&parts.headers);
+        let mut headers = login::headers_for_api(&parts.headers);
         if url.path == events::LIVE || parts.headers.contains_key(UNATTENDED) {
             headers.insert(UNATTENDED, HeaderValue::from_static("true"));
         }
 
         let browser = Browser { http, headers: &headers, connection: &parts.extensions };
-        let Some(csrf) = session_path::token(&parts.headers) else { return Err(login::resume(parts)) };
+        let Some(csrf) = session_path::token(&parts.headers) else {
+            return Err(login::redirect_for_csrf_token(parts));
+        };
         let Some(session) = browser.session() else {
             let prefix = if browser.has_session_cookie() { "Your session has ended. " } else { "" };
-            return Err(login::required(parts, &format!("{prefix}Log in to see this page.")));
+            return Err(login::redirect_to_login(parts, &format!("{prefix}Log in to see this page.")));
         };
 
         let actor = session.owner();
         let mut user = match read_user(console, &headers, &parts.extensions).await {
             Ok(user) => user,
             Err(problem) if problem.code == Code::Unauthenticated => {
-                return Err(login::required(parts, &format!("Your session has ended: {}.", problem.detail)));
+                return Err(login::redirect_to_login(
+                    parts,
+                    &format!("Your session has ended: {}.", problem.detail),
+                ));
             }
             Err(problem) => {
                 let outcome = FormOutcome::refused(&problem, Some(actor));
-                return Err(outcome.on(layout::problem_page(&problem)));
+                return Err(outcome.attach_to(layout::problem_page(&problem)));
             }
         };
         user.org = shown_org(&user, session.org.as_ref()).cloned();
@@ -64,7 +69,7 @@ impl FromRequestParts<Console> for PageContext {
             user,
             now: http.core().now(),
             url,
-            answer: parts.extensions.get::<FormResult>().cloned(),
+            form_result: parts.extensions.get::<FormResult>().cloned(),
             included: Mutex::default(),
             freshness: Mutex::default(),
         })

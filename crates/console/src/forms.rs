@@ -59,7 +59,7 @@ impl Forms {
 
     /// Leads to another page once the action is executed. Without this, the user stays on the form's page. `{name}` in
     /// the URL stands for the value of that field.
-    pub(crate) fn then(self, url: impl ToString) -> Self {
+    pub(crate) fn next_page(self, url: impl ToString) -> Self {
         self.hidden(NEXT_PAGE, url)
     }
 
@@ -72,7 +72,7 @@ impl Forms {
         let actions: Vec<&'static Action> = actions.into_iter().collect();
         let has_access = actions.iter().any(|action| may(&page.user.roles, &action.operation));
         let is_read_only = !actions.is_empty() && !has_access;
-        let forms = self.folded(page, actions);
+        let forms = self.collapsed(page, actions);
         html! {
             div #acts data-renewed {
                 @if is_read_only || !forms.0.is_empty() || !self.unavailable.is_empty() {
@@ -91,7 +91,7 @@ impl Forms {
     }
 
     /// The folded forms alone. In a `.toolbar`, each is a button that opens a panel.
-    pub(crate) fn folded(
+    pub(crate) fn collapsed(
         &self,
         page: &PageContext,
         actions: impl IntoIterator<Item = &'static Action>,
@@ -214,7 +214,7 @@ impl Forms {
 
         // Secret input is removed from `entered`, and the user must type it again. Such a field becomes required,
         // because submitting it empty would overwrite the stored value.
-        let is_withheld = entered.is_some_and(|form| !form.has(name));
+        let must_be_retyped = entered.is_some_and(|form| !form.has(name));
 
         html! {
             p {
@@ -231,8 +231,9 @@ impl Forms {
                     Kind::Choice(_) => { (select(&id, name, &self.options(field), value)) }
 
                     Kind::Lines => {
-                        textarea id=(id) name=(name) rows="4" required[is_withheld] autocomplete="off" spellcheck="false" {
-                            // Browsers drop a line break right after the tag. This extra one protects the value.
+                        textarea id=(id) name=(name) rows="4" required[must_be_retyped] autocomplete="off" spellcheck="false" {
+                            // Browsers drop the first line break after the tag. With this extra one, a value that
+                            // begins with a line break keeps it.
                             "\n" (value)
                         }
                     }

@@ -94,7 +94,7 @@ impl PageContext {
             }
         };
 
-        match &self.answer {
+        match &self.form_result {
             None => self.document(title, refresh, &content),
             Some(FormResult::Done(notice)) => self.document(title, refresh, &html! { (notice) (content) }),
             Some(FormResult::Rejected(rejected)) => {
@@ -122,17 +122,17 @@ impl PageContext {
         let freshness = self.freshness();
 
         // The script reloads the page on each message from `stream_url`, and also every `timer_s` seconds.
-        let after = freshness.event.unwrap_or_default();
+        let shown_event = freshness.event.unwrap_or_default();
         let (stream_url, timer_s) = match refresh {
             Refresh::Never => (None, None),
-            Refresh::OnEvents => (Some(format!("/live?after={after}")), None),
+            Refresh::OnEvents => (Some(format!("/live?after={shown_event}")), None),
             Refresh::OnEventsAndTimer => {
-                (Some(format!("/live?after={after}&status=true")), Some(REFRESH_AT_REST_S))
+                (Some(format!("/live?after={shown_event}&status=true")), Some(REFRESH_AT_REST_S))
             }
         };
 
         // After a form is submitted, the browser's location is the form's target. The script then needs the page's URL.
-        let page_url = if self.answer.is_some() { Some(&self.url) } else { None };
+        let page_url = if self.form_result.is_some() { Some(&self.url) } else { None };
 
         html! {
             body data-live=[stream_url] data-every=[timer_s] data-now=(self.now.as_ms()) data-url=[page_url] {

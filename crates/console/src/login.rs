@@ -31,7 +31,7 @@ use holdfast_server_http::browser::{
 use maud::{Markup, html};
 
 /// The headers of a browser that the API needs: those of its session and its origin.
-pub(crate) fn forwarded(browser: &HeaderMap) -> HeaderMap {
+pub(crate) fn headers_for_api(browser: &HeaderMap) -> HeaderMap {
     const NAMES: [HeaderName; 5] =
         [header::COOKIE, HeaderName::from_static(routes::CSRF), header::HOST, header::ORIGIN, SEC_FETCH_SITE];
     let forwarded = browser.iter().filter(|(name, _)| NAMES.contains(name));
@@ -39,13 +39,13 @@ pub(crate) fn forwarded(browser: &HeaderMap) -> HeaderMap {
 }
 
 /// Redirects to the login page and back afterwards; what is not a page gets a problem.
-pub(crate) fn required(parts: &Parts, why: &str) -> Response {
+pub(crate) fn redirect_to_login(parts: &Parts, why: &str) -> Response {
     to_login(parts, why, "")
 }
 
 /// Redirects a request without a CSRF token, as from a bookmark, to the login page. If the script of that page has the
 /// token, it goes back at once.
-pub(crate) fn resume(parts: &Parts) -> Response {
+pub(crate) fn redirect_for_csrf_token(parts: &Parts) -> Response {
     to_login(parts, "Log in to see this page.", "&resume")
 }
 
@@ -53,7 +53,7 @@ fn to_login(parts: &Parts, why: &str, flag: &str) -> Response {
     let accept = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     if parts.method != Method::GET || !accept.is_some_and(|accept| accept.contains("text/html")) {
         let problem = Problem::new(Code::Unauthenticated, why).with_hint("log in at /login");
-        return FormOutcome::refused(&problem, None).on(layout::problem_page(&problem));
+        return FormOutcome::refused(&problem, None).attach_to(layout::problem_page(&problem));
     }
     let page = parts.uri.path_and_query().map_or("/", |page| page.as_str());
     redirect(&format!("/login?{}{flag}", query(&[("to", &page), ("why", &why)])))
@@ -90,7 +90,7 @@ pub(crate) async fn show(
     if !url.param("enrol").is_empty() {
         return enrolment_form(&headers, local_page(&to), None);
     }
-    form(&console, &headers, local_page(&to), &url.param("why"), None)
+    login_page(&console, &headers, local_page(&to), &url.param("why"), None)
 }
 
 /// The first page of setting up a second factor, which asks for the password.
@@ -131,7 +131,13 @@ fn password_fields() -> Markup {
 /// Renders the login page, with a form each for a password and a token, and a button for each login provider.
 ///
 /// `to` is the page that opens after the login, and `why` tells the user why a login is needed.
-fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Option<&Problem>) -> Response {
+fn login_page(
+    console: &Console,
+    headers: &HeaderMap,
+    to: &str,
+    why: &str,
+    problem: Option<&Problem>,
+) -> Response {
     let providers = ProviderLogin::titles(&console.http.auth);
     let content = html! {
         h1 { "Log in" }
@@ -216,12 +222,11 @@ pub(crate) async fn submit(
     };
 
     match session {
-        Ok((actor, Secrets { cookie, csrf })) => {
-            FormOutcome::executed(actor).on(with_cookies(redirect(&session_path::path(&csrf, to)), [cookie]))
-        }
+        Ok((actor, Secrets { cookie, csrf })) => FormOutcome::executed(actor)
+            .attach_to(with_cookies(redirect(&session_path::path(&csrf, to)), [cookie])),
         Err(problem) => {
             let outcome = FormOutcome::refused(&problem, token_of(&console.http, login.token.trim()));
-            outcome.on(form(&console, &headers, to, "", Some(&problem)))
+            outcome.attach_to(login_page(&console, &headers, to, "", Some(&problem)))
         }
     }
 }
@@ -241,18 +246,20 @@ async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -
 
     // Only the first form contains the password as the user typed it. The forms of later steps carry it sealed, so
     // that it never appears in a page.
-    let mut password = Password::new(&login.password);
-    let mut sealed_password = login.sealed_password.clone();
-    if sealed_password.is_empty() {
-        sealed_password = auth.seal_password(&login.name, &password);
-    } else if let Some(unsealed) = auth.unseal_password(&login.name, &sealed_password) {
-        password = unsealed;
+    let is_first_step = login.sealed_password.is_empty();
+    let (password, sealed_password) = if is_first_step {
+        let password = Password::new(&login.password);
+        let sealed_password = auth.seal_password(&login.name, &password);
+        (password, sealed_password)
+    } else if let Some(password) = auth.unseal_password(&login.name, &login.sealed_password) {
+        (password, login.sealed_password.clone())
     } else {
+        // A sealed password is valid only for a short time.
         let problem =
             Problem::new(Code::LoginExpired, "the code did not come in time").with_hint("log in again");
         let outcome = FormOutcome::refused(&problem, None);
-        return outcome.on(form(console, browser.headers, to, "", Some(&problem)));
-    }
+        return outcome.attach_to(login_page(console, browser.headers, to, "", Some(&problem)));
+    };
 
     let csrf = session_path::token(browser.headers);
     let pending = PendingLogin { csrf, name: &login.name, sealed_password, to };
@@ -286,7 +293,7 @@ async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -
             let enrolment = Enrolment { id: login.enrolment.clone(), secret, uri: Password::new(&login.uri) };
             pending.enrolment_page(&enrolment, Some(&problem))
         }
-        None => form(console, browser.headers, to, "", Some(&problem)),
+        None => login_page(console, browser.headers, to, "", Some(&problem)),
     }
 }
 
@@ -334,7 +341,7 @@ async fn post(
 ) -> Response {
     let body = serde_json::to_string(body).expect("a request is plain data");
     let mut request = Request::post(path).body(Body::from(body)).expect("a path of the API");
-    *request.headers_mut() = forwarded(browser.headers);
+    *request.headers_mut() = headers_for_api(browser.headers);
     console.send(request, browser.connection).await
 }
 
@@ -365,7 +372,7 @@ pub(crate) async fn begin(
             let headers = [(header::LOCATION, redirect.location), (header::SET_COOKIE, redirect.cookie)];
             security_headers::secured((StatusCode::SEE_OTHER, headers).into_response())
         }
-        Err(problem) => form(&console, &headers, local_page(&to), "", Some(&problem)),
+        Err(problem) => login_page(&console, &headers, local_page(&to), "", Some(&problem)),
     }
 }
 
@@ -384,7 +391,7 @@ pub(crate) async fn finish(
         Ok(opened) => {
             with_cookies(continue_to(&session_path::path(&opened.csrf, &opened.to)), opened.cookies)
         }
-        Err(problem) => form(&console, &headers, "/", "", Some(&problem)),
+        Err(problem) => login_page(&console, &headers, "/", "", Some(&problem)),
     };
     with_cookies(response, [cookie])
 }
@@ -408,12 +415,12 @@ pub(crate) async fn logout(
 ) -> Response {
     let browser = Browser { http: &console.http, headers: &headers, connection: &connection };
     if let Err(problem) = browser.check_origin() {
-        return FormOutcome::refused(&problem, None).on(layout::problem_page(&problem));
+        return FormOutcome::refused(&problem, None).attach_to(layout::problem_page(&problem));
     }
     let session = browser.session();
     let response = with_cookies(redirect("/login?why=You%20are%20logged%20out."), [browser.log_out()]);
     match session {
-        Some(session) => FormOutcome::executed(session.owner()).on(response),
+        Some(session) => FormOutcome::executed(session.owner()).attach_to(response),
         None => response,
     }
 }

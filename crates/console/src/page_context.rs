@@ -53,7 +53,7 @@ pub(crate) struct PageContext {
     pub(crate) now: Timestamp,
     pub(crate) url: PageUrl,
     /// The answer to the form that this page is rendered again for.
-    pub(crate) answer: Option<FormResult>,
+    pub(crate) form_result: Option<FormResult>,
     /// The elements that load its own scripts and styles.
     pub(crate) included: Mutex<Markup>,
     pub(crate) freshness: Mutex<Freshness>,
@@ -261,11 +261,11 @@ impl PageContext {
     }
 
     /// Renders the page of a form again, with the answer. None if the page no longer exists.
-    pub(crate) async fn render_again(&self, page: &str, answer: FormResult) -> Option<Response> {
+    pub(crate) async fn render_again(&self, page: &str, form_result: FormResult) -> Option<Response> {
         let mut request = Request::get(page).body(Body::empty()).ok()?;
         request.headers_mut().clone_from(&self.headers);
         *request.extensions_mut() = connection_of(&self.connection);
-        request.extensions_mut().insert(answer);
+        request.extensions_mut().insert(form_result);
         let pages = self.console.pages.clone();
         let response = pages.oneshot(request).await.unwrap_or_else(|never| match never {});
         response.status().is_success().then_some(response)
@@ -273,7 +273,7 @@ impl PageContext {
 
     /// What the user entered into the form of an action that was refused.
     pub(crate) fn entered(&self, action: &Action) -> Option<&FormData> {
-        match &self.answer {
+        match &self.form_result {
             Some(FormResult::Rejected(rejected)) if rejected.action.key == action.key => Some(&rejected.form),
             _ => None,
         }

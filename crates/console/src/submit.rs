@@ -35,37 +35,39 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
     let limit = if action.takes_value() { VALUE_FORM_BODY_BYTES } else { FORM_BODY };
     let mut form = match read_form(limit, &parts.headers, body).await {
         Ok(fields) => FormData(fields),
-        Err(problem) => return incomplete(&page, action, *problem),
+        Err(problem) => return incomplete_form_page(&page, action, *problem),
     };
 
     let browser =
         Browser { http: &page.console.http, headers: &parts.headers, connection: &parts.extensions };
     if let Err(problem) = browser.check_origin() {
         let outcome = FormOutcome::refused(&problem, None);
-        return outcome.on(page.render(action.title, Refresh::Never, Err(problem)));
+        return outcome.attach_to(page.render(action.title, Refresh::Never, Err(problem)));
     }
 
     // A guarded action takes two submits. The first only asks the API to explain what the action would do.
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
 
-    // All three checks run even if the first one fails. `keep_kind` also adds the kind of the edited value to the form,
-    // and the page that shows a refusal needs it.
+    // The kind of the edited value is filled in even if the org is wrong, because the page that shows a refusal needs
+    // it. So all three steps run first, and then the first error among them is reported.
     let org_check = check_org(&page, &form);
-    let kind_check = keep_kind(&page, action, &mut form).await;
+    let kind_lookup = fill_in_current_kind(&page, action, &mut form).await;
     let base_check = new_app::check_base(&page, &form).await;
-    let all_checks =
-        org_check.and(kind_check).and(base_check).and_then(|()| check(action, &form, is_explanation));
+    let mut all_checks = org_check.and(kind_lookup).and(base_check);
+    if all_checks.is_ok() {
+        all_checks = check_fields(action, &form, is_explanation);
+    }
     if let Err(problem) = all_checks {
         let outcome = FormOutcome::refused(&problem, Some(page.actor));
         let is_sent = false;
-        return outcome.on(refuse(&page, action, &form, &problem, is_sent).await);
+        return outcome.attach_to(refusal_page(&page, action, &form, &problem, is_sent).await);
     }
 
     match call(&page, action, &form, is_explanation).await {
         Ok(response) => response,
         Err(problem) => {
             let is_sent = !is_explanation;
-            refuse(&page, action, &form, &problem, is_sent).await
+            refusal_page(&page, action, &form, &problem, is_sent).await
         }
     }
 }
@@ -76,7 +78,7 @@ pub(crate) async fn reloaded(page: PageContext, Path(key): Path<String>) -> Resp
 }
 
 /// The response to a form that did not arrive whole.
-fn incomplete(page: &PageContext, action: &Action, problem: Problem) -> Response {
+fn incomplete_form_page(page: &PageContext, action: &Action, problem: Problem) -> Response {
     let hint = match (problem.code, action.takes_value()) {
         (Code::BodyTooLarge, true) => "use the command line, which reads it from a file",
         (Code::BodyTooLarge, false) => "make it shorter",
@@ -84,14 +86,14 @@ fn incomplete(page: &PageContext, action: &Action, problem: Problem) -> Response
     };
     let problem = problem.with_hint(hint);
     let outcome = FormOutcome::refused(&problem, Some(page.actor));
-    outcome.on(page.render(action.title, Refresh::Never, Err(problem.into())))
+    outcome.attach_to(page.render(action.title, Refresh::Never, Err(problem.into())))
 }
 
 /// Fills in the present kind of a value, if the form says that its kind is unchanged.
 ///
 /// The field stays empty where the API would infer the same kind, so that a new value which is sent again is the same
 /// request.
-async fn keep_kind(page: &PageContext, action: &Action, form: &mut FormData) -> ApiResult<()> {
+async fn fill_in_current_kind(page: &PageContext, action: &Action, form: &mut FormData) -> ApiResult<()> {
     let path_params = [form.get("namespace"), form.get("key")];
     if !has_value_without_kind(action, form) || path_params.contains(&"") {
         return Ok(());
@@ -126,7 +128,7 @@ fn check_org(page: &PageContext, form: &FormData) -> ApiResult<()> {
 }
 
 /// Checks what can be checked before anything is sent.
-fn check(action: &Action, form: &FormData, is_explanation: bool) -> ApiResult<()> {
+fn check_fields(action: &Action, form: &FormData, is_explanation: bool) -> ApiResult<()> {
     if let Some(why) = action.fault(form) {
         return Err(Problem::new(Code::InvalidValue, format!("{why}; nothing was sent")).into());
     }
@@ -198,7 +200,7 @@ fn api_request(
 }
 
 /// The response to a form that was not executed: its page again, with the input, or else a page with the problem.
-async fn refuse(
+async fn refusal_page(
     page: &PageContext,
     action: &'static Action,
     form: &FormData,

@@ -54,7 +54,7 @@ pub(crate) fn explanation(
             }
             @if !form.get("reason").is_empty() { p { "Reason: " (form.get("reason")) } }
 
-            // An action that needs no confirmation has no token.
+            // The API sends a token only for an action that needs a confirmation.
             @if !explained.token.is_empty() {
                 @if !name.is_empty() {
                     p {
@@ -141,7 +141,7 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
     let title = format!("{}: {}", action.title, if is_started { "started" } else { "executed" });
 
     let summary = if let Some(receipt) = &receipt {
-        receipt_of(form, receipt)
+        receipt_summary(form, receipt)
     } else if action.is_guarded()
         && let Ok(done) = serde_json::from_value::<ActDone>(value.clone())
     {
@@ -150,8 +150,8 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
         components::json_value("Result", value)
     };
 
-    // The result stays on the page unchanged, so it warns that it will not report the end of background work. A deploy
-    // needs no such warning, because the page below shows its progress.
+    // This message is never updated, so it tells the user not to wait for the end of background work here. A deploy
+    // needs no such remark, because the page below the message shows its progress.
     let is_deploy = receipt.as_ref().is_some_and(|receipt| receipt.result.deploy.is_some());
     let news = html! {
         @if is_started && !is_deploy {
@@ -168,7 +168,7 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
                 ("Subject", &|event| html! { span .id { (event.subject) } }),
             ]))
         }
-        (where_recorded(action, form))
+        (outcome_links(action, form))
         (components::command(&action.command_line(form)))
     };
     ResultParts { title, news, details }
@@ -185,7 +185,7 @@ fn guarded_result(done: &ActDone) -> Markup {
     }
 }
 
-fn receipt_of(form: &FormData, receipt: &Receipt) -> Markup {
+fn receipt_summary(form: &FormData, receipt: &Receipt) -> Markup {
     let result = &receipt.result;
     html! {
         @if let Some(unchanged) = &result.unchanged { p { strong { "Nothing changed: " } (unchanged) } }
@@ -242,7 +242,7 @@ pub(crate) fn failed(
     html! {
         h1 { (action.title) ": " (components::outcome(problem.outcome)) }
         (components::problem(&with_known_request(action, problem)))
-        @if is_sent { (where_recorded(action, form)) }
+        @if is_sent { (outcome_links(action, form)) }
         @if action.is_guarded() || can_repeat {
             form method="post" action={ "/do/" (action.key) } {
                 (forms::hidden_fields(page, &fields))
@@ -255,7 +255,7 @@ pub(crate) fn failed(
 }
 
 /// Where the outcome can be looked up.
-fn where_recorded(action: &Action, form: &FormData) -> Markup {
+fn outcome_links(action: &Action, form: &FormData) -> Markup {
     if action.operation.has_verdict {
         let id = form.get(forms::REQUEST);
         return html! { p { "Request " a .id href=(request_url(id)) { (id) } " has the outcome." } };

@@ -161,7 +161,7 @@ impl Session {
 
         // Tell the agent that the client is gone for good. That is not so if this server is merely stopping.
         let has_client_left = outcome.is_ok();
-        if has_client_left || self.caller.still(&self.http).is_err() {
+        if has_client_left || self.caller.check_still_valid(&self.http).is_err() {
             send_last(&mut agent, Frame::Left).await;
         }
         outcome
@@ -418,7 +418,7 @@ async fn revoked(http: &Http, caller: &Caller) -> ApiError {
     let mut applied = http.core.applied();
     loop {
         let logout = http.auth.sessions.ended.notified();
-        if let Err(error) = caller.still(http) {
+        if let Err(error) = caller.check_still_valid(http) {
             return error;
         }
         tokio::select! {

@@ -339,20 +339,20 @@ impl Producer for LogStream {
         ping.reset();
         loop {
             // The credential may have become invalid by an event or by time.
-            if !self.caller.lives(&self.http) {
+            if !self.caller.is_still_valid(&self.http) {
                 return None;
             }
             tokio::select! {
                 chunk = self.read.recv() => {
                     let chunk = chunk?;
-                    if !self.caller.lives(&self.http) {
+                    if !self.caller.is_still_valid(&self.http) {
                         return None;
                     }
                     return Some(self.form.of(chunk));
                 }
                 changed = self.applied.changed() => changed.ok()?,
                 _ = ping.tick() => {
-                    if self.form == Form::Events && self.caller.lives(&self.http) {
+                    if self.form == Form::Events && self.caller.is_still_valid(&self.http) {
                         return Some(streams::ping());
                     }
                 }
@@ -401,7 +401,7 @@ pub(crate) async fn answer(
             () = stopping.stopped() => return Ok(StatusCode::NO_CONTENT),
         };
         let Some(Ok(chunk)) = chunk else { return Ok(StatusCode::NO_CONTENT) };
-        caller.still(&http)?;
+        caller.check_still_valid(&http)?;
         if open.pieces.send(chunk).await.is_err() {
             return Ok(StatusCode::NO_CONTENT);
         }

@@ -19,8 +19,10 @@ pub(crate) fn status<'a>(
     let recorded = &state.backups;
 
     // The member that sequences the log is the leader.
-    let leader_report = reports.find(|report| report.sequences).and_then(|report| report.backup.clone());
-    let has_records = recorded.made.is_some() || !recorded.failed.is_empty();
+    let leader = reports.find(|report| report.sequences);
+    let leader_report = leader.and_then(|leader| leader.backup.clone());
+    let last_backup = recorded.made.as_ref();
+    let has_records = last_backup.is_some() || !recorded.failed.is_empty();
     if leader_report.is_none() && !has_records {
         return None;
     }
@@ -42,7 +44,8 @@ pub(crate) fn status<'a>(
     for (&step, failure) in &recorded.failed {
         let is_listed = failures.iter().any(|listed| listed.step == step);
         if !is_listed {
-            let is_ongoing = failure.over.is_none();
+            let resolved_at = failure.over;
+            let is_ongoing = resolved_at.is_none();
             failures.push(BackupFailure {
                 step,
                 why: failure.why.clone(),
@@ -54,7 +57,7 @@ pub(crate) fn status<'a>(
 
     Some(BackupStatus {
         place: leader_report.as_ref().map(|report| report.place.clone()),
-        last: recorded.made.as_ref().map(|backup| backup_row(&backup.id, backup.event, backup.at, now)),
+        last: last_backup.map(|backup| backup_row(&backup.id, backup.event, backup.at, now)),
         drill: recorded.drilled.as_ref().map(|drill| backup_row(&drill.id, drill.event, drill.at, now)),
         archive,
         busy: leader_report.and_then(|report| report.busy),

@@ -14,44 +14,53 @@ pub(crate) async fn create(write: Write<JoinTokenRequest>, (): ()) -> Result<(Co
     let JoinTokenRequest { expires_in, roles, labels } = write.body;
     let expires = write.http.core.now().plus(token_lifetime::lifetime(expires_in)?);
     let secret = Secret::make(write.http.core.random());
-    Ok((for_node(&secret, expires, &roles, labels), with_pin(&write.http, &secret)))
+    Ok((node_token_command(&secret, expires, &roles, labels), secret_with_fingerprint(&write.http, &secret)))
 }
 
-/// `POST /v1/join-tokens/machines`
+/// `POST /v1/join-tokens/machines`: creates the token with which a machine joins as a node, as a server, or as both.
+/// Returns the command that stores the token, and the text that the user passes to the machine.
 pub(crate) async fn create_for_machine(
     write: Write<MachineTokenRequest>,
     (): (),
 ) -> Result<(Command, String)> {
     let Write { http, caller, body, .. } = write;
-    let MachineTokenRequest { expires_in, server, roles, labels, advertise } = body;
-    if server && expires_in > SERVER_TOKEN_TTL_MAX {
+    let MachineTokenRequest { expires_in, server: is_for_server, roles, labels, advertise } = body;
+    if is_for_server && expires_in > SERVER_TOKEN_TTL_MAX {
         let detail = format!("expires_in is {expires_in}; for a server it is at most {SERVER_TOKEN_TTL_MAX}");
         return Err(refused(Code::InvalidRequest, detail));
     }
     let expires = http.core.now().plus(token_lifetime::lifetime(expires_in)?);
-    let member = cluster::cluster(&http)?;
-    let peer = member
+
+    // The new machine must be able to reach this server.
+    let cluster = cluster::cluster(&http)?;
+    let peer = cluster
         .open_to_others(&http.core, advertise)
         .await
         .map_err(|why| refused(Code::Conflict, why.to_string()))?;
+
     let secret = Secret::make(http.core.random());
-    if !server {
-        return Ok((for_node(&secret, expires, &roles, labels), with_pin(&http, &secret)));
+    if !is_for_server {
+        let command = node_token_command(&secret, expires, &roles, labels);
+        return Ok((command, secret_with_fingerprint(&http, &secret)));
     }
+
     let name = "server-join".parse().expect("a valid name");
     let token = NewToken { name, hash: secret.hash(), expires: Some(expires) };
-    let authority = member.identity().fingerprint().map_err(|error| cluster::internal(&error))?;
-    let shown = ServerToken { invitation: Invitation { secret, authority }, peer };
-    if !roles.is_empty() {
-        // If the request fails after this, the secret of that token is never shown.
-        let node = for_node(&shown.node_secret(), expires, &roles, labels);
-        submission::decide(&http, caller.actor(), Some(caller.judged), node).await?;
+    let authority = cluster.identity().fingerprint().map_err(|error| cluster::internal(&error))?;
+    let server_token = ServerToken { invitation: Invitation { secret, authority }, peer };
+
+    // A server that will also be a node needs a second token, whose secret is derived from the first. That token is
+    // stored right away. If the request fails afterwards, it cannot be used, because its secret is never shown.
+    let is_also_node = !roles.is_empty();
+    if is_also_node {
+        let node_command = node_token_command(&server_token.node_secret(), expires, &roles, labels);
+        submission::decide(&http, caller.actor(), Some(caller.judged), node_command).await?;
     }
-    Ok((Command::Cluster(ClusterCommand::CreateJoin { token }), shown.to_string()))
+    Ok((Command::Cluster(ClusterCommand::CreateJoin { token }), server_token.to_string()))
 }
 
 /// A secret with the fingerprint of the servers: the node trusts no other.
-fn with_pin(http: &Http, secret: &Secret) -> String {
+fn secret_with_fingerprint(http: &Http, secret: &Secret) -> String {
     match cluster::pin(http) {
         Some(pin) => format!("{}.{pin}", secret.reveal()),
         None => secret.reveal().to_owned(),
@@ -59,7 +68,12 @@ fn with_pin(http: &Http, secret: &Secret) -> String {
 }
 
 /// Creates the token of a node with these roles; with both if none is named.
-fn for_node(secret: &Secret, expires: Timestamp, roles: &[NodeRole], labels: Option<Labels>) -> Command {
+fn node_token_command(
+    secret: &Secret,
+    expires: Timestamp,
+    roles: &[NodeRole],
+    labels: Option<Labels>,
+) -> Command {
     let name = "join".parse().expect("a valid name");
     let token = NewToken { name, hash: secret.hash(), expires: Some(expires) };
     let both = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);

@@ -51,7 +51,7 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let stores = state.volumes.stores.values().chain(&state.volumes.cluster_store);
     let urls: BTreeSet<String> = stores.map(|store| store.url.clone()).collect();
     for url in urls {
-        if let Some(what) = store_check::on_own_machine(http, &url).await {
+        if let Some(warning) = store_check::on_own_machine(http, &url).await {
             status.losses.push(format!("all backups in {url}, if it is the server's machine"));
             let is_cluster_store = state.volumes.cluster_store.as_ref().is_some_and(|store| store.url == url);
             let command = if is_cluster_store {
@@ -60,7 +60,7 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
                 "holdfast volumes store set URL --replace"
             };
             let hint = format!("choose a store on another machine: {command}");
-            status.problems.push(VolumeProblem::new(what, hint));
+            status.problems.push(VolumeProblem::new(warning, hint));
         }
     }
     status
@@ -96,8 +96,10 @@ fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut Re
         }
     }
 
+    // The master key, which decrypts the secrets, is backed up only if the cluster has a backup store.
     let has_secrets = state.secrets.keys().next().is_some();
-    if has_secrets && status.store.is_none() {
+    let has_backup_store = status.store.is_some();
+    if has_secrets && !has_backup_store {
         status.losses.push("all secrets, unless you keep a copy of the master key".to_owned());
     }
     match backups.map_or(0, |backups| backups.unsaved_images(state)) {

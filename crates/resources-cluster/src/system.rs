@@ -143,9 +143,11 @@ fn disk_warning(http: &Http) -> Option<String> {
 /// `GET /health/ready`: checks, without writing anything, whether this server can accept writes.
 pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> {
     let head = http.core.head();
+    // This is the last event that readers can see.
     let applied = *http.core.viewed().borrow();
 
-    if http.core.state().cluster.is_empty() {
+    let has_cluster_name = !http.core.state().cluster.is_empty();
+    if !has_cluster_name {
         return Err(refused(Code::Unavailable, "the log is not initialized yet"));
     }
     if !http.core.is_open() {
@@ -161,8 +163,11 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         return Err(refused(Code::Unavailable, "the command queue is full"));
     }
 
-    // The server is ready. `reason` carries any warnings, of which the one about the audit log is the least urgent.
+    // The server is ready, but may have warnings for `reason`. A warning about the audit log is reported only if there
+    // is no other.
     let mut warnings = Vec::from_iter(most_urgent_warning(&http));
+
+    // A server is sealed if it has no usable master key, and so cannot decrypt secrets.
     let key_error = http.core.key_error().await;
     let is_sealed = key_error.is_some();
     if let Some(error) = key_error {

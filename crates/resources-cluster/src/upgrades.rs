@@ -36,10 +36,10 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     for host in &hosts {
         // A server that does not answer is listed separately from the node on the same machine. Both rows then have
         // the same name, so the server's gets a suffix.
-        let is_only_server = matches!(host.processes[..], [upgrades::Process::Server(_)]);
-        let is_second_row =
-            is_only_server && hosts.iter().filter(|other| other.name == host.name).count() > 1;
-        let name = if is_second_row { format!("{} (server)", host.name) } else { host.name.clone() };
+        let runs_only_server = matches!(host.processes[..], [upgrades::Process::Server(_)]);
+        let needs_suffix =
+            runs_only_server && hosts.iter().filter(|other| other.name == host.name).count() > 1;
+        let name = if needs_suffix { format!("{} (server)", host.name) } else { host.name.clone() };
         rows.push(HostVersion {
             leads: survey.leads(host),
             is_installing: survey.is_installing(host),
@@ -52,7 +52,7 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
         hosts: rows,
         oldest: oldest_version(&survey, state),
         newest: cluster.versions().newest(),
-        release_url: known_url(cluster, state),
+        release_url: known_release_url(cluster, state),
         upgrade: state.upgrades.last.as_ref().map(|last| progress(last, &survey, read.http.core.now())),
     })
 }
@@ -81,7 +81,7 @@ fn oldest_version(survey: &Survey, state: &State) -> Option<ProgramVersion> {
     }
 }
 
-fn known_url(cluster: &Cluster, state: &State) -> Option<String> {
+fn known_release_url(cluster: &Cluster, state: &State) -> Option<String> {
     match cluster.versions().releases.get() {
         Some(settings) => Some(settings.url.clone()),
         None => state.upgrades.release_url.clone(),
@@ -142,8 +142,9 @@ pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersi
         return vec![VersionFault::NewRelease(newest)];
     }
 
-    // An upgrade is final once older versions are ruled out and the log uses the current format.
-    let rules_out_older = survey.oldest(state).is_none_or(|oldest| oldest >= highest_installed);
+    // An upgrade is final once hosts may no longer install an older version, and the log uses the current format.
+    let oldest_allowed = survey.oldest(state);
+    let rules_out_older = oldest_allowed.is_none_or(|oldest| oldest >= highest_installed);
     let is_finalised = rules_out_older && state.format >= limits::EVENT_FORMAT;
     if is_finalised { Vec::new() } else { vec![VersionFault::NotFinalised(highest_installed)] }
 }
@@ -152,7 +153,7 @@ pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersi
 pub(crate) async fn start(write: Write<UpgradeRequest>, (): ()) -> Result<GuardedAction> {
     let cluster = cluster(&write.http)?;
     let state = &write.state;
-    let Some(url_text) = write.body.release_url.clone().or_else(|| known_url(cluster, state)) else {
+    let Some(url_text) = write.body.release_url.clone().or_else(|| known_release_url(cluster, state)) else {
         return Err(refused(
             Code::Conflict,
             "this cluster does not know where releases of Holdfast are published",
@@ -163,15 +164,16 @@ pub(crate) async fn start(write: Write<UpgradeRequest>, (): ()) -> Result<Guarde
         .map_err(|why| refused(Code::InvalidRequest, why))?;
 
     let survey = cluster.survey(state).await;
-    let to = target(&survey, &url, write.body.to).await?;
-    let name = format!("cluster upgrade {to}");
-    match survey.plan(state, to, url) {
+    let target_version = choose_target_version(&survey, &url, write.body.to).await?;
+    let name = format!("cluster upgrade {target_version}");
+    match survey.plan(state, target_version, url) {
         Ok(plan) => {
             let preview = explain(&plan, &survey, state);
             Ok(GuardedAction::new(name, Ok(preview), |confirmed| {
                 Command::Upgrade(UpgradeCommand::Start { plan, confirmed })
             }))
         }
+        // All hosts have this version already. That is not an error, and needs no confirmation.
         Err(Obstacle::UpToDate(version)) => {
             let will = vec![format!("Nothing changes, because {}.", Obstacle::UpToDate(version))];
             let preview = ActionPreview { will, ..ActionPreview::default() };
@@ -184,7 +186,11 @@ pub(crate) async fn start(write: Write<UpgradeRequest>, (): ()) -> Result<Guarde
 }
 
 /// The version to install. Only a person names an older one, and that need not be published: hosts keep its packages.
-async fn target(survey: &Survey, url: &str, wanted: Option<ProgramVersion>) -> Result<ProgramVersion> {
+async fn choose_target_version(
+    survey: &Survey,
+    url: &str,
+    wanted: Option<ProgramVersion>,
+) -> Result<ProgramVersion> {
     let running = survey.reports.values().map(|report| report.version).max();
     if let Some(version) = wanted.filter(|wanted| Some(*wanted) <= running) {
         return Ok(version);
@@ -249,7 +255,8 @@ pub(crate) async fn finalise(write: Write<ActRequest>, (): ()) -> Result<Guarded
             .with_hint("holdfast cluster status"));
     }
 
-    let is_final = survey.oldest(&write.state) == Some(version) && !is_new_format;
+    let oldest_allowed = survey.oldest(&write.state);
+    let is_final = oldest_allowed == Some(version) && !is_new_format;
     let preview = if is_final {
         let will =
             vec![format!("Holdfast {version} is final already. This only dismisses the last upgrade.")];

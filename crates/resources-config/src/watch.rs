@@ -246,7 +246,7 @@ impl WatchReader {
 
     /// Whether the caller still has permission.
     fn is_permitted(&self) -> bool {
-        self.caller.lives(&self.http) && self.is_named().is_ok()
+        self.caller.is_still_valid(&self.http) && self.is_named().is_ok()
     }
 
     /// Checks that the node's plan still contains the namespace.
@@ -270,7 +270,7 @@ impl WatchReader {
         loop {
             let next = self.next().await;
             // The token or the node's plan may have changed while waiting.
-            self.caller.still(&self.http)?;
+            self.caller.check_still_valid(&self.http)?;
             self.is_named()?;
             if let Some(message) = next.map_err(|FeedEnded| view_quarantined())? {
                 return Ok(Some(message));

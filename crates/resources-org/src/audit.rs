@@ -99,7 +99,7 @@ struct AuditReader {
     event: Option<EventId>,
     cursor: Cursor,
     /// If set, the next page has the last rows of the audit log, and this many of them.
-    last: Option<usize>,
+    tail_rows: Option<usize>,
     journals: Vec<AuditJournal>,
 }
 
@@ -114,11 +114,11 @@ pub(crate) async fn show(
     // A client that reconnects sends `Last-Event-ID`, which is newer than the cursor in its URL.
     let last_event_id = headers.get(routes::LAST_EVENT_ID).and_then(|value| value.to_str().ok());
     let mut cursor = Cursor::default();
-    let mut last = None;
+    let mut tail_rows = None;
     match last_event_id.or(query.cursor.as_deref()) {
         Some(text) => cursor = parse_cursor(text)?,
         // Only a request without a cursor can ask for the last rows of the audit log.
-        None => last = query.last.map(|count| count.clamp(1, limits::PAGE_ROWS)),
+        None => tail_rows = query.last.map(|count| count.clamp(1, limits::PAGE_ROWS)),
     }
 
     let filter = Filter {
@@ -134,26 +134,31 @@ pub(crate) async fn show(
         filter,
         event: query.event,
         cursor,
-        last,
+        tail_rows,
         journals: Vec::new(),
     };
 
     if streams::wants_events(&headers) {
         let permit = http.streams.take(&http.core.state(), &caller)?;
-        let stream =
-            AuditStream { reader, ready: VecDeque::new(), sent_status: None, stopping, _permit: permit };
+        let stream = AuditStream {
+            reader,
+            queued_messages: VecDeque::new(),
+            sent_status: None,
+            stopping,
+            _permit: permit,
+        };
         return Ok(streams::respond(streams::pieces(stream)));
     }
 
     let as_of = http.core.state().head;
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
-    let Merged { rows, more, earlier, .. } = reader.read_page(limit).await?;
+    let Merged { rows, more, has_unsearched_rows, .. } = reader.read_page(limit).await?;
     let rows: Vec<AuditRow> = rows.into_iter().map(|(_, row)| row).collect();
 
     let state = http.core.state();
     let mut names = BTreeMap::new();
     for row in &rows {
-        if let Some(actor) = actor(row)
+        if let Some(actor) = row_actor(row)
             && let Some(name) = actor_name(&state, &caller, actor, None)
         {
             names.insert(row.actor.clone(), name);
@@ -161,10 +166,11 @@ pub(crate) async fn show(
     }
 
     // The credential may have become invalid while the page was read.
-    caller.still(&http)?;
+    caller.check_still_valid(&http)?;
 
     let cursor = reader.cursor.to_string();
-    let page = AuditPage { rows, cursor, more, earlier, journals: reader.journals, names };
+    let page =
+        AuditPage { rows, cursor, more, earlier: has_unsearched_rows, journals: reader.journals, names };
     Ok(Versioned::new(as_of, page).into_response())
 }
 
@@ -178,7 +184,7 @@ fn parse_cursor(text: &str) -> Result<Cursor> {
 impl AuditReader {
     /// Reads the next rows from the log and from all journals, and moves the cursor past them.
     async fn read_page(&mut self, limit: usize) -> Result<Merged> {
-        let last = self.last.take();
+        let last = self.tail_rows.take();
         let wanted = last.unwrap_or(limit).max(1);
         let (log, journals) = tokio::join!(self.read_log(wanted, last), self.read_journals(wanted, last));
 
@@ -223,18 +229,18 @@ impl AuditReader {
         futures_util::future::join_all(reads).await
     }
 
-    /// Reads up to `limit` rows from one server's journal: its last rows if `last` is set, otherwise those after the
-    /// cursor. Returns the status of the journal together with the rows.
+    /// Reads up to `limit` rows from one server's journal: its last rows if `tail_rows` is set, otherwise those after
+    /// the cursor. Returns the status of the journal together with the rows.
     async fn read_journal(
         &self,
         member: Member,
         limit: usize,
-        last: Option<usize>,
+        tail_rows: Option<usize>,
     ) -> (AuditJournal, Option<JournalPage>) {
         let node = member.node;
         let filter = self.filter.clone();
         let seq = self.cursor.lines.get(&node).copied().unwrap_or_default();
-        let (request, after_line) = match last {
+        let (request, after_line) = match tail_rows {
             Some(_) => (JournalRequest::Last { limit, filter }, None),
             None => (JournalRequest::After { seq, limit, filter }, Some(seq)),
         };
@@ -316,7 +322,7 @@ impl LogSearch {
     }
 
     fn matches(&self, envelope: &Envelope, row: &AuditRow) -> bool {
-        self.visible.has(envelope) && self.visible.has_verdict(envelope) && self.filter.fits(row)
+        self.visible.has(envelope) && self.visible.may_see_verdict(envelope) && self.filter.fits(row)
     }
 }
 
@@ -334,7 +340,7 @@ pub struct Merged {
     /// The position before the first of them.
     pub start: Cursor,
     /// There may be rows before them.
-    earlier: bool,
+    has_unsearched_rows: bool,
 }
 
 /// Merges one page from each audit source into at most `limit` rows, and keeps the order within each source.
@@ -348,6 +354,8 @@ pub fn merge(
     cursor: &mut Cursor,
 ) -> Merged {
     let mut start = cursor.clone();
+
+    // A page is cut if its source stopped searching backwards before it reached its first row.
     let has_unsearched_rows = from_end && sources.iter().any(|(_, page)| page.cut);
 
     let mut queues = Vec::new();
@@ -378,26 +386,27 @@ pub fn merge(
 
     for queue in &queues {
         let mut taken_rows = rows.iter().filter(|(source, _)| *source == queue.source).map(|(_, row)| row);
+        let last_searched_line = queue.page.reached;
 
         // When reading from the end, earlier rows were skipped. Move `start` to just before the first returned row.
         if from_end {
             let line_before_first = match taken_rows.clone().next() {
                 Some(first_row) => first_row.seq - 1,
-                None => queue.page.reached,
+                None => last_searched_line,
             };
             advance(&mut start, queue.source, line_before_first);
         }
 
         // Move `cursor` to the end of the page if that is used up, and otherwise to the last returned row.
         if queue.rows.is_empty() {
-            advance(cursor, queue.source, queue.page.reached);
+            advance(cursor, queue.source, last_searched_line);
         } else if let Some(last_row) = taken_rows.next_back() {
             advance(cursor, queue.source, last_row.seq);
         }
     }
 
     let more = queues.iter().any(SourceQueue::has_more);
-    Merged { rows: rows.into(), more, start, earlier: has_unsearched_rows }
+    Merged { rows: rows.into(), more, start, has_unsearched_rows }
 }
 
 /// The rows of one source that a merge has not taken yet.
@@ -459,6 +468,7 @@ fn members(http: &Http) -> Vec<Member> {
             members.push(Member { node: Some(node), name, removed: None });
         }
 
+        // This server has a journal even if the cluster does not list it as a member.
         let own_node = Some(cluster.node_id());
         if !members.iter().any(|member| member.node == own_node) {
             members.push(Member { node: own_node, name: "this member".to_owned(), removed: None });
@@ -515,12 +525,12 @@ fn is_visible(state: &State, caller: &Caller, row: &AuditRow) -> bool {
         return true;
     }
 
-    let Some(actor) = actor(row) else { return false };
+    let Some(actor) = row_actor(row) else { return false };
     scope == RoleScope::Cluster && caller.oversaw(state, Permission::ReadAccess, actor, row.last_event)
 }
 
 /// The user or token of a row.
-fn actor(row: &AuditRow) -> Option<Actor> {
+fn row_actor(row: &AuditRow) -> Option<Actor> {
     // The id of a service principal is followed by its scopes.
     let id = row.actor.split(' ').next()?;
     id.parse().map(Actor::Token).or_else(|_| id.parse().map(Actor::Person)).ok()
@@ -529,7 +539,7 @@ fn actor(row: &AuditRow) -> Option<Actor> {
 /// An open stream.
 struct AuditStream {
     reader: AuditReader,
-    ready: VecDeque<Bytes>,
+    queued_messages: VecDeque<Bytes>,
     /// The name of each journal and whether it could be read, as last sent to the client.
     sent_status: Option<Vec<(String, bool)>>,
     stopping: Stopping,
@@ -543,10 +553,10 @@ impl Producer for AuditStream {
         let poll_interval = std::time::Duration::from(AUDIT_POLL_INTERVAL);
         let mut empty_polls = 0;
         loop {
-            if let Some(message) = self.ready.pop_front() {
+            if let Some(message) = self.queued_messages.pop_front() {
                 return Some(message);
             }
-            if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
+            if self.stopping.is_stopped() || !self.reader.caller.is_still_valid(&self.reader.http) {
                 return None;
             }
 
@@ -559,9 +569,9 @@ impl Producer for AuditStream {
                 advance(&mut cursor, source, row.seq);
                 let kind = row.kind.as_str();
                 let news = AuditNews::Row(Box::new(row));
-                self.ready.push_back(streams::message(kind, &cursor.to_string(), &news));
+                self.queued_messages.push_back(streams::message(kind, &cursor.to_string(), &news));
             }
-            if more || !self.ready.is_empty() {
+            if more || !self.queued_messages.is_empty() {
                 continue;
             }
 
@@ -586,7 +596,7 @@ impl AuditStream {
             journals.iter().map(|journal| (journal.name.clone(), journal.unread.is_none())).collect();
         if self.sent_status.as_ref() != Some(&status) {
             let news = AuditNews::Journals(journals.clone());
-            self.ready.push_back(streams::message("journals", &cursor.to_string(), &news));
+            self.queued_messages.push_back(streams::message("journals", &cursor.to_string(), &news));
             self.sent_status = Some(status);
         }
     }
@@ -624,7 +634,7 @@ async fn verify_journal(http: &Http, member: Member) -> AuditVerified {
 ///
 /// Returns the rows that the caller may see, and the names of the servers whose journals were not searched completely.
 pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (Vec<AuditRow>, Vec<String>) {
-    // A request id contains its time of creation, so much older lines need not be searched.
+    // A request id contains its time of creation, so the search begins shortly before that time.
     let since = Some(id.time().minus(CONFIRMATION_TTL));
     let filter = Filter { request: Some(id), since, ..Filter::default() };
 

@@ -38,7 +38,7 @@ pub(crate) async fn events(
         return Err(holdfast_api::Problem::new(Code::InvalidRequest, detail).with_path("after").into());
     }
 
-    let reader = EventReader { http: http.clone(), caller, after, ready: VecDeque::new() };
+    let reader = EventReader { http: http.clone(), caller, after, buffered_rows: VecDeque::new() };
     if streams::wants_events(&headers) {
         let permit = http.streams.take(&http.core.state(), &caller)?;
         let applied = reader.http.core.applied();
@@ -65,19 +65,19 @@ struct EventReader {
     http: Http,
     caller: Caller,
     after: EventId,
-    ready: VecDeque<EventRow>,
+    buffered_rows: VecDeque<EventRow>,
 }
 
 impl EventReader {
     /// Reads until there is an event to show, or the end of the state.
-    async fn advance(&mut self) -> Result<()> {
-        if !self.ready.is_empty() {
+    async fn read_ahead(&mut self) -> Result<()> {
+        if !self.buffered_rows.is_empty() {
             return Ok(());
         }
         let visible = Visibility::of(&self.http, self.caller).await?;
         let state = &visible.state;
         // Events that are not yet in the state have to wait, since the roles that apply to them are unknown.
-        while self.ready.is_empty() && self.after < state.head {
+        while self.buffered_rows.is_empty() && self.after < state.head {
             let core = self.http.core.clone();
             let after = self.after;
             let wanted = (state.head.get() - after.get()).min(limits::PAGE_ROWS as u64) as usize;
@@ -86,7 +86,7 @@ impl EventReader {
             let Some(last) = envelopes.last() else { break };
             self.after = last.id;
             let visible_events = envelopes.iter().filter(|envelope| visible.has(envelope));
-            self.ready.extend(visible_events.map(|envelope| row(&visible, envelope)));
+            self.buffered_rows.extend(visible_events.map(|envelope| row(&visible, envelope)));
         }
         Ok(())
     }
@@ -106,17 +106,17 @@ async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stop
     loop {
         let head = *applied.borrow_and_update();
         while events.len() < limit {
-            reader.advance().await?;
+            reader.read_ahead().await?;
             let room = limit - events.len();
-            let count = reader.ready.len().min(room);
+            let count = reader.buffered_rows.len().min(room);
             if count == 0 {
                 break;
             }
-            events.extend(reader.ready.drain(..count));
+            events.extend(reader.buffered_rows.drain(..count));
         }
 
         // The credential may have become invalid meanwhile.
-        reader.caller.still(&reader.http)?;
+        reader.caller.check_still_valid(&reader.http)?;
         if !events.is_empty() || !wait {
             return Ok(EventPage { events, head });
         }
@@ -127,7 +127,7 @@ async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stop
             () = stopping.stopped() => true,
         };
         if should_stop_waiting {
-            reader.caller.still(&reader.http)?;
+            reader.caller.check_still_valid(&reader.http)?;
             return Ok(EventPage { events, head });
         }
     }
@@ -147,12 +147,12 @@ impl Producer for EventStream {
         // The time of the ping is fixed here, so that events which the caller may not see do not delay it.
         let ping_at = Instant::now() + Duration::from(limits::STREAM_PING);
         loop {
-            if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
+            if self.stopping.is_stopped() || !self.reader.caller.is_still_valid(&self.reader.http) {
                 return None;
             }
             self.applied.borrow_and_update();
-            self.reader.advance().await.ok()?;
-            if let Some(row) = self.reader.ready.pop_front() {
+            self.reader.read_ahead().await.ok()?;
+            if let Some(row) = self.reader.buffered_rows.pop_front() {
                 return Some(streams::message(&row.kind, &row.id.to_string(), &row));
             }
             tokio::select! {
@@ -200,7 +200,7 @@ impl Visibility {
     }
 
     /// Whether the caller may see an event of the activity index.
-    pub(crate) fn has_topic(&self, topic: &Topic, event: EventId) -> bool {
+    pub(crate) fn may_see_topic(&self, topic: &Topic, event: EventId) -> bool {
         match topic {
             Topic::Scope(scope) => self.may(self.caller.permission, Some(scope)),
             Topic::Subject(Subject::Token(id)) if is_forgotten(&self.state, Actor::Token(*id)) => false,
@@ -246,7 +246,7 @@ impl Visibility {
     }
 
     /// Whether the caller may see the text of a visible event's verdict, which may name users and tokens.
-    pub(crate) fn has_verdict(&self, envelope: &Envelope) -> bool {
+    pub(crate) fn may_see_verdict(&self, envelope: &Envelope) -> bool {
         let Event::RequestDecided { principal, verdict, .. } = &envelope.event else { return true };
         let Self { state, caller, .. } = self;
         changed_subject(verdict).is_some()
@@ -312,11 +312,11 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
         _ => (None, None),
     };
 
-    // The verdict on a request may name users and tokens. A caller who may not see it does not get the actor's name
-    // either.
+    // The verdict on a request may name users and tokens. If the caller may not see it, the verdict is removed from
+    // the data, and the actor's name is left out too.
     let mut data = data(&envelope.event);
     let mut name = None;
-    if visible.has_verdict(envelope) {
+    if visible.may_see_verdict(envelope) {
         name = actor_name(&visible.state, &visible.caller, envelope.actor, scope);
     } else if let Some(fields) = data.as_object_mut() {
         fields.remove("verdict");
@@ -382,7 +382,7 @@ pub(crate) fn data(event: &Event) -> Value {
     }
     let Value::Object(fields) = &mut data else { return data };
 
-    // The hash of a secret would let a reader test guesses. It is kept only for configuration, which is not secret.
+    // The hash of a secret would let a reader test guesses, so only events about configuration keep their hash.
     if !matches!(event, Event::Config(_)) {
         fields.remove("hash");
     }
@@ -391,7 +391,7 @@ pub(crate) fn data(event: &Event) -> Value {
 
     if let Some(Value::Array(edits)) = fields.get_mut("edits") {
         for edit in edits {
-            shorten(edit);
+            redact_edit(edit);
         }
     }
 
@@ -433,7 +433,7 @@ fn hide_files(manifest: &Manifest, fields: &mut Value) {
 }
 
 /// Replaces a long value by its size, and removes a secret.
-fn shorten(edit: &mut Value) {
+fn redact_edit(edit: &mut Value) {
     let is_secret = edit.pointer("/put/set/kind").is_some_and(|kind| kind == ValueKind::Secret.as_str());
     let Some(bytes) = edit.pointer_mut("/put/set/bytes") else { return };
     if is_secret {

@@ -82,7 +82,7 @@ async fn with_key(
     request: &RawRequest,
     prepare: impl AsyncFnOnce(Arc<State>) -> Result<(WebhookCommand, (OrgId, Name))>,
 ) -> Result<Versioned<Receipt>> {
-    let (submission, earlier_result) = write::open(http, caller, request)?;
+    let (submission, earlier_result) = write::begin(http, caller, request)?;
     if let Some(executed) = earlier_result {
         return Ok(submission.receipt(http, executed, None).await);
     }

@@ -80,7 +80,7 @@ pub(crate) fn of_token(state: &State, token: &Token) -> Result<Principal> {
 }
 
 /// The token of a request, even if it is no longer valid.
-pub(crate) fn presented(state: &State, headers: &HeaderMap) -> Option<TokenId> {
+pub(crate) fn presented_token_id(state: &State, headers: &HeaderMap) -> Option<TokenId> {
     let secret = headers.get(header::AUTHORIZATION)?.to_str().ok().and_then(bearer)?;
     state.token_hashes.get(&Secret::from_text(secret).hash()).copied()
 }

@@ -120,7 +120,7 @@ impl FormOutcome {
     }
 
     /// Adds it to the response.
-    pub fn on(self, mut response: Response) -> Response {
+    pub fn attach_to(self, mut response: Response) -> Response {
         response.extensions_mut().insert(self);
         response
     }

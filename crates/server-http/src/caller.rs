@@ -172,7 +172,7 @@ impl Caller {
     }
 
     /// Fails unless one of its roles may run guarded actions. The authorization layer has checked where.
-    pub(crate) fn must_guard(&self) -> Result<()> {
+    pub(crate) fn check_may_run_guarded_actions(&self) -> Result<()> {
         match self.who {
             Principal::Person { role, .. } if Permission::Guarded.is_of(role) => Ok(()),
             _ => {

@@ -100,7 +100,7 @@ fn mount(operation: &Declared, start: Arc<StartWrite<GuardedAction>>) -> Handler
     Handler::new(
         operation,
         move |http: extract::State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
-            let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+            let (submission, earlier_result) = write::begin(&http, &caller, &request)?;
             if let Some(executed) = earlier_result {
                 return Ok(already_done(&executed));
             }

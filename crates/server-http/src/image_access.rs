@@ -6,7 +6,7 @@
 use crate::{
     caller::Caller,
     image_pinning::{self, WantedImage},
-    response::{Result, refused},
+    response::{ApiError, Result, refused},
     state::Http,
 };
 use holdfast_api::Code;
@@ -65,8 +65,8 @@ pub(crate) async fn check_manifest(
     for volume in &manifest.volumes {
         let name = names.present(&volume.name);
         let Some((org, last)) = last_release(http, env, name) else { continue };
-        let next = mounting(manifest, images, &volume.name);
-        let mut exposed = mounting_in(&last, name);
+        let next = images_mounting(manifest, images, &volume.name);
+        let mut exposed = release_images_mounting(&last, name);
         exposed.retain(|image| next.iter().any(|other| is_other_repository(image, other)));
         check_images(http, caller, org, &last, exposed).await?;
     }
@@ -79,31 +79,35 @@ pub(crate) async fn check_manifest(
 /// volume, or if it gets the volume back after the deploy fails. In both cases the deploy is allowed only if developers
 /// may pull the operator's image anyway.
 ///
-/// `restricted` lists the images in `images` that developers have chosen. All others count as an operator's.
+/// `chosen_by_developers` lists the images in `images` that developers have chosen. All others count as an operator's.
 pub(crate) async fn check_fallback(
     http: &Http,
     env_id: EnvId,
     manifest: &Manifest,
     images: &Pins,
     names: &VolumeNames,
-    restricted: &[PinnedImage],
+    chosen_by_developers: &[PinnedImage],
 ) -> Result<()> {
     let state = http.core.state();
     let Some(org) = state.org_of(env_id) else { return Ok(()) };
     let Some(env) = state.envs.get(&env_id) else { return Ok(()) };
 
     for volume in &manifest.volumes {
-        let name = names.present(&volume.name);
-        let mounting_images = mounting(manifest, images, &volume.name);
+        // A volume can be renamed, so its current name may differ from the one that the manifest declares.
+        let declared_name = &volume.name;
+        let current_name = names.present(declared_name);
+
+        let mounting_images = images_mounting(manifest, images, declared_name);
         let (developer_images, operator_images): (Vec<_>, Vec<_>) =
-            mounting_images.into_iter().partition(|image| restricted.contains(image));
+            mounting_images.into_iter().partition(|image| chosen_by_developers.contains(image));
 
         // Find the developers' images in the current releases, which get the volume back if this deploy fails.
         let mut fallback_images = Vec::new();
         for deploy in [env.serving, env.rolling] {
             let Some(release) = state.release_of(deploy) else { continue };
-            for image in mounting_in(release, name) {
-                if release.restricted.contains(image) {
+            for image in release_images_mounting(release, current_name) {
+                let is_developer_image = release.restricted.contains(image);
+                if is_developer_image {
                     fallback_images.push(image);
                 }
             }
@@ -112,41 +116,50 @@ pub(crate) async fn check_fallback(
         for image in operator_images {
             let is_shared = developer_images.iter().any(|other| is_other_repository(image, other));
             let has_fallback = fallback_images.iter().any(|other| is_other_repository(image, other));
-            let (why, hint) = if is_shared {
-                let why =
-                    format!("an image of theirs would share the volume {name}, with files of that image");
-                (why, "do not share the volume, or use images that developers may pull".to_owned())
-            } else if has_fallback {
-                let why = format!(
-                    "their release would get the volume {name} back, with files of that image, if this deploy fails"
-                );
-                (why, format!("first: holdfast volumes detach {name}"))
-            } else {
+            if !is_shared && !has_fallback {
                 continue;
-            };
+            }
 
             // Developers could read the files of this image. That is harmless only if they may pull the image.
             match image_pinning::resolve_for_developers(http, org, image).await {
                 Ok(()) => {}
                 Err(error) if error.problem.code == Code::ImageUnavailable => return Err(error),
-                Err(_) => {
-                    let detail = format!("developers may not pull {}, and {why}", image.reference);
-                    return Err(refused(Code::Forbidden, detail).with_hint(hint));
-                }
+                Err(_) if is_shared => return Err(shared_volume_error(image, current_name)),
+                Err(_) => return Err(fallback_volume_error(image, current_name)),
             }
         }
     }
     Ok(())
 }
 
+/// The refusal of a deploy in which a developer's image would share a volume with the operator's private `image`.
+fn shared_volume_error(image: &PinnedImage, volume: &Name) -> ApiError {
+    let detail = format!(
+        "developers may not pull {}, and an image of theirs would share the volume {volume}, with files of that image",
+        image.reference
+    );
+    refused(Code::Forbidden, detail)
+        .with_hint("do not share the volume, or use images that developers may pull")
+}
+
+/// The refusal of a deploy whose failure would hand a volume of the operator's private `image` to developers.
+fn fallback_volume_error(image: &PinnedImage, volume: &Name) -> ApiError {
+    let detail = format!(
+        "developers may not pull {}, and their release would get the volume {volume} back, with files of that image, \
+         if this deploy fails",
+        image.reference
+    );
+    refused(Code::Forbidden, detail).with_hint(format!("first: holdfast volumes detach {volume}"))
+}
+
 /// The images of a release that mount the volume which has this name now.
-pub(crate) fn mounting_in<'a>(release: &'a Release, name: &Name) -> BTreeSet<&'a PinnedImage> {
+pub(crate) fn release_images_mounting<'a>(release: &'a Release, name: &Name) -> BTreeSet<&'a PinnedImage> {
     let Some(declared) = release.declared_volume(name) else { return BTreeSet::new() };
-    mounting(&release.manifest, &release.images, &declared.name)
+    images_mounting(&release.manifest, &release.images, &declared.name)
 }
 
 /// The images of the processes and tasks that mount a volume.
-fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
+fn images_mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
     let mut mounting_images = BTreeSet::new();
     for (name, _) in manifest.workloads() {
         if manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume) {

@@ -154,6 +154,7 @@ fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
             }
             let Some(index) = paths.iter().position(|path| name.starts_with(path)) else { continue };
 
+            // A zero byte separates the name from the link's target or the file's content.
             let mut hash = Sha256::new_with_prefix(name.as_os_str().as_encoded_bytes());
             hash.update([0_u8]);
             hash.update(entry.link_name_bytes().unwrap_or_default());

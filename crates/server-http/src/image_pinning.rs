@@ -151,9 +151,10 @@ pub async fn resolve(
         return Ok(Arc::new(image));
     }
 
-    // A Git push may have been granted another user's rights for this image, and then pulls as that user.
+    // A Git push may have been granted another user's rights for this image. From here on, that user is the caller.
     let caller = &caller.for_image(&http.core.state(), reference);
-    let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
+    let registry = registry_of(reference).unwrap_or_default();
+    let trust = trust(http, caller, org, &registry);
     let is_operator = caller.pulls_as_operator(&http.core.state());
     let login = login(http, is_operator, org, reference).await?;
     let has_login = matches!(login, Login::User(_));
@@ -169,7 +170,7 @@ pub async fn resolve(
         match query_source(http, anonymous).await {
             Ok(_) => {}
             Err(error) if error.problem.code == Code::ImageUnavailable => return Err(error),
-            Err(_) => return Err(not_of_previews(reference)),
+            Err(_) => return Err(closed_to_previews_error(reference)),
         }
     }
     Ok(image)
@@ -201,7 +202,7 @@ fn is_closed_to_previews(http: &Http, caller: &Caller, org: OrgId, digest: &Dige
         && state.is_image_of_others(actor, org, digest)
 }
 
-fn not_of_previews(reference: &str) -> ApiError {
+fn closed_to_previews_error(reference: &str) -> ApiError {
     refused(Code::Forbidden, PreviewRefusal::Image(reference.to_owned()).to_string())
 }
 
@@ -227,7 +228,7 @@ async fn resolve_pushed(
         );
     };
     if !pullable.contains(digest) {
-        return Err(not_of_previews(reference));
+        return Err(closed_to_previews_error(reference));
     }
 
     let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));

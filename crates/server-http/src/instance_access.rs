@@ -56,7 +56,7 @@ struct NextRelease<'a> {
     images: &'a Pins,
     volume_names: VolumeNames,
     /// The images that no operator has chosen.
-    restricted: Vec<PinnedImage>,
+    developer_images: Vec<PinnedImage>,
     /// The present release, if the new one may have taken over its images without the caller having pulled them.
     keeps_images_of: Option<&'a Release>,
 }
@@ -161,7 +161,7 @@ async fn check(http: &Http, caller: &Caller, Target { env, through }: Target<'_>
             caller.must(&state, Permission::Exec, &scope)?;
             for release in releases_with_volume(&state, env, name) {
                 check_namespaces(&state, caller, &release)?;
-                let images = image_access::mounting_in(&release, name);
+                let images = image_access::release_images_mounting(&release, name);
                 image_access::check_images(http, caller, org, &release, images).await?;
             }
             Ok(())
@@ -180,7 +180,7 @@ async fn check_deploy(
     next: &NextRelease<'_>,
 ) -> Result<()> {
     let state = http.core.state();
-    let NextRelease { manifest, images, volume_names, restricted, keeps_images_of } = next;
+    let NextRelease { manifest, images, volume_names, developer_images, keeps_images_of } = next;
 
     // Its programs get the secrets, and reach the instances and databases of the release that still serves.
     check_inputs(&state, caller, env)?;
@@ -197,7 +197,7 @@ async fn check_deploy(
         }
     }
     image_access::check_manifest(http, caller, env, manifest, images, volume_names).await?;
-    image_access::check_fallback(http, env, manifest, images, volume_names, restricted).await
+    image_access::check_fallback(http, env, manifest, images, volume_names, developer_images).await
 }
 
 fn check_namespaces(state: &State, caller: &Caller, release: &Release) -> Result<()> {
@@ -306,12 +306,14 @@ impl<'a> Targets<'a> {
                 let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
                 let Some(env_id) = state.env_of(*org, &label) else { return };
 
+                // The new release may reuse images of the current one, which the caller has never had to pull.
+                let current_release = state.release_of(state.envs[&env_id].target());
                 let next_release = NextRelease {
                     manifest,
                     images,
                     volume_names: state.volume_names_for(env_id, manifest),
-                    restricted: state.restricted_images(self.caller.actor(), env_id, images),
-                    keeps_images_of: state.release_of(state.envs[&env_id].target()).map(Arc::as_ref),
+                    developer_images: state.restricted_images(self.caller.actor(), env_id, images),
+                    keeps_images_of: current_release.map(Arc::as_ref),
                 };
                 self.add(env_id, Through::Deploy(next_release));
             }
@@ -346,7 +348,7 @@ impl<'a> Targets<'a> {
             manifest: &release.manifest,
             images: &release.images,
             volume_names: release.volume_names.clone(),
-            restricted: release.restricted.clone(),
+            developer_images: release.restricted.clone(),
             keeps_images_of: None,
         };
         self.add(env, Through::Deploy(next));
@@ -453,9 +455,9 @@ impl<'a> Targets<'a> {
             SecretsCommand::Reveal { env, name, .. } => {
                 // Revealing the login of a database needs the same access as running a command in that database.
                 // Access to all other secrets is checked elsewhere.
-                let record = self.state.envs.get(env);
-                let deploy = record.and_then(|record| record.target().or(record.latest));
-                let release = self.state.release_of(deploy);
+                let Some(record) = self.state.envs.get(env) else { return };
+                let current_deploy = record.target().or(record.latest);
+                let release = self.state.release_of(current_deploy);
                 if let Some(release) = release
                     && self.state.is_database_login(*env, name)
                 {

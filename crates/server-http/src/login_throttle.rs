@@ -128,7 +128,11 @@ impl Logins {
     }
 
     /// Counts an attempt to log in with a provider, whose user is not known yet.
-    pub(crate) fn begin_from(&self, address: Option<IpAddr>, device: Option<Device>) -> Result<Attempt> {
+    pub(crate) fn begin_provider_login(
+        &self,
+        address: Option<IpAddr>,
+        device: Option<Device>,
+    ) -> Result<Attempt> {
         let counters = Vec::from_iter(network(address).map(Counter::Provider));
         self.begin_by(device, counters)
     }
@@ -185,9 +189,9 @@ fn network(address: Option<IpAddr>) -> Option<IpAddr> {
 struct Failures(BTreeMap<Counter, (Instant, u32)>);
 
 impl Failures {
-    /// Counts a failed login in each of the `counters`, and returns `None`.
+    /// Counts a failed login in each of the `counters`, unless one of them has reached its limit.
     ///
-    /// If any of the counters has reached its limit, counts nothing and returns how long the client must wait.
+    /// Returns how long the client must wait if a limit has been reached, and otherwise `None`.
     fn count(&mut self, counters: &[Counter], now: Instant) -> Option<Duration> {
         let mut wait = Duration::ZERO;
         for counter in counters {
@@ -210,7 +214,7 @@ impl Failures {
             // A full table drops the counter with the fewest failures. An attacker therefore cannot reset the counter
             // of a real user by trying many invented names.
             if !self.0.contains_key(counter) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
-                self.drop_smallest();
+                self.drop_counter_with_fewest_failures();
             }
 
             let (since, failures) = self.0.entry(counter.clone()).or_insert((now, 0));
@@ -224,7 +228,7 @@ impl Failures {
         None
     }
 
-    fn drop_smallest(&mut self) {
+    fn drop_counter_with_fewest_failures(&mut self) {
         let smallest = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
         if let Some((counter, _)) = smallest {
             let counter = counter.clone();
@@ -330,15 +334,18 @@ mod tests {
         let logins = Logins::default();
         let here = at("192.0.2.1");
         for _ in 0..LOGIN_FAILURES_PER_ADDRESS {
-            logins.forgive(&logins.begin_from(here, None).expect("forgiven"));
-            let _failed = logins.begin_from(here, None).expect("not that often");
+            logins.forgive(&logins.begin_provider_login(here, None).expect("forgiven"));
+            let _failed = logins.begin_provider_login(here, None).expect("not that often");
         }
-        assert!(logins.begin_from(here, None).is_err() && logins.begin_from(at("192.0.2.2"), None).is_ok());
-        let known = Some(Device::new(PersonId::from_u128(1), 1));
-        assert!(logins.begin_from(here, known).is_ok() && logins.begin("ann", here, None).is_ok());
-        while logins.begin_from(here, known).is_ok() {}
         assert!(
-            logins.begin_from(at("192.0.2.2"), known).is_ok(),
+            logins.begin_provider_login(here, None).is_err()
+                && logins.begin_provider_login(at("192.0.2.2"), None).is_ok()
+        );
+        let known = Some(Device::new(PersonId::from_u128(1), 1));
+        assert!(logins.begin_provider_login(here, known).is_ok() && logins.begin("ann", here, None).is_ok());
+        while logins.begin_provider_login(here, known).is_ok() {}
+        assert!(
+            logins.begin_provider_login(at("192.0.2.2"), known).is_ok(),
             "a thief of its cookie locks no device out"
         );
     }

@@ -125,7 +125,7 @@ impl NodeBuild {
             return None;
         }
 
-        // If a Git push started the build, its connection must still have its rights too.
+        // If a Git push started the build, the Git connection that received the push must not have lost its rights.
         if let Some((connected_env, _)) = build.push
             && state.lost_push_rights(connected_env, state.at).is_some()
         {

@@ -92,7 +92,8 @@ async fn check_password(http: &Http, name: &str, password: &Password, parts: &Pa
     let device = Device::of(&http.core, &parts.headers, &parts.extensions).await;
     let known_device = device.filter(|device| Some(device.member) == id);
 
-    // The hasher is reserved first, so that a login that finds all hashers busy does not count as a failure.
+    // `begin` counts the login as a failure until it is known to have succeeded. The hasher is reserved before that,
+    // so that a login that finds all hashers busy is not counted.
     let lane = if known_device.is_some() { Lane::Known } else { Lane::Unknown };
     let hasher = auth.hashers.reserve(lane)?;
     let attempt = auth.logins.begin(&throttled_name, address, known_device)?;
@@ -100,8 +101,8 @@ async fn check_password(http: &Http, name: &str, password: &Password, parts: &Pa
     // A user without a password has an empty hash, and is treated like an unknown user.
     let hash = person.map(|person| person.hash.clone()).filter(|hash| !hash.is_empty());
     let is_correct = hasher.check(password, hash).await?;
-    let verified = if is_correct { id.zip(person) } else { None };
-    let Some((id, verified_person)) = verified else {
+    let verified_user = if is_correct { id.zip(person) } else { None };
+    let Some((id, verified_person)) = verified_user else {
         auth.logins.failed();
         tracing::info!(name = throttled_name, ?address, "a login failed");
         return Err(refused(Code::Unauthenticated, "the name or the password is wrong"));
@@ -109,10 +110,11 @@ async fn check_password(http: &Http, name: &str, password: &Password, parts: &Pa
 
     // Hashing takes a while, so the user is read again: the password or the second factor may have changed meanwhile.
     let state = http.core.state();
-    let current_person = state.people.get(&id);
-    let Some(person) = current_person.filter(|person| person.proves(verified_person.password)) else {
+    let Some(person) = state.people.get(&id) else { return Err(sessions::session_ended()) };
+    let is_password_still_valid = person.proves(verified_person.password);
+    if !is_password_still_valid {
         return Err(sessions::session_ended());
-    };
+    }
 
     audit_attempt::Attempt::set_actor(&parts.extensions, Actor::Person(id));
     Ok(Candidate { id, person: person.clone(), attempt })

@@ -30,7 +30,7 @@ pub(crate) async fn receipt(
     let Executed { done, event, replayed, caused, .. } = executed;
 
     // If the result came without its events, as for a repeated request, they are read from the log.
-    let caused = if caused.is_empty() { read_back(http, request_id, event).await } else { caused };
+    let caused = if caused.is_empty() { read_events_from_log(http, request_id, event).await } else { caused };
     let state = http.core.state();
     let events: Vec<EventSummary> = caused.iter().map(|envelope| summary(envelope, &state.cluster)).collect();
 
@@ -56,6 +56,7 @@ pub(crate) async fn receipt(
         result.summary = Some(done.summary);
     }
 
+    // The secret of a new token is not stored, so a repeated request cannot get it again.
     let has_new_token = caused_events.iter().any(|event| matches!(event, Event::TokenCreated { .. }));
     if replayed && result.token.is_some() && has_new_token {
         result.unchanged = Some("executed before; the secret was only in the first response".to_owned());
@@ -72,7 +73,7 @@ pub(crate) async fn receipt(
 }
 
 /// Reads the events of a request from the log. They are consecutive and end with `last`.
-async fn read_back(http: &Http, request: RequestId, last: EventId) -> Vec<Envelope> {
+async fn read_events_from_log(http: &Http, request: RequestId, last: EventId) -> Vec<Envelope> {
     let core = http.core.clone();
     let reading = tokio::task::spawn_blocking(move || read_events_of(&core, request, last));
     match reading.await {
@@ -214,7 +215,7 @@ fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
         Event::MicrovmsSet { org, env, required } => {
             let mut warnings = holdfast_domain::microvms::warnings(state, *org, env.as_ref());
             if let Some(new_requirement) = *required {
-                // For an environment, check the requirement that is in effect there, which other settings affect too.
+                // Other settings can also require microVMs in an environment, so use the requirement in effect there.
                 let effective_requirement = env.clone().and_then(|env| state.required_microvm_in(*org, env));
                 let requirement = effective_requirement.unwrap_or(new_requirement);
                 warnings.extend(unmet_requirement_warning(http, state, requirement));

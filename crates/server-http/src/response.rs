@@ -190,11 +190,11 @@ impl From<StoreError> for ApiError {
 pub(crate) fn written(problem: Problem) -> Response {
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = status.into_response();
-    write_out(&mut response, problem);
+    set_problem_body(&mut response, problem);
     response
 }
 
-pub(crate) fn write_out(response: &mut Response, problem: Problem) {
+pub(crate) fn set_problem_body(response: &mut Response, problem: Problem) {
     let body = serde_json::to_vec(&problem).expect("a problem has no type that JSON refuses");
     if problem.code == Code::Unauthenticated {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -1,6 +1,7 @@
 //! Where a caller may do what.
 //!
-//! `answers_stay_in_scope`: the authorization layer checks each request against the scope that its operation declares ([`Caller::must_call`]). Only
+//! `answers_stay_in_scope`: the authorization layer checks each request against the scope that its operation declares
+//! ([`Caller::check_may_call`]). Only
 //! handlers of operations with [`Reach::Filtered`] check further, with [`Caller::reaches`].
 
 use crate::{
@@ -136,7 +137,7 @@ impl Caller {
     }
 
     /// Fails if it may not call an operation with this URL path. An org in which it has no role does not exist for it.
-    pub(crate) fn must_call(&self, state: &State, operation: &Declared, path: &str) -> Result<()> {
+    pub(crate) fn check_may_call(&self, state: &State, operation: &Declared, path: &str) -> Result<()> {
         let path_scope = of_path(path);
         let permission = self.permission;
         let scope = if operation.reach == Reach::Cluster { &RoleScope::Cluster } else { &path_scope };

@@ -97,6 +97,7 @@ pub fn serve_with(
         let force_close = CancellationToken::new();
 
         loop {
+            // Connections that the pool has evicted get to close before a new one is accepted.
             slots.let_evicted_close().await;
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -115,7 +116,10 @@ pub fn serve_with(
 
             // If the pool is full, a new connection may always replace one that has sent nothing yet.
             let may_replace_silent = || true;
-            let Some(permit) = slots.admit(client_address.into(), None, may_replace_silent) else { continue };
+            let client_env = None;
+            let Some(permit) = slots.admit(client_address.into(), client_env, may_replace_silent) else {
+                continue;
+            };
 
             let connection = Connection {
                 transport: transport.clone(),
@@ -202,8 +206,8 @@ impl Connection {
         };
 
         match negotiated {
-            Ok(Negotiated::Encrypted(stream, client)) => {
-                self.serve_http(stream, client.or(peer), Some(Encrypted)).await
+            Ok(Negotiated::Encrypted(stream, original_client)) => {
+                self.serve_http(stream, original_client.or(peer), Some(Encrypted)).await
             }
             Ok(Negotiated::Plain(stream)) if allows_plain_http => self.serve_http(stream, peer, None).await,
             // The client speaks plain HTTP where TLS is required. Each of its requests gets an error that says so.
@@ -227,6 +231,7 @@ impl Connection {
 
         // Each request gets the details of its connection as extensions, where handlers can read them.
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
+            // The pool evicts connections that have not sent a request before those that have.
             usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());
             if let Some(peer) = peer {

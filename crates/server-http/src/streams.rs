@@ -54,7 +54,7 @@ impl Slots {
     }
 
     /// The number of open streams.
-    pub fn taken(&self) -> usize {
+    pub fn open_count(&self) -> usize {
         self.pool.used() as usize
     }
 
@@ -84,7 +84,7 @@ impl NodeSlots {
     }
 
     /// The number of open streams.
-    pub fn taken(&self) -> usize {
+    pub fn open_count(&self) -> usize {
         self.pool.used() as usize
     }
 

@@ -79,7 +79,7 @@ impl Submission {
     }
 
     /// The verdict that this request got before.
-    pub fn before(&self, state: &State) -> Result<Option<Executed>> {
+    pub fn earlier_result(&self, state: &State) -> Result<Option<Executed>> {
         let Some(decided) = state.requests.get(self.id) else { return Ok(None) };
         if decided.verdict == Verdict::Voided {
             let detail = format!("request {} was voided: it may never run", self.id);
@@ -114,7 +114,7 @@ impl Submission {
             let proposal = Proposal { command, actor: self.actor, judged: self.judged, request, cause: None };
             let deciding = self.decide(http, proposal);
             let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), deciding).await else {
-                return Err(self.unknown(no_answer()));
+                return Err(self.unknown_outcome(no_answer()));
             };
             Failpoint::WriteAnswered.reached();
 
@@ -123,7 +123,8 @@ impl Submission {
                     Ok(Executed { done, event, replayed, caused })
                 }
                 Answer::Refused { code, text, path, event, retry_after, .. } => {
-                    let mut refused = with_wait(refusal(problem_code(&code), text, path, event), retry_after);
+                    let mut refused =
+                        with_retry_after(refusal(problem_code(&code), text, path, event), retry_after);
                     add_clock_hint(http, &mut refused.problem);
 
                     // The request is too old to run now. But it may be a retry of one that did run, and whose result
@@ -136,7 +137,7 @@ impl Submission {
                     Err(refused)
                 }
                 Answer::Unavailable { storage_full, why } => Err(unavailable(storage_full, why).into()),
-                Answer::Unknown { why } => Err(self.unknown(why)),
+                Answer::Unknown { why } => Err(self.unknown_outcome(why)),
             }
         })
     }
@@ -169,7 +170,7 @@ impl Submission {
         }
     }
 
-    fn unknown(&self, why: String) -> ApiError {
+    fn unknown_outcome(&self, why: String) -> ApiError {
         let problem = Problem::new(Code::UnknownOutcome, why).with_request(self.id);
         problem.with_hint(format!("holdfast requests show {}", self.id)).into()
     }
@@ -259,7 +260,7 @@ pub fn decide(
         match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
             Ok(Answer::Executed { event, .. }) => Ok(event),
             Ok(Answer::Refused { code, text, retry_after, .. }) => {
-                Err(with_wait(refused(problem_code(&code), text), retry_after))
+                Err(with_retry_after(refused(problem_code(&code), text), retry_after))
             }
             Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
             Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
@@ -288,7 +289,7 @@ fn refusal(code: Code, text: String, path: Option<String>, event: Option<EventId
 }
 
 /// Sets `Retry-After`, if the domain knows how long the caller has to wait.
-fn with_wait(mut error: ApiError, wait: Option<holdfast_types::DurationMs>) -> ApiError {
+fn with_retry_after(mut error: ApiError, wait: Option<holdfast_types::DurationMs>) -> ApiError {
     if let Some(wait) = wait {
         error.problem.retry_after_s = Some(wait.as_ms().div_ceil(1000));
     }
@@ -341,7 +342,7 @@ fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, started: In
 /// The error of a command that the domain would refuse.
 pub fn would_be_refused(rejection: &Rejection) -> ApiError {
     let error = refusal(problem_code(rejection.code()), rejection.to_string(), rejection.path(), None);
-    with_wait(error, rejection.retry_after())
+    with_retry_after(error, rejection.retry_after())
 }
 
 /// The problem code of a refusal.

@@ -154,7 +154,7 @@ fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
     Handler::new(
         operation,
         move |http: extract::State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
-            let (submission, earlier_result) = open(&http, &caller, &request)?;
+            let (submission, earlier_result) = begin(&http, &caller, &request)?;
             if let Some(executed) = earlier_result {
                 return Ok(submission.receipt(&http, executed, None).await);
             }
@@ -166,10 +166,10 @@ fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
 }
 
 /// Reads the headers of a write, and the verdict that it got before.
-pub fn open(http: &Http, caller: &Caller, request: &RawRequest) -> Result<(Submission, Option<Executed>)> {
+pub fn begin(http: &Http, caller: &Caller, request: &RawRequest) -> Result<(Submission, Option<Executed>)> {
     let submission = Submission::read(http, request, caller)?;
-    let before = submission.before(&http.core.state())?;
-    Ok((submission, before))
+    let earlier_result = submission.earlier_result(&http.core.state())?;
+    Ok((submission, earlier_result))
 }
 
 fn execute<'a>(
@@ -204,8 +204,8 @@ pub async fn once<C: Into<Prepared>>(
     request: &RawRequest,
     prepare: impl AsyncFnOnce(&Submission) -> Result<C>,
 ) -> Result<Versioned<Receipt>> {
-    let (submission, before) = open(http, caller, request)?;
-    if let Some(executed) = before {
+    let (submission, earlier_result) = begin(http, caller, request)?;
+    if let Some(executed) = earlier_result {
         return Ok(submission.receipt(http, executed, None).await);
     }
     let prepared = prepare(&submission).await?.into();

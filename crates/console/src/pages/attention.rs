@@ -167,17 +167,15 @@ fn problem_item(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
 
     // The next step usually links to the page of a host or a server. Users who may not see those pages get another
     // link.
-    let hides_hosts = forbidden.contains(&Check::Nodes);
-    let hides_servers = forbidden.contains(&Check::Members);
-    let (step, hint) = if hides_hosts
-        && matches!(row.fault, Fault::Infrastructure { .. })
-        && let Some(first_env) = row.affects.first()
-    {
-        (Step::new("View app", url_of(first_env)), None)
-    } else if hides_servers && row.fault.check() == Check::Ready {
+    let is_hidden_host_fault =
+        forbidden.contains(&Check::Nodes) && matches!(row.fault, Fault::Infrastructure { .. });
+    let is_hidden_server_fault = forbidden.contains(&Check::Members) && row.fault.check() == Check::Ready;
+    let (step, hint) = if is_hidden_host_fault && let Some(affected_env) = row.affects.first() {
+        (Step::new("View app", url_of(affected_env)), None)
+    } else if is_hidden_server_fault {
         (Step::new("Reload", "/"), next_command)
     } else {
-        (step(row), next_command)
+        (default_step(row), next_command)
     };
 
     let subject_url = match &row.fault {
@@ -192,7 +190,7 @@ fn problem_item(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
     })
 }
 
-fn step(row: &ProblemRow) -> Step {
+fn default_step(row: &ProblemRow) -> Step {
     match (&row.fault, row.affects.first()) {
         (Fault::Unchecked { .. }, _) => Step::new("Try again", "/"),
         (Fault::Environment { env, health, fault }, _) => step_in_app(env, *health, fault),

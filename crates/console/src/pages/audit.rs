@@ -75,13 +75,14 @@ fn command(url: &PageUrl) -> String {
 
 /// Renders a page of the audit log, with its filters, the links to other pages, and the state of each journal.
 fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
+    let has_unsearched_entries = page.earlier;
     html! {
         h1 { "Audit log" }
         (filter_form(url))
         (unreadable(&page.journals, now))
 
         (requests_table(page, url, now))
-        @if page.earlier {
+        @if has_unsearched_entries {
             p .note {
                 "Only the last " (limits::AUDIT_SCAN) " entries of each journal were searched. "
                 a href=(url.with("from", BEGINNING)) { "Search all" }
@@ -216,6 +217,8 @@ fn recorded_in(row: &AuditRow, journals: &[AuditJournal]) -> Markup {
 /// Renders all facts of an audit record: who made which request, and how it was confirmed.
 fn details(row: &AuditRow) -> Markup {
     let request = &row.request;
+
+    // The id of the actor is the first word of its description.
     let actor_id = row.actor.split(' ').next().unwrap_or_default();
 
     html! {
@@ -228,7 +231,7 @@ fn details(row: &AuditRow) -> Markup {
 
             @if !request.path.is_empty() { dt { "Call" } dd { code { (request.method) " " (request.path) } } }
             @if let Some(body) = &request.body { dt { "Body" } dd { pre { (pretty(body)) } } }
-            @if let Some(cut) = &request.cut { dt { "Not recorded" } dd { (cut) } }
+            @if let Some(omitted_part) = &request.cut { dt { "Not recorded" } dd { (omitted_part) } }
 
             @if let Some(confirmation) = &row.confirmation {
                 @let acknowledged = &confirmation.acknowledged;
@@ -236,8 +239,9 @@ fn details(row: &AuditRow) -> Markup {
                 dt { "Acknowledged" }
                 dd { @if acknowledged.is_empty() { "nothing" } @else { (acknowledged.join(", ")) } }
             }
-            @if let Some(more) = row.more {
-                dt { "Summarizes" } dd { (more.count) " requests, from " (more.from) " to " (more.until) }
+            @if let Some(summarized) = row.more {
+                dt { "Summarizes" }
+                dd { (summarized.count) " requests, from " (summarized.from) " to " (summarized.until) }
             }
 
             dt { "Epoch" } dd { (row.epoch) }

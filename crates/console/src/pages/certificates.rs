@@ -33,7 +33,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let names = certificates.rows.iter().map(|row| (&row.name, row.name.to_string()));
         let forms = Forms::default().choices("host", names);
         html! {
-            (head("Certificates", &forms.folded(&page, &ACTIONS[..1])))
+            (head("Certificates", &forms.collapsed(&page, &ACTIONS[..1])))
             (list("certificates", "Certificates", &certificates.rows, page.now))
             (next_page(&page, certificates.next.as_deref()))
             // A form would show the private key again when it is refused.

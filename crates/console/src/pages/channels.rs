@@ -51,7 +51,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let names = channels.rows.iter().map(|channel| (&channel.name, channel.name.to_string()));
         let forms = Forms::default().choices("channel", names);
         html! {
-            (head("Notifications", &forms.folded(&page, &ACTIONS[..2])))
+            (head("Notifications", &forms.collapsed(&page, &ACTIONS[..2])))
             (list("channels", "Channels", &channels.rows, page.now))
             (next_page(&page, channels.next.as_deref()))
             (forms.show(&page, &ACTIONS[2..]))

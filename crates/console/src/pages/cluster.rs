@@ -66,7 +66,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
         let members = status.members.iter().map(|member| (&member.name, &member.name));
         let forms = Forms::default().choices("node", members);
         html! {
-            (head("Servers", &forms.folded(&page, &ACTIONS[..2])))
+            (head("Servers", &forms.collapsed(&page, &ACTIONS[..2])))
             (render(&status, page.now))
             div #versions data-renewed { @if let Some(upgrade) = &upgrade { (versions(upgrade)) } }
             (forms.show(&page, &ACTIONS[2..]))
@@ -148,10 +148,13 @@ fn facts(status: &ClusterStatus, now: Timestamp) -> Markup {
         None => "none: writes are refused".to_owned(),
     };
     let quorum = if status.quorum { badge(Tone::Ok, "yes") } else { badge(Tone::Bad, "no") };
-    let failover = match status.failover {
-        _ if status.members.len() == 1 => "none: there is only one server",
-        Failover::Automatic => "automatic: servers elect a new leader",
-        Failover::Operator => "manual: an operator promotes a new leader",
+    let failover = if status.members.len() == 1 {
+        "none: there is only one server"
+    } else {
+        match status.failover {
+            Failover::Automatic => "automatic: servers elect a new leader",
+            Failover::Operator => "manual: an operator promotes a new leader",
+        }
     };
 
     html! {

@@ -27,9 +27,11 @@ pub(crate) const LIVE: &str = "/live";
 /// `GET /events`: the newest, or those after the event `from`. Links to an event have `after`, which puts it first.
 pub(crate) async fn show(page: PageContext) -> Response {
     let [linked, from] = ["after", "from"].map(|name| page.url.param(name).parse::<u64>().ok());
-    let content = collect(&page, linked.or(from)).await;
-    let content = content.map(|(after, events)| render(&events, after, linked, page.now));
-    let refresh = if linked.or(from).is_none() { Refresh::OnEvents } else { Refresh::Never };
+    let requested_start = linked.or(from);
+    let linked_event = linked.map(|event_before| EventId::new(event_before.saturating_add(1)));
+    let content = collect(&page, requested_start).await;
+    let content = content.map(|(after, events)| render(&events, after, linked_event, page.now));
+    let refresh = if requested_start.is_none() { Refresh::OnEvents } else { Refresh::Never };
     page.render("Events", refresh, content)
 }
 
@@ -44,11 +46,10 @@ async fn collect(page: &PageContext, after: Option<u64>) -> ApiResult<(u64, Even
 
 /// Renders a page of events, which begins after the event number `after`. The newest event normally comes first.
 ///
-/// A link to a single event sets `before_linked` to the number of the event before it. The page is then sorted oldest
-/// first, so that the linked event is at the top, and shows the details of that event.
-fn render(events: &EventPage, after: u64, before_linked: Option<u64>, now: Timestamp) -> Markup {
+/// If the user followed a link to `linked_event`, the page is sorted oldest first, so that this event is at the top.
+/// Its details are then shown.
+fn render(events: &EventPage, after: u64, linked_event: Option<EventId>, now: Timestamp) -> Markup {
     let last = events.events.last().map_or(after, |event| event.id.get());
-    let linked_event = before_linked.map(|number| EventId::new(number.saturating_add(1)));
 
     let mut rows: Vec<&EventRow> = events.events.iter().collect();
     if linked_event.is_none() {

@@ -116,7 +116,7 @@ fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Ma
                 @for graph in group {
                     div .card data-graph=(graph.title) {
                         h3 { (graph.title) " " span .quiet data-time {} }
-                        @if graph.lines.is_empty() { p .none { (empty(graph)) } } @else {
+                        @if graph.lines.is_empty() { p .none { (no_data_text(graph)) } } @else {
                             ul .graph-legend { @for line in &graph.lines { (legend(line, graph.unit, limit)) } }
                             @if has_plots { div .plot {} }
                         }
@@ -139,7 +139,7 @@ fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Ma
     }
 }
 
-fn empty(graph: &Graph) -> &'static str {
+fn no_data_text(graph: &Graph) -> &'static str {
     match graph.unit {
         GraphUnit::Seconds => "No responses in this range.",
         _ => "No samples in this range. New ones appear within 20 seconds.",

@@ -121,7 +121,7 @@ pub(crate) async fn plan(page: PageContext, request: Request) -> Response {
         Ok(input) => input,
         Err(problem) => {
             let outcome = FormOutcome::refused(&problem, Some(page.actor));
-            return outcome.on(page.render(TITLE, Refresh::Never, Err(problem)));
+            return outcome.attach_to(page.render(TITLE, Refresh::Never, Err(problem)));
         }
     };
 
@@ -324,7 +324,7 @@ struct LineField<'a> {
 }
 
 /// Renders a field of the form with the id `form`, filled in with the user's `input`.
-fn line(form: &str, input: &FormData, field: LineField<'_>) -> Markup {
+fn line_input(form: &str, input: &FormData, field: LineField<'_>) -> Markup {
     let LineField { name, label, placeholder } = field;
     let value = match input.get(name) {
         "" if name == "env" => Some("prod"),
@@ -376,13 +376,13 @@ fn text_form(input: &FormData, errors: &[Message]) -> Markup {
 
             @if is_edit {
                 // The editor shows these fields only if they have values.
-                @if !input.get("publish").is_empty() { (line("paste", input, publish_field)) }
+                @if !input.get("publish").is_empty() { (line_input("paste", input, publish_field)) }
                 @if !input.get("variables").is_empty() { (variables) }
             } @else {
                 div .fields {
-                    (line("paste", input, app_field))
-                    (line("paste", input, env_field))
-                    (line("paste", input, publish_field))
+                    (line_input("paste", input, app_field))
+                    (line_input("paste", input, env_field))
+                    (line_input("paste", input, publish_field))
                 }
                 (variables)
             }
@@ -441,16 +441,16 @@ fn image_form(input: &FormData) -> Markup {
         form .card #image-form method="post" action="/new" {
             h2 { "From an image" }
             div .fields {
-                (line("image", input, LineField { name: "image", label: "Image", placeholder: "nginx:1.27" }))
+                (line_input("image", input, LineField { name: "image", label: "Image", placeholder: "nginx:1.27" }))
             }
             div .fields {
-                (line("image", input, LineField { name: "app", label: "App", placeholder: "shop" }))
-                (line("image", input, LineField { name: "env", label: "Environment", placeholder: "" }))
-                (line("image", input, LineField { name: "memory", label: "Memory", placeholder: "512Mi" }))
+                (line_input("image", input, LineField { name: "app", label: "App", placeholder: "shop" }))
+                (line_input("image", input, LineField { name: "env", label: "Environment", placeholder: "" }))
+                (line_input("image", input, LineField { name: "memory", label: "Memory", placeholder: "512Mi" }))
             }
             div .fields {
-                (line("image", input, LineField { name: "port", label: "HTTP port", placeholder: "none" }))
-                (line("image", input, LineField { name: "host", label: "Host name", placeholder: "none" }))
+                (line_input("image", input, LineField { name: "port", label: "HTTP port", placeholder: "none" }))
+                (line_input("image", input, LineField { name: "host", label: "Host name", placeholder: "none" }))
             }
             p .note { "Enter the port that the app listens on to make it public; its host name is generated unless you enter one. Leave both empty to keep it private." }
             (variables_field("image", input, "Variables"))
@@ -546,7 +546,7 @@ fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
     html! {
         form method="post" action={ "/do/" (action.key) } {
             (forms::hidden_fields(page, &hidden.0))
-            (agreements(&plan.answer))
+            (risk_checkboxes(&plan.answer))
             p { button .primary #new-app-deploy { (action.title) } " " span .note { (action.note) } }
             (components::command(&action.command_line(&hidden)))
         }
@@ -554,7 +554,7 @@ fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
 }
 
 /// Renders a checkbox for each risk of a plan that the user has to accept.
-fn agreements(answer: &PlanAnswer) -> Markup {
+fn risk_checkboxes(answer: &PlanAnswer) -> Markup {
     html! {
         @for port in &answer.ports_in_use {
             p { label {

@@ -61,10 +61,10 @@ pub(super) fn memory(
     // Sleeping instances share a pool of memory, so they get no blocks of their own.
     shown.retain(|placed| placed.instance.state != InstanceState::Asleep);
 
-    // Unhealthy instances come first, and then the largest.
+    // Unhealthy instances come first, and then the largest. A greater tone stands for a worse state.
     shown.sort_by_key(|placed| {
         let (tone, _) = instance_state(node, placed);
-        Reverse((tone, placed.memory.bytes()))
+        (Reverse(tone), Reverse(placed.memory.bytes()))
     });
     shown.truncate(limit);
 
@@ -77,7 +77,8 @@ pub(super) fn memory(
         sizes.push(others_bytes);
     }
 
-    let width = (100.0 * used as f64 / scale.max(1) as f64).clamp(ALLOCATED_PERCENT_MIN, 100.0);
+    let used_percent = 100.0 * used as f64 / scale.max(1) as f64;
+    let width = used_percent.clamp(ALLOCATED_PERCENT_MIN, 100.0);
     let areas = treemap(&sizes, Area { x: 0.0, y: 0.0, width, height: 100.0 });
 
     html! {

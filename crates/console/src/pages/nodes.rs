@@ -93,7 +93,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
     let scale = sorted.iter().map(|node| node.used.memory.bytes()).max().unwrap_or_default();
 
     Ok(html! {
-        (components::head("Hosts", &Forms::default().folded(page, [&ACTIONS[ADD_HOST]])))
+        (components::head("Hosts", &Forms::default().collapsed(page, [&ACTIONS[ADD_HOST]])))
         div #map data-renewed {
             @match &cluster {
                 Ok(status) => (cluster::servers(status)),
@@ -144,7 +144,7 @@ fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, 
         div .card id={ "host-" (node.name) } {
             div .head { h2 { a href={ "/nodes/" (node.name) } { (node.name) } } (badge(tone, word)) }
             p .note { (summary(node)) }
-            (load(node, instances, org, blocks, scale))
+            (load_diagram(node, instances, org, blocks, scale))
         }
     }
 }
@@ -177,7 +177,13 @@ fn role_name(role: &NodeRole) -> &'static str {
 }
 
 /// What is allocated on a host, and its problems.
-fn load(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Markup {
+fn load_diagram(
+    node: &NodeRow,
+    instances: &[PlacedInstance],
+    org: &str,
+    blocks: usize,
+    scale: u64,
+) -> Markup {
     let used = node.used;
     let all = node.capacity;
     let problems = problems(node);
@@ -275,7 +281,8 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     let (tone, state_label) = state(node);
     let forms = Forms::default().hidden("node", name);
 
-    // The state "offline" or "suspected" hides whether a host is active or draining, so such a host gets both buttons.
+    // The states "offline" and "suspected" are in neither list below. They hide whether a host is active or draining,
+    // so such a host gets both buttons.
     let can_drain = !matches!(
         node.state,
         NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked
@@ -296,7 +303,7 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
 
             (missing_data_notices(&nodes, &placed))
             div .card {
-                (load(node, instances, page.org(), BLOCKS, node.used.memory.bytes()))
+                (load_diagram(node, instances, page.org(), BLOCKS, node.used.memory.bytes()))
                 (node_diagram::legend())
             }
             (instances_tables(node, instances, page.org()))

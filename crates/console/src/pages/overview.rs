@@ -186,9 +186,9 @@ fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
 ///
 /// The query `?sort=memory` sorts by the column `memory`, and `?sort=-memory` reverses that order.
 fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
-    let sort = page.url.param("sort");
-    let requested_name = sort.trim_start_matches('-');
-    let is_reversed = sort.starts_with('-');
+    let sort_param = page.url.param("sort");
+    let requested_name = sort_param.trim_start_matches('-');
+    let is_reversed = sort_param.starts_with('-');
 
     let health_column = &COLUMNS[1];
     let sort_column = COLUMNS.iter().find(|column| column.name == requested_name).unwrap_or(health_column);

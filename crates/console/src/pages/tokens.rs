@@ -49,7 +49,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.list(&routes::TOKENS, &[]).await.map(|tokens| {
         let forms = Forms::default().choices("role", page.grantable_roles());
         html! {
-            (head("Tokens", &forms.folded(&page, &ACTIONS[..1])))
+            (head("Tokens", &forms.collapsed(&page, &ACTIONS[..1])))
             (tokens_table(&page, "tokens", "Tokens", &tokens.rows, &ACTIONS[REVOKE]))
             (next_page(&page, tokens.next.as_deref()))
         }

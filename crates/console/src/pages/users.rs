@@ -125,11 +125,12 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
     let second_factor = second_factor::render(page).await?;
 
     let is_user = page.user.member.is_some();
-    let has_session = page.user.token.is_none();
+    let is_token_login = page.user.token.is_some();
     let actions = ACTIONS.iter().filter(|action| match action.key {
+        "add-member" | "service" => true,
         "own-password" => is_user,
-        "own-token" => is_user && has_session,
-        key => matches!(key, "add-member" | "service"),
+        "own-token" => is_user && !is_token_login,
+        _ => false,
     });
 
     // The common actions are at the top of the page, and the rare ones at the bottom.
@@ -137,7 +138,7 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         actions.partition(|action| matches!(action.key, "own-token" | "add-member"));
 
     Ok(html! {
-        (head("Users", &forms.folded(page, common_actions)))
+        (head("Users", &forms.collapsed(page, common_actions)))
         @match &users {
             Some(users) => { (users_table(page, &users.rows)) (next_page(page, users.next.as_deref())) }
             None => p .quiet { "Your role cannot list other users." },
@@ -182,7 +183,7 @@ fn user_forms(page: &PageContext, user: &PersonRow) -> Markup {
         .choices("role", page.grantable_roles())
         .value("role", user.role);
     let actions = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
-    let content = html! { div .acts { (forms.folded(page, actions)) } };
+    let content = html! { div .acts { (forms.collapsed(page, actions)) } };
     card("row", &format!("User {}", user.name), &content)
 }
 

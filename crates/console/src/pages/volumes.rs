@@ -151,7 +151,7 @@ async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
     Ok(html! {
         div .head {
             h2 { "Volume " (volume.name) }
-            div .toolbar #volume-actions data-renewed { (forms.folded(page, &ACTIONS[..2])) }
+            div .toolbar #volume-actions data-renewed { (forms.collapsed(page, &ACTIONS[..2])) }
         }
         (card("state", "Status", &status(page, &volume)))
         (graphs)

@@ -108,7 +108,7 @@ pub(crate) async fn into(
 /// frames.
 async fn pass_upload(http: &Http, caller: &Caller, body: &mut Draining, input: mpsc::Sender<Bytes>) {
     while let Some(piece) = body.next().await {
-        if !caller.lives(http) || input.send(piece).await.is_err() {
+        if !caller.is_still_valid(http) || input.send(piece).await.is_err() {
             return;
         }
     }
@@ -272,7 +272,7 @@ impl Producer for RelayedPieces {
         tokio::select! {
             piece = timeout(VOLUME_COPY_STALL.into(), self.pieces.recv()) => {
                 let piece = piece.ok()??;
-                if self.caller.lives(&self.http) { Some(piece) } else { None }
+                if self.caller.is_still_valid(&self.http) { Some(piece) } else { None }
             }
             () = self.stopping.stopped() => None,
         }

@@ -5,7 +5,7 @@
 
 use super::{Executor, RecordedIn, forward_to_executor};
 use crate::nodes::{
-    foreign_nodes::{self, ADOPT_NODES, Apart},
+    foreign_nodes::{self, ADOPT_NODES, ForeignNodes},
     plans::ADOPT_DRAIN_TIMEOUT,
 };
 use axum::{extract, response::Response};
@@ -43,20 +43,26 @@ pub(crate) async fn adopt(
         return Err(refused(Code::InvalidRequest, "adoption applies to all nodes; do not name one"));
     }
 
-    let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+    let (submission, earlier_result) = write::begin(&http, &caller, &request)?;
     if let Some(executed) = earlier_result {
         return Ok(already_done(&executed));
     }
 
     let state = http.core.state();
-    let plan = Plan::of(&state, http.core.cluster_id(), foreign_nodes::known(&http.core));
-    let preview = if plan.apart.rows.is_empty() { Err(nothing_to_adopt()) } else { Ok(plan.shown(&state)) };
+    let plan = Plan::of(&state, http.core.cluster_id(), foreign_nodes::list(&http.core));
+    let preview =
+        if plan.foreign.rows.is_empty() { Err(nothing_to_adopt()) } else { Ok(plan.preview(&state)) };
 
     let task_http = http.clone();
     let act = "cluster adopt".to_owned();
     guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
-        let Plan { identity, taken, absent, .. } = plan;
-        let command = Command::Cluster(ClusterCommand::Adopt { cluster: identity, taken, absent, confirmed });
+        let Plan { identity, adopted_logs, absent_instances, .. } = plan;
+        let command = Command::Cluster(ClusterCommand::Adopt {
+            cluster: identity,
+            taken: adopted_logs,
+            absent: absent_instances,
+            confirmed,
+        });
         let event = match submission.submit(&task_http, command).await {
             Ok(executed) => executed.event,
             Err(refused) => return Finished::refused(refused),
@@ -79,70 +85,72 @@ fn nothing_to_adopt() -> ApiError {
 /// What an adoption would write, and the nodes that it is explained with.
 pub struct Plan {
     identity: String,
-    taken: Vec<AdoptedLog>,
+    adopted_logs: Vec<AdoptedLog>,
     /// Ready according to this log, but not running.
-    absent: Vec<InstanceId>,
-    pub apart: Apart,
+    absent_instances: Vec<InstanceId>,
+    pub foreign: ForeignNodes,
 }
 
 impl Plan {
     /// Plans the adoption of the nodes in `apart` by the log with the name `identity`.
-    pub fn of(state: &State, identity: String, mut apart: Apart) -> Self {
+    pub fn of(state: &State, identity: String, mut foreign: ForeignNodes) -> Self {
         // The preview lists only the first nodes in detail, so the nodes that may stop instances are sorted first.
-        apart.rows.sort_by_key(|row| {
-            let may_stop_instances = !row.stops.is_empty() || apart.silent.contains(&row.node);
+        foreign.rows.sort_by_key(|row| {
+            let may_stop_instances = !row.stops.is_empty() || foreign.silent_agents.contains(&row.node);
             std::cmp::Reverse(may_stop_instances)
         });
 
         // For each adopted log, find the newest plan that any node holds.
-        let mut taken: BTreeMap<String, AdoptedLog> = BTreeMap::new();
-        for row in &apart.rows {
-            // A plan without the name of a log was made by this log or an older copy of it.
+        let mut adopted_logs: BTreeMap<String, AdoptedLog> = BTreeMap::new();
+        for row in &foreign.rows {
+            // The `cluster` of a plan names its log. If it is empty, this log or an older copy of it made the plan.
+            let held_plan = &row.holds;
             let cluster =
-                if row.holds.cluster.is_empty() { identity.clone() } else { row.holds.cluster.clone() };
-            let generation = row.holds.generation;
-            let epoch = row.holds.epoch;
-            let log = taken.entry(cluster.clone()).or_insert(AdoptedLog { cluster, generation, epoch });
+                if held_plan.cluster.is_empty() { identity.clone() } else { held_plan.cluster.clone() };
+            let generation = held_plan.generation;
+            let epoch = held_plan.epoch;
+            let log =
+                adopted_logs.entry(cluster.clone()).or_insert(AdoptedLog { cluster, generation, epoch });
             if generation > log.generation {
                 log.generation = generation;
                 log.epoch = epoch;
             }
         }
 
-        // Find the instances that this log considers ready, although their agents do not run them.
-        let mut absent = Vec::new();
-        for id in apart.rows.iter().flat_map(|row| &row.starts) {
+        // `starts` lists the instances that an agent should run but does not. Find those that this log considers ready.
+        let mut absent_instances = Vec::new();
+        for id in foreign.rows.iter().flat_map(|row| &row.starts) {
             if let Some(instance) = state.instances.get(id)
                 && instance.state == InstanceState::Ready
             {
-                absent.push(*id);
+                absent_instances.push(*id);
             }
         }
 
-        Self { identity, taken: taken.into_values().collect(), absent, apart }
+        Self { identity, adopted_logs: adopted_logs.into_values().collect(), absent_instances, foreign }
     }
 
     /// The highest generation that is taken over.
-    pub fn highest(&self) -> Generation {
-        self.taken.iter().map(|each| each.generation).max().unwrap_or_default()
+    pub fn highest_generation(&self) -> Generation {
+        self.adopted_logs.iter().map(|log| log.generation).max().unwrap_or_default()
     }
 
     /// Builds the preview of the adoption, which the user must confirm.
-    pub fn shown(&self, state: &State) -> ActionPreview {
-        let Self { identity, taken, apart, .. } = self;
-        let nodes = join_names(apart.rows.iter().map(node_label));
+    pub fn preview(&self, state: &State) -> ActionPreview {
+        let Self { identity, adopted_logs, foreign, .. } = self;
+        let nodes = join_names(foreign.rows.iter().map(node_label));
         let touches = vec![
             format!("These nodes replace their current plan with the plan of log {identity}: {nodes}."),
             "Connections to stopped instances are closed after the grace period.".to_owned(),
         ];
 
-        let adopted_logs = join_names(taken.iter().map(|log| format!("log {}", log.cluster)));
+        let log_names = join_names(adopted_logs.iter().map(|log| format!("log {}", log.cluster)));
         let irreversible = vec![
             "Stopped instances are removed from their nodes, and this log cannot restart them.".to_owned(),
-            format!("From then on these nodes refuse plans of {adopted_logs}."),
+            format!("From then on these nodes refuse plans of {log_names}."),
         ];
 
-        let highest_generation = self.highest();
+        let highest_generation = self.highest_generation();
         let invariants = vec![
             proof(
                 "generation_never_falls",
@@ -156,12 +164,12 @@ impl Plan {
             ),
         ];
 
-        let listed_rows = apart.rows.iter().take(LISTED_NAMES_MAX);
+        let listed_rows = foreign.rows.iter().take(LISTED_NAMES_MAX);
         let plans: BTreeMap<String, String> =
             listed_rows.map(|row| (node_label(row), row.holds.to_string())).collect();
 
         ActionPreview {
-            will: self.will(state),
+            will: self.describe_effects(state),
             touches,
             irreversible,
             invariants,
@@ -169,7 +177,7 @@ impl Plan {
             state: json!({
                 "the log": format!("{identity} in epoch {}", state.epoch_of(state.head)),
                 "the plans held": plans,
-                "what all of them hold and would change": self.difference(),
+                "what all of them hold and would change": self.changes_fingerprint(),
             }),
             reason: Reason::Required,
             ..ActionPreview::default()
@@ -178,7 +186,7 @@ impl Plan {
 
     /// The facts about each node. The token is bound to their fingerprint only.
     fn facts(&self) -> Value {
-        let rows = &self.apart.rows;
+        let rows = &self.foreign.rows;
         let mut facts = Vec::new();
         for row in rows.iter().take(ADOPT_NODES) {
             facts.push(json!({
@@ -202,18 +210,20 @@ impl Plan {
     }
 
     /// Lists what the adoption will do to plans, agents and edges, as sentences for the preview.
-    fn will(&self, state: &State) -> Vec<String> {
-        let Self { taken, apart, .. } = self;
+    fn describe_effects(&self, state: &State) -> Vec<String> {
+        let Self { adopted_logs, foreign, .. } = self;
         let plans = join_names(
-            taken.iter().map(|log| format!("plans up to {} of log {}", log.generation, log.cluster)),
+            adopted_logs.iter().map(|log| format!("plans up to {} of log {}", log.generation, log.cluster)),
         );
-        let mut will =
-            vec![format!("This takes over {plans}. New plans start above generation {}.", self.highest())];
+        let mut will = vec![format!(
+            "This takes over {plans}. New plans start above generation {}.",
+            self.highest_generation()
+        )];
         self.describe_agents(state, &mut will);
-        will.extend(apart.unknown_volumes.iter().cloned());
+        will.extend(foreign.unknown_volumes.iter().cloned());
 
         let edges: Vec<_> =
-            apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name).collect();
+            foreign.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name).collect();
         if !edges.is_empty() {
             will.push(format!(
                 "The edges on {} serve only the {} routes of this log. Agents wait up to {} for edges to \
@@ -224,11 +234,11 @@ impl Plan {
             ));
         }
 
-        if !apart.unheard.is_empty() {
+        if !foreign.unreported_nodes.is_empty() {
             will.push(format!(
                 "These nodes have not reported yet: {}. Their plans from these logs, up to the same \
                  generations, are adopted when they connect.",
-                join_names(&apart.unheard)
+                join_names(&foreign.unreported_nodes)
             ));
         }
         will
@@ -237,7 +247,7 @@ impl Plan {
     /// Adds sentences to `will` about the instances that agents will stop, start and keep. The first agents get their
     /// own sentences, and one more sentence sums up the remaining agents.
     fn describe_agents(&self, state: &State, will: &mut Vec<String>) {
-        let Apart { rows, silent, .. } = &self.apart;
+        let ForeignNodes { rows, silent_agents, .. } = &self.foreign;
         let agents: Vec<&ApartRow> = rows.iter().filter(|row| row.role == NodeRole::Agent).collect();
         let (listed, unlisted) = agents.split_at(agents.len().min(LISTED_NAMES_MAX));
 
@@ -249,7 +259,7 @@ impl Plan {
                     will.push(format!("{} {verb} {}: {instances}", row.name, ids.len()));
                 }
             }
-            if silent.contains(&row.node) {
+            if silent_agents.contains(&row.node) {
                 will.push(format!(
                     "{} stops all instances that this log does not know. Its agent has not reported which they are.",
                     row.name
@@ -259,7 +269,7 @@ impl Plan {
 
         if !unlisted.is_empty() {
             let Totals { stops, starts, keeps } = Totals::of(unlisted.iter().copied());
-            let silent_count = unlisted.iter().filter(|row| silent.contains(&row.node)).count();
+            let silent_count = unlisted.iter().filter(|row| silent_agents.contains(&row.node)).count();
             will.push(format!(
                 "{} more agents stop and remove {stops} instances, start {starts} and keep {keeps}. Of \
                  these agents, {silent_count} have not reported their instances.",
@@ -269,9 +279,9 @@ impl Plan {
     }
 
     /// A fingerprint of the plans and changes of all nodes.
-    fn difference(&self) -> String {
+    fn changes_fingerprint(&self) -> String {
         let rows =
-            self.apart.rows.iter().map(|row| (&row.node, row.role, &row.holds, &row.stops, &row.starts));
+            self.foreign.rows.iter().map(|row| (&row.node, row.role, &row.holds, &row.stops, &row.starts));
         let all = (&self.identity, rows.collect::<Vec<_>>());
         let text = serde_json::to_vec(&all).expect("names and ids can be written as JSON");
         Sha256::digest(&text)[..16].iter().map(|byte| format!("{byte:02x}")).collect()

@@ -1,6 +1,6 @@
 //! Leadership transfer and fencing.
 
-use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, named};
+use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, target_member};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
 use holdfast_domain::Confirmed;
@@ -35,7 +35,7 @@ pub(crate) async fn handover(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    let successor = named(cluster, &body)?;
+    let successor = target_member(cluster, &body)?;
 
     let hanging_leader = cluster.hanging_leader();
     let executor = match &hanging_leader {
@@ -60,7 +60,7 @@ pub(crate) async fn handover(
     {
         let preview = handover_preview(cluster, leader.node, successor, LeaderDisk::Hangs);
         return guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
-            match task_cluster.request_handover(&leader, successor, in_epoch(&confirmed)).await {
+            match task_cluster.request_handover(&leader, successor, encode_confirmation(&confirmed)).await {
                 Ok(result) => handover_succeeded(&task_cluster, &result, &name),
                 Err(error @ TransportError::Lost(_)) => {
                     handover_failed(Code::UnknownOutcome, error.to_string())
@@ -75,7 +75,7 @@ pub(crate) async fn handover(
     let preview = handover_preview(cluster, cluster.node_id(), successor, LeaderDisk::Answers);
     guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
         let timeout = LEADER_TRANSFER_TIMEOUT.into();
-        match task_cluster.log().hand_over(successor, &in_epoch(&confirmed), timeout).await {
+        match task_cluster.log().hand_over(successor, &encode_confirmation(&confirmed), timeout).await {
             Ok(result) => handover_succeeded(&task_cluster, &result, &name),
             Err(error) if error.is_unknown() => handover_failed(Code::UnknownOutcome, error.to_string()),
             Err(error) => handover_failed(Code::Conflict, error.to_string()),
@@ -85,7 +85,7 @@ pub(crate) async fn handover(
 }
 
 /// The confirmation as it is stored in the epoch that an action opens.
-pub(crate) fn in_epoch(confirmed: &Confirmed) -> Vec<u8> {
+pub(crate) fn encode_confirmation(confirmed: &Confirmed) -> Vec<u8> {
     serde_json::to_vec(confirmed).expect("a confirmation is plain data")
 }
 
@@ -148,7 +148,8 @@ fn handover_preview(
         format!("{to} has every entry before the election")
     };
 
-    let lag = status.matched.get(&successor).map(|matched| head.index.get().saturating_sub(matched.get()));
+    let successor_index = status.matched.get(&successor);
+    let missing_entries = successor_index.map(|index| head.index.get().saturating_sub(index.get()));
     Ok(ActionPreview {
         will,
         touches: vec![
@@ -160,7 +161,7 @@ fn handover_preview(
             proof("acked_is_durable", durability_proof),
             proof("one_authority", format!("{from} accepts no writes once the election begins")),
         ],
-        facts: json!({ "entries that it lacks now": lag, "epoch": head.epoch.get() }),
+        facts: json!({ "entries that it lacks now": missing_entries, "epoch": head.epoch.get() }),
         state: json!({ "epoch": head.epoch.get(), "the node that sequences": leader.to_string() }),
         reason: Reason::Required,
         ..ActionPreview::default()
@@ -171,7 +172,7 @@ fn handover_preview(
 pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: RawRequest) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    let node = named(cluster, &body)?;
+    let node = target_member(cluster, &body)?;
     if let Some(answer) =
         forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {

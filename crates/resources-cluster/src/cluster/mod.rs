@@ -59,7 +59,7 @@ fn member(cluster: &Cluster, named: &str) -> Result<NodeId> {
 }
 
 /// The member that an action is about; by default this server.
-fn named(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
+fn target_member(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
     match &body.node {
         Some(name) => member(cluster, name),
         None => Ok(cluster.node_id()),
@@ -169,7 +169,7 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
     let now = http.core.steady();
     let clocks = http.core.clocks().all;
 
-    let answering_voters = status.voters.iter().filter(|node| takes_part(reports.get(node))).count();
+    let answering_voters = status.voters.iter().filter(|node| is_participating(reports.get(node))).count();
     let backup = backups::status(&http.core, reports.values().flatten());
 
     let mut members = Vec::new();
@@ -181,6 +181,7 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
         row.votes = status.stable_voters.contains(node);
         row.clock_ahead_ms = clocks.members.get(node).copied();
 
+        // `heard_ms` is the time since the last contact with the member.
         if *node == status.own {
             row.heard_ms = Some(0);
         } else {
@@ -224,13 +225,13 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
         members,
         refused: refused.map(|last| PeerRefused { from: last.from.to_string(), why: last.why, at: last.at }),
         backup,
-        apart: foreign_nodes::first(&http.core),
+        apart: foreign_nodes::status_rows(&http.core),
         database,
     })
 }
 
 /// Whether a member has answered with a report that says it takes part.
-fn takes_part(report: Option<&std::result::Result<MemberReport, TransportError>>) -> bool {
+fn is_participating(report: Option<&std::result::Result<MemberReport, TransportError>>) -> bool {
     matches!(report, Some(Ok(report)) if report.takes_part())
 }
 
@@ -281,6 +282,7 @@ fn member_row(
         row.snapshot_age_ms = Some(now.since(made_at).as_ms());
     }
     MemberRow {
+        // The member that sequences the log is the leader.
         leads: report.sequences,
         epoch: Some(report.epoch),
         applied_event: Some(report.applied),
@@ -318,7 +320,7 @@ pub(crate) async fn join_token(
     }
 
     let body: MemberJoinRequest = request.json()?;
-    let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+    let (submission, earlier_result) = write::begin(&http, &caller, &request)?;
     if earlier_result.is_some() {
         return Err(refused(
             Code::Conflict,

@@ -1,6 +1,9 @@
 //! `POST /v1/cluster/promote`: makes another server the leader.
 
-use super::{Executor, RecordedIn, cluster, forward_to_executor, leadership::in_epoch, name_of, named};
+use super::{
+    Executor, RecordedIn, cluster, forward_to_executor, leadership::encode_confirmation, name_of,
+    target_member,
+};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
 use holdfast_log::{
@@ -24,7 +27,7 @@ pub(crate) async fn promote(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    let node = named(cluster, &body)?;
+    let node = target_member(cluster, &body)?;
     if let Some(answer) =
         forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {
@@ -42,7 +45,7 @@ pub(crate) async fn promote(
     let task_cluster = cluster.clone();
     let act = format!("cluster promote {name}");
     guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
-        let promotion = task_cluster.log().promote(&in_epoch(&confirmed)).await;
+        let promotion = task_cluster.log().promote(&encode_confirmation(&confirmed)).await;
         to_outcome(promotion, &task_cluster, &name)
     })
     .await
@@ -146,7 +149,7 @@ fn preview(cluster: &Cluster, validation: &Validation) -> ActionPreview {
     ];
 
     // Raft numbers its entries from 0, but Holdfast shows them from 1.
-    let last_entry = validation.own.last.map(|id| id.index + 1);
+    let last_entry = validation.own.last.map(|log_id| log_id.index + 1);
 
     ActionPreview {
         will,

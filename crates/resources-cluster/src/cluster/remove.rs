@@ -1,6 +1,9 @@
 //! Removes a member.
 
-use super::{ACTION_TIMEOUT, Executor, RecordedIn, cluster, forward_to_executor, name_of, named, takes_part};
+use super::{
+    ACTION_TIMEOUT, Executor, RecordedIn, cluster, forward_to_executor, is_participating, name_of,
+    target_member,
+};
 use axum::{extract, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_domain::{ClusterCommand, Command, State};
@@ -28,12 +31,12 @@ pub(crate) async fn remove(
         return Ok(answer);
     }
 
-    let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+    let (submission, earlier_result) = write::begin(&http, &caller, &request)?;
     if let Some(executed) = earlier_result {
         return Ok(already_done(&executed));
     }
 
-    let node = named(cluster, &body)?;
+    let node = target_member(cluster, &body)?;
     let name = name_of(cluster, node);
     let preview = removal_preview(&http, cluster, node).await;
 
@@ -101,7 +104,7 @@ async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result
     }
 
     let reports = cluster.reports().await;
-    let answering = remaining.iter().filter(|voter| takes_part(reports.get(voter))).count();
+    let answering = remaining.iter().filter(|voter| is_participating(reports.get(voter))).count();
     let voters_after = remaining.len();
     let needed = write_quorum(cluster, voters_after);
     if status.voters.contains(&node) && answering < needed {
@@ -131,6 +134,8 @@ async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result
     let voters_now = status.voters.len();
     let spare_now = voters_now - write_quorum(cluster, voters_now);
     let spare_after = voters_after - needed;
+
+    // The confirmation is bound to the voters and to the server that is removed.
     let mut voter_ids: Vec<String> = remaining.iter().map(ToString::to_string).collect();
     voter_ids.push(node.to_string());
 

@@ -1,6 +1,6 @@
 //! `POST /v1/cluster/restore-tail`: gives a database that went back the entries of a member's copy.
 
-use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, named};
+use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, target_member};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_log::cluster::postgres::{CopyError, DatabaseError};
@@ -21,7 +21,7 @@ pub(crate) async fn restore_tail(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    let node = named(cluster, &body)?;
+    let node = target_member(cluster, &body)?;
     if let Some(answer) =
         forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {
@@ -42,6 +42,7 @@ pub(crate) async fn restore_tail(
             Err(error) => {
                 let (code, hint) = match error {
                     CopyError::Refused(_) => (Code::Conflict, DIVERGED),
+                    // The hint tells the user what to run next.
                     _ => (Code::UnknownOutcome, "the same command: it continues where it stopped"),
                 };
                 let why = error.to_string();

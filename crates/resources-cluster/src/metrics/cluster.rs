@@ -32,8 +32,8 @@ pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times this process became the leader.", begun);
 
-    // Either recent contact or recent data proves a quorum. Data alone would not do: it ages while the leader's disk
-    // hangs, although a majority of the servers still answers.
+    // There is a quorum if this member was recently in contact with one, or if its data is recent. The second test
+    // alone is not enough: while the leader's disk hangs, the data gets old although a majority still answers.
     let contact_age = status.as_ref().and_then(|status| status.last_contact);
     let has_recent_contact = contact_age.is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL));
     let has_quorum = match &http.cluster {
@@ -87,9 +87,9 @@ pub(crate) fn members(http: &ApiState, page: &mut Page) {
 
     let help = "Entries that a member has not stored yet, as seen by the leader.";
     page.head("member_behind_entries", "gauge", help);
-    for (node, matched) in &status.matched {
+    for (node, last_stored_index) in &status.matched {
         let Some(member) = status.members.get(node) else { continue };
-        let behind = status.committed.get().saturating_sub(matched.get());
+        let behind = status.committed.get().saturating_sub(last_stored_index.get());
         member_line(page, "member_behind_entries", *node, &member.name, behind);
     }
 
@@ -98,6 +98,7 @@ pub(crate) fn members(http: &ApiState, page: &mut Page) {
     let now = http.core.steady();
     page.head("member_contact_age_seconds", "gauge", "Seconds since the last contact with another member.");
     for (node, member) in &status.members {
+        // Both a call from the member and its answer to one of our calls count as contact.
         let last_contact = contacts.get(node).map(|contact| contact.last_heard);
         let last_answer = health.get(node).and_then(|health| health.last_heard);
         if *node != status.own
@@ -151,7 +152,8 @@ pub(crate) fn disk(http: &ApiState, page: &mut Page) {
         page.gauge("snapshot_age_seconds", "Age of the newest snapshot.", age);
     }
 
-    let sizes = http.log_sizes.of(&dir);
-    let parts = PARTS.iter().copied().zip(sizes);
+    // The sizes come in the same order as the names in `PARTS`.
+    let part_sizes = http.log_sizes.of(&dir);
+    let parts = PARTS.iter().copied().zip(part_sizes);
     page.by("log_bytes", "gauge", "Size of the log on disk in bytes.", "part", parts);
 }

@@ -15,16 +15,15 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
 
     // Only the leader receives the heartbeats of clients.
     if http.core.leads() {
-        let (clients, unhealthy) = http.core.heartbeats().clients().with_recent(now, |fleet| {
-            let mut clients = 0_usize;
-            let mut unhealthy = 0_usize;
-            for heartbeat in fleet.reports.values().flat_map(|clients| clients.values()) {
+        let mut clients = 0_usize;
+        let mut unhealthy = 0_usize;
+        http.core.heartbeats().clients().with_recent(now, |recent| {
+            for heartbeat in recent.reports.values().flat_map(|group| group.values()) {
                 clients += 1;
                 if heartbeat.trouble.is_some() {
                     unhealthy += 1;
                 }
             }
-            (clients, unhealthy)
         });
         page.gauge("config_clients", "Recently active configuration clients.", clients);
         page.gauge("config_clients_unwell", "Recently active clients that report an error.", unhealthy);

@@ -89,7 +89,10 @@ fn log_figures(http: &ApiState, page: &mut Page) {
     page.gauge("command_queue_limit", "Capacity of the command queue.", COMMAND_QUEUE);
 
     page.gauge("requests_remembered", "Request outcomes kept for deduplication.", state.requests.len());
-    let deduplication_window = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL);
+
+    // Request ids older than the horizon may have been forgotten, so they can no longer be deduplicated.
+    let horizon_age = http.core.now().since(state.requests.horizon());
+    let deduplication_window = horizon_age.min(limits::REQUEST_ID_TTL);
     page.gauge(
         "requests_remembered_seconds",
         "Maximum accepted age of a request id.",
@@ -208,14 +211,14 @@ fn audit_figures(http: &ApiState, page: &mut Page) {
 fn http_figures(http: &ApiState, page: &mut Page) {
     let user_streams = &http.streams;
     let node_streams = &http.node_streams;
-    page.gauge("streams", "Open user streams and long polls.", user_streams.taken());
+    page.gauge("streams", "Open user streams and long polls.", user_streams.open_count());
     page.gauge("streams_limit", "Maximum user streams and long polls.", user_streams.limit());
-    page.gauge("node_streams", "Open node streams and long polls.", node_streams.taken());
+    page.gauge("node_streams", "Open node streams and long polls.", node_streams.open_count());
     page.gauge("node_streams_limit", "Maximum node streams and long polls.", node_streams.limit());
 
     let watches = &http.watches;
     let feed = &http.change_feed;
-    page.gauge("config_watches", "Open configuration watches.", watches.taken());
+    page.gauge("config_watches", "Open configuration watches.", watches.open_count());
     page.gauge("config_watches_limit", "Maximum configuration watches.", watches.limit());
     page.counter("config_news_total", "Configuration updates sent to watches.", feed.sent());
     let help = "Times a lagging watch caught up from the log.";

@@ -32,6 +32,7 @@ struct LeaseAge<'a> {
 fn leases(http: &ApiState, page: &mut Page) {
     let (observed, now) = http.core.observed();
     let state = http.core.state();
+    let leader_since = observed.since;
 
     let mut leases = Vec::new();
     for (id, node) in &state.nodes {
@@ -44,8 +45,8 @@ fn leases(http: &ApiState, page: &mut Page) {
             // This server receives heartbeats only since it became the leader. Time before that is not counted as
             // silence.
             let silent_since = match status {
-                Some(status) => status.last.max(observed.since),
-                None => observed.since,
+                Some(status) => status.last.max(leader_since),
+                None => leader_since,
             };
             let age_ms = now.since(silent_since).as_ms();
             leases.push(LeaseAge { age_ms, node: *id, name: node.name.as_str(), role: role_name });
@@ -122,14 +123,19 @@ fn states(http: &ApiState, page: &mut Page) {
         for health in [NodeHealth::Reachable, NodeHealth::Offline] {
             let count =
                 state.nodes.values().filter(|node| node.state == node_state && node.health == health).count();
-            page.line("nodes", &[("state", &name(node_state)), ("health", &name(health))], count);
+            page.line(
+                "nodes",
+                &[("state", &variant_name(node_state)), ("health", &variant_name(health))],
+                count,
+            );
         }
     }
 
-    let instances = counted(INSTANCES, state.instances.values().map(|instance| instance.state));
+    let instances = count_by_variant(INSTANCES, state.instances.values().map(|instance| instance.state));
     page.by("instances", "gauge", "Instances, by state.", "state", instances);
 
-    let deploys = counted(DEPLOYS, state.deploys.values().map(|deploy| deploy.state));
+    // This counts every deploy that the state still has, including those that have ended.
+    let deploys = count_by_variant(DEPLOYS, state.deploys.values().map(|deploy| deploy.state));
     let help = "Deploys of this log, by state.";
     page.by("deploys", "gauge", help, "state", deploys);
 
@@ -146,7 +152,7 @@ fn states(http: &ApiState, page: &mut Page) {
 }
 
 /// The number of values equal to each variant, by its name.
-fn counted<T: Copy + Ord + Serialize, const N: usize>(
+fn count_by_variant<T: Copy + Ord + Serialize, const N: usize>(
     variants: [T; N],
     all: impl Iterator<Item = T>,
 ) -> [(String, u64); N] {
@@ -154,11 +160,11 @@ fn counted<T: Copy + Ord + Serialize, const N: usize>(
     for value in all {
         *counts.entry(value).or_default() += 1;
     }
-    variants.map(|variant| (name(variant), counts.get(&variant).copied().unwrap_or_default()))
+    variants.map(|variant| (variant_name(variant), counts.get(&variant).copied().unwrap_or_default()))
 }
 
 /// The name of a variant, as in JSON.
-fn name(variant: impl Serialize) -> String {
+fn variant_name(variant: impl Serialize) -> String {
     let name = serde_json::to_value(variant).expect("a variant without fields is plain data");
     name.as_str().expect("a variant without fields is a string").to_owned()
 }

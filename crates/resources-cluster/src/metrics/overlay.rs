@@ -69,7 +69,10 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     }
 
     // The number of series is limited. Nodes whose tunnel has failed come first, then those with the most links down.
-    nodes.sort_by_key(|node| Reverse((node.report.error.is_some(), node.report.links_down)));
+    nodes.sort_by_key(|node| {
+        let has_failed = node.report.error.is_some();
+        (Reverse(has_failed), Reverse(node.report.links_down))
+    });
     nodes.truncate(METRICS_NODES);
 
     page.head("overlay_links_down", "gauge", "Peers that a node does not reach through its tunnel.");

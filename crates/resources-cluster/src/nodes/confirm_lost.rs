@@ -55,7 +55,8 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         ),
         format!("If {name} returns, it stops the replaced instances and takes new ones."),
     ];
-    will.extend(warnings::staying_on(state, id));
+    let volume_warnings = warnings::staying_on(state, id);
+    will.extend(volume_warnings);
 
     Ok(ActionPreview {
         will,

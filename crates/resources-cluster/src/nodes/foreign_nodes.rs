@@ -17,17 +17,17 @@ use std::collections::BTreeSet;
 pub const ADOPT_NODES: usize = 256;
 
 /// All nodes that have a plan of another log.
-pub struct Apart {
+pub struct ForeignNodes {
     pub rows: Vec<ApartRow>,
     /// Agents among them that have not reported their instances.
-    pub silent: BTreeSet<NodeId>,
+    pub silent_agents: BTreeSet<NodeId>,
     /// The names of nodes that have not reported their plan.
-    pub unheard: Vec<String>,
+    pub unreported_nodes: Vec<String>,
     /// For the first nodes that have volumes which this log does not know, a text that says so.
     pub unknown_volumes: Vec<String>,
 }
 
-pub fn known(core: &Core) -> Apart {
+pub fn list(core: &Core) -> ForeignNodes {
     let state = core.state();
     let identity = core.cluster_id();
     let observations = core.heartbeats();
@@ -35,29 +35,34 @@ pub fn known(core: &Core) -> Apart {
     let foreign_plans = observations.foreign_plans(log);
     let observed = observations.snapshot();
 
-    let mut silent = BTreeSet::new();
+    let mut silent_agents = BTreeSet::new();
     let mut rows = Vec::new();
     for (&(node, role), foreign_plan) in &foreign_plans {
         let running = running_instances(&observed, node);
         if role == NodeRole::Agent && running.is_none() {
-            silent.insert(node);
+            silent_agents.insert(node);
         }
         rows.extend(row(log, node, role, foreign_plan, running));
     }
 
-    let mut unheard = Vec::new();
+    let mut unreported_nodes = Vec::new();
     for (id, node) in &state.nodes {
         if !node.is_revoked && !node.roles.iter().all(|role| observations.has_reported(*id, *role)) {
-            unheard.push(node.name.to_string());
+            unreported_nodes.push(node.name.to_string());
         }
     }
 
-    Apart { rows, silent, unheard, unknown_volumes: warnings::unknown(&state, &observed) }
+    ForeignNodes {
+        rows,
+        silent_agents,
+        unreported_nodes,
+        unknown_volumes: warnings::unknown(&state, &observed),
+    }
 }
 
 /// The first of them, for the status of the cluster.
-pub fn first(core: &Core) -> Vec<ApartRow> {
-    let mut rows = known(core).rows;
+pub fn status_rows(core: &Core) -> Vec<ApartRow> {
+    let mut rows = list(core).rows;
     rows.truncate(ADOPT_NODES);
     rows
 }

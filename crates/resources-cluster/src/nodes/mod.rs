@@ -231,6 +231,8 @@ pub(crate) async fn enrol(
     request: RawRequest,
 ) -> Result<Versioned<Enrolled>> {
     let body: EnrolRequest = request.json()?;
+
+    // A node may choose its credential itself. Otherwise this server generates one below.
     let own_credential = match &body.credential {
         Some(text) => Some(parse_credential(text)?),
         None => None,
@@ -238,14 +240,14 @@ pub(crate) async fn enrol(
 
     // The node may be repeating a request whose answer was lost. Recognise that by its credential or its request id.
     if let Some(credential) = &own_credential
-        && let Some(earlier_answer) = enrolled_with(&http, credential)
+        && let Some(earlier_answer) = earlier_enrolment(&http, credential)
     {
         return earlier_answer;
     }
-    let join_id = join_token(&http, &request, &body.join_token)?;
+    let join_id = find_join_token(&http, &request, &body.join_token)?;
     let submission = Submission::of(&http, &request, Actor::Token(join_id), None)?;
-    if let Some(executed) = submission.before(&http.core.state())? {
-        return Err(enrolled_before(&submission, &executed));
+    if let Some(executed) = submission.earlier_result(&http.core.state())? {
+        return Err(already_enrolled_error(&submission, &executed));
     }
 
     check_join_token_is_valid(&http, join_id)?;
@@ -271,7 +273,7 @@ pub(crate) async fn enrol(
     });
     let executed = submission.submit(&http, command).await?;
     if executed.replayed {
-        return Err(enrolled_before(&submission, &executed));
+        return Err(already_enrolled_error(&submission, &executed));
     }
 
     // Wait until the new node is in the state. A timeout needs no handling here, because the lookup below then fails.
@@ -305,7 +307,7 @@ fn parse_credential(text: &str) -> Result<Secret> {
 }
 
 /// The answer to the enrolment that has used this credential, if there was one. The caller is that node.
-fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<Enrolled>>> {
+fn earlier_enrolment(http: &Http, credential: &Secret) -> Option<Result<Versioned<Enrolled>>> {
     let state = http.core.state();
     let token_id = state.token_hashes.get(&credential.hash())?;
     let token = state.tokens.get(token_id)?;
@@ -320,7 +322,7 @@ fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<En
 
 /// The join token with this secret. A used one is found by the request that used it, so that a repeated request gets its
 /// own verdict.
-fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId> {
+fn find_join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId> {
     let state = http.core.state();
     let hash = Secret::from_text(secret).hash();
     let token_id = state.token_hashes.get(&hash).copied().or_else(|| token_that_sent(&state, request));
@@ -364,7 +366,7 @@ fn unauthenticated(why: &str) -> ApiError {
 }
 
 /// The credential was in the first answer only and is not stored.
-fn enrolled_before(submission: &Submission, executed: &Executed) -> ApiError {
+fn already_enrolled_error(submission: &Submission, executed: &Executed) -> ApiError {
     let detail =
         "this request already enrolled its node; the credential was returned only in the first response";
     let problem =

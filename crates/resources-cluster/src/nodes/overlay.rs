@@ -23,7 +23,7 @@ const RATE_LIMITED: &str = "its key or endpoint changes too often, so peers lear
 
 /// `GET /v1/node/overlay`: long-polls for the node's plan of the overlay network.
 ///
-/// Returns as soon as the server's plan differs from the node's. That plan may also be older, which the node checks.
+/// Returns as soon as the server's plan differs from the node's, even if it is older. The node detects that case.
 pub(crate) async fn poll(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -36,17 +36,18 @@ pub(crate) async fn poll(
     let deadline = Instant::now() + Duration::from(limits::POLL_WAIT);
 
     loop {
-        caller.still(&http)?;
+        caller.check_still_valid(&http)?;
         let identity = http.core.cluster_id();
+        let held_generation = query.after;
         let is_plan_different =
-            overlay::generation(&http.core.state()) != query.after || identity != query.cluster;
+            overlay::generation(&http.core.state()) != held_generation || identity != query.cluster;
 
         // A node that still follows another log gets no plan until it has been adopted.
         if is_plan_different && http.core.foreign_plan_error(node).is_none() {
             // Only one plan is built at a time. Yielding lets other requests run in between, even on a single thread.
             let _turn = http.overlay_turn.lock().await;
             tokio::task::yield_now().await;
-            caller.still(&http)?;
+            caller.check_still_valid(&http)?;
 
             let state = http.core.state();
             let Some(plan) = overlay::plan(&state, &identity, node) else {
@@ -80,7 +81,8 @@ pub(crate) async fn report(
     // Write the announced key and endpoint to the log if they are new, unless the node still follows another log.
     let follows_this_log = http.core.foreign_plan_error(node).is_none();
     let mut result = Ok(StatusCode::NO_CONTENT);
-    if let Some(announcement) = report.announcement.take()
+    let announcement = report.announcement.take();
+    if let Some(announcement) = announcement
         && follows_this_log
         && http.core.state().overlay.announced(node) != Some(&announcement)
     {
@@ -93,6 +95,7 @@ pub(crate) async fn report(
             report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));
             result = Err(error);
         } else {
+            // Only a recorded announcement counts against the rate limit.
             http.announcements.count(node, http.core.steady());
         }
     }

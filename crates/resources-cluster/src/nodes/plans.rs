@@ -98,16 +98,16 @@ async fn answer(
     let log_requests = if serves_logs { Some(http.log_relay.connect(node)) } else { None };
 
     let changes = http.core.plan_changes(node, role);
-    let reported = http.core.heartbeats().changed();
+    let heartbeat_changes = http.core.heartbeats().changed();
     let feed = PlanStream {
         http,
         caller,
         node,
         role,
-        held: held_generation,
+        held_generation,
         adopt_deadline,
         changes,
-        reported,
+        heartbeat_changes,
         stopping,
         log_requests,
         _permit: permit,
@@ -146,7 +146,7 @@ pub(crate) fn validate_plan_id(plan: PlanVersion) -> Result<PlanVersion> {
 }
 
 /// The generation of the newest plan for a role of a node.
-pub(crate) fn newest(state: &State, node: NodeId, role: NodeRole) -> Option<Generation> {
+pub(crate) fn newest_generation(state: &State, node: NodeId, role: NodeRole) -> Option<Generation> {
     match role {
         NodeRole::Agent => state.plan_generation(node),
         NodeRole::Edge => Some(state.edge_generation),
@@ -180,12 +180,12 @@ struct PlanStream {
     caller: Caller,
     node: NodeId,
     role: NodeRole,
-    held: Generation,
+    held_generation: Generation,
     /// Until when an agent with a plan of an adopted log waits for the edges.
     adopt_deadline: Option<Instant>,
     changes: watch::Receiver<()>,
     /// Signals reports of nodes.
-    reported: watch::Receiver<u64>,
+    heartbeat_changes: watch::Receiver<u64>,
     stopping: Stopping,
     log_requests: Option<LogRequests>,
     _permit: holdfast_rt::Permit<NodeId>,
@@ -196,7 +196,7 @@ impl PlanStream {
     ///
     /// # Errors
     /// The node has to ask another server.
-    async fn due(&mut self) -> Result<Option<Plan>> {
+    async fn take_due_plan(&mut self) -> Result<Option<Plan>> {
         let state = self.http.core.state();
         check_master_key(&self.http, &state, self.role).await?;
         Ok(self.newer_plan(&state))
@@ -204,8 +204,8 @@ impl PlanStream {
 
     fn newer_plan(&mut self, state: &State) -> Option<Plan> {
         let waits = self.waits(state);
-        let newest = newest(state, self.node, self.role)?;
-        if newest <= self.held || self.http.core.foreign_plan_error(self.node).is_some() || waits {
+        let newest = newest_generation(state, self.node, self.role)?;
+        if newest <= self.held_generation || self.http.core.foreign_plan_error(self.node).is_some() || waits {
             return None;
         }
         let identity = self.http.core.cluster_id();
@@ -213,7 +213,7 @@ impl PlanStream {
             NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(state, &identity, self.node)?)),
             NodeRole::Edge => Plan::Edge(edge_plan(&self.http, state, &identity, self.node)),
         };
-        self.held = newest;
+        self.held_generation = newest;
         Some(plan)
     }
 
@@ -221,7 +221,7 @@ impl PlanStream {
     /// stop. Limited, since an edge may never report.
     fn waits(&mut self, state: &State) -> bool {
         let Some(until) = self.adopt_deadline else { return false };
-        self.reported.borrow_and_update();
+        self.heartbeat_changes.borrow_and_update();
         let (observed, now) = self.http.core.observed();
         let is_over = Instant::now() >= until;
         if is_over || plan::edges_acknowledged(state, &observed, now, state.adopted_since()) {
@@ -231,17 +231,17 @@ impl PlanStream {
     }
 
     /// Waits for a report of a node while the agent has to wait for edges.
-    async fn wait_for_drain_report(until: Option<Instant>, reported: &mut watch::Receiver<u64>) {
+    async fn wait_for_drain_report(until: Option<Instant>, heartbeat_changes: &mut watch::Receiver<u64>) {
         match until {
             None => std::future::pending().await,
             Some(until) => {
-                let _changed_or_late = tokio::time::timeout_at(until, reported.changed()).await;
+                let _changed_or_late = tokio::time::timeout_at(until, heartbeat_changes.changed()).await;
             }
         }
     }
 
     fn request_message(&self, request: AgentRequest) -> Bytes {
-        let id = self.held.to_string();
+        let id = self.held_generation.to_string();
         match request {
             AgentRequest::Logs(ask) => streams::message("logs", &id, &ask),
             AgentRequest::RemoteLogs(ask) => streams::message("remote-logs", &id, &ask),
@@ -250,25 +250,25 @@ impl PlanStream {
         }
     }
 
-    fn lives(&self) -> bool {
-        !self.stopping.is_stopped() && self.caller.lives(&self.http)
+    fn may_continue(&self) -> bool {
+        !self.stopping.is_stopped() && self.caller.is_still_valid(&self.http)
     }
 
     async fn poll(mut self) -> Result<Response> {
         let until = Instant::now() + Duration::from(limits::POLL_WAIT);
         loop {
-            self.caller.still(&self.http)?;
-            if let Some(plan) = self.due().await? {
+            self.caller.check_still_valid(&self.http)?;
+            if let Some(plan) = self.take_due_plan().await? {
                 return Ok(plan.answer());
             }
             let is_over = tokio::select! {
                 changed = self.changes.changed() => changed.is_err(),
-                () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.reported) => false,
+                () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.heartbeat_changes) => false,
                 () = tokio::time::sleep_until(until) => true,
                 () = self.stopping.stopped() => true,
             };
             if is_over {
-                self.caller.still(&self.http)?;
+                self.caller.check_still_valid(&self.http)?;
                 return Ok(StatusCode::NO_CONTENT.into_response());
             }
         }
@@ -284,11 +284,12 @@ impl Producer for PlanStream {
         let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - past_second);
 
         loop {
-            if !self.lives() {
+            if !self.may_continue() {
                 return None;
             }
-            if let Some(plan) = self.due().await.ok()? {
-                return Some(plan.message(self.held));
+            let Ok(due_plan) = self.take_due_plan().await else { return None };
+            if let Some(plan) = due_plan {
+                return Some(plan.message(self.held_generation));
             }
 
             // Nothing is due, so wait for the next event. A stream that relays no logs never gets a request for them.
@@ -300,7 +301,7 @@ impl Producer for PlanStream {
             };
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
-                () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.reported) => {}
+                () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.heartbeat_changes) => {}
                 log_request = log_request => {
                     // The requests end when a newer stream of the same node replaces this one.
                     let request = log_request?;

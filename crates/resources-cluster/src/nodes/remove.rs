@@ -88,7 +88,8 @@ fn disable_preview(state: &State, id: NodeId, node: &Node, content: &Content) ->
             holdfast_types::wait::counted(count, "instance")
         ));
     }
-    will.extend(warnings::staying_on(state, id));
+    let volume_warnings = warnings::staying_on(state, id);
+    will.extend(volume_warnings);
     if node.roles.contains(&NodeRole::Edge) {
         will.push("Its edge accepts no new connections.".to_owned());
     }
@@ -192,7 +193,8 @@ fn removal_preview(
         ));
     }
 
-    let mut irreversible: Vec<String> = warnings::going_with(state, id).collect();
+    let volume_losses = warnings::going_with(state, id);
+    let mut irreversible: Vec<String> = volume_losses.collect();
     irreversible.push(format!("The id {id} is never used again."));
 
     Ok(ActionPreview {

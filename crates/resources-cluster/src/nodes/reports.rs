@@ -27,6 +27,8 @@ pub(crate) async fn lease(
 ) -> Result<Versioned<LeaseAnswer>> {
     let node = caller.node()?;
     let lease: Lease = request.json()?;
+
+    // A lease that does not name the node's plan in full still gives its generation.
     let held_plan = lease.held.clone().unwrap_or(lease.generation.into());
     plans::validate_plan_id(held_plan)?;
     let state = http.core.state();
@@ -59,7 +61,7 @@ pub(crate) async fn lease(
     }
 
     let mut answer = LeaseAnswer {
-        generation: plans::newest(&state, node, lease.role).unwrap_or_default(),
+        generation: plans::newest_generation(&state, node, lease.role).unwrap_or_default(),
         server_time: now,
         installer: state.upgrades.installer_plan(process, &identity),
         cluster: identity,
@@ -75,7 +77,7 @@ pub(crate) async fn lease(
     if lease.role == NodeRole::Edge {
         let heartbeats = http.core.heartbeats();
         answer.reserved = heartbeats.reserved_on(&state, node);
-        answer.server_names = Some(heartbeats.with_leases(|all| all.server_names.clone()));
+        answer.server_names = Some(heartbeats.with_leases(|observed| observed.server_names.clone()));
         answer.console_host = state.certificates.console.as_ref().and_then(HostPattern::exact);
 
         // The edge sends a digest of the source addresses that it knows for instances. The full list is sent back only

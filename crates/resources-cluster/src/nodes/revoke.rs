@@ -71,7 +71,13 @@ pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<Gua
     }))
 }
 
-fn item(state: &State, kind: &'static str, org: OrgId, name: &str, note: impl Into<String>) -> ExposedItem {
+fn exposed_item(
+    state: &State,
+    kind: &'static str,
+    org: OrgId,
+    name: &str,
+    note: impl Into<String>,
+) -> ExposedItem {
     let org = state.orgs.get(&org).map_or_else(|| org.to_string(), |org| org.name.to_string());
     ExposedItem { kind, name: format!("{org}/{name}"), note: note.into() }
 }
@@ -79,32 +85,34 @@ fn item(state: &State, kind: &'static str, org: OrgId, name: &str, note: impl In
 /// Lists what a node could read because it ran an environment: images, secrets, configuration and registry logins.
 fn exposed_by_environment(state: &State, env: EnvId, exposure: &Exposure) -> Vec<ExposedItem> {
     let Exposure { org, label, .. } = exposure;
-    let mut rows = vec![item(state, "environment", *org, label, "its images and variables")];
+    let mut rows = vec![exposed_item(state, "environment", *org, label, "its images and variables")];
 
-    if let Some(newest) = exposure.secrets {
+    // The node may have seen all versions of the secrets up to the newest that it was given.
+    if let Some(newest_version) = exposure.secrets {
         let mut names = BTreeSet::new();
         if let Some(bundle) = state.secrets.bundles.get(&env) {
-            for (_, version) in bundle.versions.range(..=newest) {
+            for (_, version) in bundle.versions.range(..=newest_version) {
                 names.extend(version.values.keys().map(ToString::to_string));
             }
         }
-        let note = format!("rotate those of versions up to {newest}: {}", Vec::from_iter(names).join(", "));
+        let name_list = Vec::from_iter(names).join(", ");
+        let note = format!("rotate those of versions up to {newest_version}: {name_list}");
 
         // Without any names, the note would end in a dangling colon.
         let note = note.trim_end_matches([':', ' ']);
-        rows.push(item(state, "secrets", *org, label, note));
+        rows.push(exposed_item(state, "secrets", *org, label, note));
     }
 
     for path in &exposure.namespaces {
         let note = "rotate its secrets, inherited ones too";
-        rows.push(item(state, "configuration", *org, path.as_str(), note));
+        rows.push(exposed_item(state, "configuration", *org, path.as_str(), note));
     }
     for registry in &exposure.registries {
         let note = match state.logins.get(*org, registry) {
             Some(login) => format!("rotate the password of {}", login.username),
             None => "there is no login now; rotate earlier ones".to_owned(),
         };
-        rows.push(item(state, "registry login", *org, registry, note));
+        rows.push(exposed_item(state, "registry login", *org, registry, note));
     }
     rows
 }
@@ -118,10 +126,10 @@ fn exposed_by_volumes(state: &State, node: NodeId) -> Vec<ExposedItem> {
         } else {
             "its data and backups, of an earlier volume"
         };
-        rows.push(item(state, "volume", volume.org, &volume.label, note));
+        rows.push(exposed_item(state, "volume", volume.org, &volume.label, note));
         if let Some(store) = state.volumes.store_of(volume.org) {
             let note = format!("rotate the credentials of {}", store.url);
-            rows.push(item(state, "backup store", volume.org, "volumes", note));
+            rows.push(exposed_item(state, "backup store", volume.org, "volumes", note));
         }
     }
     rows
@@ -135,7 +143,9 @@ fn exposed_by_edge(state: &State, node: &Node) -> Vec<ExposedItem> {
 
     let note = "replace the certificate, and have its CA revoke the old one";
     let certificates = state.certificates.all();
-    certificates.map(|((org, host), _)| item(state, "certificate key", *org, host.as_str(), note)).collect()
+    certificates
+        .map(|((org, host), _)| exposed_item(state, "certificate key", *org, host.as_str(), note))
+        .collect()
 }
 
 /// The log does not know which machine a server runs on; only a name or an address can match.

@@ -20,6 +20,7 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
     let mut rows = nodes::rows(read, &observed, now);
     rows.sort_by(|left, right| left.name.cmp(&right.name));
 
+    // Hosts report only to the leader, so the results of any other server are incomplete.
     if !core.leads() {
         list.problems.push(Fault::Infrastructure { fault: EnvFault::NotLeader }.into());
     }

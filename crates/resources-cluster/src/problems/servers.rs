@@ -19,6 +19,7 @@ pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
         let count = status.members.len() as u32;
         list.passed.push(Passed::Members { count, leader: leader.name.clone(), epoch: status.epoch });
     } else if let Some(database) = &status.database {
+        // A log in a database needs no quorum of servers, so the fault reports the database's error instead.
         faults.push(Fault::NoWriter { error: database.error.clone() });
     } else {
         faults.push(Fault::NoQuorum);
@@ -29,8 +30,9 @@ pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
             faults.push(Fault::Member { name: row.name.clone(), state });
         }
     }
-    if !status.apart.is_empty() {
-        faults.push(Fault::NodesApart { count: status.apart.len() as u32 });
+    let nodes_with_foreign_plan = &status.apart;
+    if !nodes_with_foreign_plan.is_empty() {
+        faults.push(Fault::NodesApart { count: nodes_with_foreign_plan.len() as u32 });
     }
 
     if let Some(database) = &status.database {

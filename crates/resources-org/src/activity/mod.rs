@@ -52,7 +52,7 @@ fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Pag
 
     // One extra entry is read, to find out whether there is a next page.
     let entries = catalog.history.activity.newest(newest_event, limit + 1, |topic, event| {
-        filter.matches(topic) && catalog.visible.has_topic(topic, event)
+        filter.matches(topic) && catalog.visible.may_see_topic(topic, event)
     });
 
     let mut rows = Vec::new();

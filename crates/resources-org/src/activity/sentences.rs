@@ -103,8 +103,10 @@ pub(super) fn row(
     let detail = match event {
         Event::DeployFailed { failure, .. } => Some(failure.description()),
         Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
+        // The sentence of a publication names only the keys, so the detail names the namespace. An emergency
+        // publication ("break glass") falls to the next arm instead.
         Event::Config(ConfigEvent::Published { break_glass: None, .. }) => Some(name),
-        _ => DETAIL_FIELDS.iter().find_map(|field_name| field(&data, field_name)),
+        _ => DETAIL_FIELDS.iter().find_map(|field_name| find_field(&data, field_name)),
     };
     let detail = detail.filter(|detail| !detail.is_empty());
 
@@ -170,7 +172,8 @@ fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> O
         Event::Stop(event) => stop_sentence(event),
         Event::CapSet { process, cap, .. } => holdfast_domain::memory_caps::summary(process, cap.as_ref()),
 
-        // The outcome of the request is the next event. Its summary is better, as it has the old number of replicas.
+        // The next event holds the result of the request. Its summary is preferred, because it also has the old number
+        // of replicas.
         Event::ScaleSet { process, replicas, .. } => {
             if let Some(next) = next
                 && let Event::RequestDecided { verdict: Verdict::Executed(done), .. } = &next.event
@@ -248,7 +251,7 @@ fn fill_template(template: &str, subject_name: &str, data: &Value) -> String {
     for part in template.split('{') {
         match part.split_once('}') {
             Some((field_name, rest)) => {
-                sentence.push_str(field(data, field_name).as_deref().unwrap_or(subject_name));
+                sentence.push_str(find_field(data, field_name).as_deref().unwrap_or(subject_name));
                 sentence.push_str(rest);
             }
             None => sentence.push_str(part),
@@ -258,7 +261,7 @@ fn fill_template(template: &str, subject_name: &str, data: &Value) -> String {
 }
 
 /// Finds a field that is not empty in an object, or in the objects nested in it, and returns it as text.
-fn field(data: &Value, name: &str) -> Option<String> {
+fn find_field(data: &Value, name: &str) -> Option<String> {
     let fields = data.as_object()?;
     if let Some(value) = fields.get(name) {
         // The roles of a user are an object. Those of a node or of reviewers are not, and explain nothing.
@@ -268,7 +271,7 @@ fn field(data: &Value, name: &str) -> Option<String> {
             return Some(text);
         }
     }
-    fields.values().find_map(|nested| field(nested, name))
+    fields.values().find_map(|nested| find_field(nested, name))
 }
 
 fn plain_text(value: &Value) -> String {
@@ -307,9 +310,10 @@ fn publication_sentence(
 
     let mut changes = Vec::new();
     for key in publication.touched.iter().take(NAMED_MAX) {
+        // A key that had been deleted before this release has no old value.
         let old = namespace
             .version_at(key, previous_release)
-            .filter(|row| matches!(row.became, VersionEffect::Set { .. }));
+            .filter(|version| matches!(version.became, VersionEffect::Set { .. }));
         let new = namespace.version_at(key, release);
         let involves_secret = old.is_some_and(is_secret) || new.is_some_and(is_secret);
 

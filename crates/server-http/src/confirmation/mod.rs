@@ -92,13 +92,14 @@ struct Tokens {
 #[derive(Clone, Debug)]
 struct Token {
     actor: Actor,
-    request: [u8; 32],
-    bound: Value,
+    request_hash: [u8; 32],
+    /// The previewed state. The token is stale once that state has changed.
+    bound_state: Value,
     /// Lower for older tokens.
     number: u64,
     /// Both clocks must agree that it is valid: one stops while the machine sleeps, the other may jump.
-    made: Instant,
-    at: Timestamp,
+    issued_instant: Instant,
+    issued_at: Timestamp,
 }
 
 /// The fields of a body that belong to the confirmation.
@@ -131,30 +132,33 @@ impl Confirmations {
         request: &RawRequest,
         preview: ActionPreview,
     ) -> Result<Explained> {
-        caller.must_guard()?;
+        caller.check_may_run_guarded_actions()?;
         let fields: ConfirmationFields = request.json()?;
         check_field_limits(&fields)?;
 
         // The token is valid only for this actor, this request, and the state that the preview shows.
-        let bound = bound(&preview)?;
+        let bound_state = bound(&preview)?;
         let token = format!("act_{:032x}", self.core.random().u128());
-        let issued = Token {
+        let record = Token {
             actor: caller.actor(),
-            request: fingerprint(request)?,
-            bound,
+            request_hash: fingerprint(request)?,
+            bound_state,
             // `issue` assigns the number.
             number: 0,
-            made: Instant::now(),
-            at: self.core.now(),
+            issued_instant: Instant::now(),
+            issued_at: self.core.now(),
         };
-        let expires_at = issued.at.plus(CONFIRMATION_TTL);
-        if let Some(evicted_hash) = self.issue(&token, issued) {
+        let expires_at = record.issued_at.plus(CONFIRMATION_TTL);
+
+        // The number of tokens is limited, so a new one may evict an old one. Its action then counts as abandoned.
+        let evicted_hash = self.issue(&token, record);
+        if let Some(evicted_hash) = evicted_hash {
             self.audit.abandon(&self.core, &evicted_hash);
         }
 
         // If the token expires unused, this note records the abandoned action in the audit journal.
         let note = note(Ended::Abandoned, self.label(caller.actor()), request, &preview.act, "");
-        self.audit.add_explained(&self.core, hashed(&token), note, expires_at);
+        self.audit.add_explained(&self.core, hash_token(&token), note, expires_at);
         Failpoint::ActExplained.reached();
 
         let ActionPreview { act, will, remarks, touches, irreversible, invariants, overrides, facts, .. } =
@@ -169,7 +173,7 @@ impl Confirmations {
     fn issue(&self, token: &str, issued: Token) -> Option<[u8; 32]> {
         let now = self.core.now();
         let mut all = self.lock();
-        all.tokens.retain(|_, token| token.lives(now));
+        all.tokens.retain(|_, token| token.is_valid_at(now));
 
         let evicted_hash = all.token_to_evict(issued.actor);
         if let Some(hash) = &evicted_hash {
@@ -178,7 +182,7 @@ impl Confirmations {
 
         all.count += 1;
         let number = all.count;
-        all.tokens.insert(hashed(token), Token { number, ..issued });
+        all.tokens.insert(hash_token(token), Token { number, ..issued });
         evicted_hash
     }
 
@@ -190,7 +194,7 @@ impl Confirmations {
         request: &RawRequest,
         preview: &ActionPreview,
     ) -> Result<Confirmed> {
-        caller.must_guard()?;
+        caller.check_may_run_guarded_actions()?;
         match self.redeem_token(caller, request, preview) {
             Ok(confirmed) => Ok(confirmed),
             Err(refused) if refused.problem.code == Code::ConfirmationRequired => Err(refused),
@@ -229,7 +233,7 @@ impl Confirmations {
     /// Writes to the journal that an action with a token was denied.
     pub(crate) async fn denied(&self, caller: &Caller, request: &RawRequest, act: &str, problem: &Problem) {
         if wants_explanation(request)
-            || caller.must_guard().is_err()
+            || caller.check_may_run_guarded_actions().is_err()
             || !request.parts.headers.contains_key(routes::CONFIRM)
         {
             return;
@@ -290,17 +294,17 @@ impl Confirmations {
         let fields: ConfirmationFields = request.json()?;
         check_field_limits(&fields)?;
         let Some(token) = request.parts.headers.get(routes::CONFIRM) else {
-            return Err(required(request, preview));
+            return Err(confirmation_required(request, preview));
         };
 
-        let hash = hashed(token.to_str().unwrap_or_default());
+        let hash = hash_token(token.to_str().unwrap_or_default());
         let kind = self.kind(caller, request, preview)?;
         let request_hash = fingerprint(request)?;
         let current_state = bound(preview)?;
         let now = self.core.now();
 
         let mut table = self.lock();
-        table.tokens.retain(|_, token| token.lives(now));
+        table.tokens.retain(|_, token| token.is_valid_at(now));
 
         // The token of another actor is treated as unknown, and stays valid for its owner.
         let own_token = table.tokens.get(&hash).filter(|token| token.actor == caller.actor());
@@ -309,25 +313,28 @@ impl Confirmations {
                 "unknown confirmation: it was used, is older than {CONFIRMATION_TTL}, was given to another user, or \
                  the server was restarted"
             );
-            return Err(invalid(request, detail));
+            return Err(invalid_confirmation(request, detail));
         };
 
-        if issued.request != request_hash {
-            self.use_up(&mut table, &hash);
-            return Err(invalid(request, "the confirmation was given for another request".to_owned()));
+        if issued.request_hash != request_hash {
+            self.consume_token(&mut table, &hash);
+            return Err(invalid_confirmation(
+                request,
+                "the confirmation was given for another request".to_owned(),
+            ));
         }
 
         // The confirmation is stale if the state has changed since the user saw the preview.
-        if issued.bound != current_state {
-            self.use_up(&mut table, &hash);
-            let changes = describe_changes(&issued.bound, &current_state);
+        if issued.bound_state != current_state {
+            self.consume_token(&mut table, &hash);
+            let changes = describe_changes(&issued.bound_state, &current_state);
             return Err(refused(Code::ConfirmationStale, format!("since it was explained, {changes}"))
                 .with_hint(explain_hint(request)));
         }
 
         // A wrong acknowledgement does not use up the token.
         check_acknowledgements(&fields, preview)?;
-        self.use_up(&mut table, &hash);
+        self.consume_token(&mut table, &hash);
 
         Ok(Confirmed {
             actor: caller.actor(),
@@ -338,7 +345,7 @@ impl Confirmations {
         })
     }
 
-    fn use_up(&self, all: &mut Tokens, hash: &[u8; 32]) {
+    fn consume_token(&self, all: &mut Tokens, hash: &[u8; 32]) {
         all.tokens.remove(hash);
         self.audit.forget_explained(hash);
     }
@@ -400,9 +407,11 @@ impl Tokens {
 }
 
 impl Token {
-    fn lives(&self, now: Timestamp) -> bool {
+    fn is_valid_at(&self, now: Timestamp) -> bool {
         let ttl = CONFIRMATION_TTL;
-        self.made.elapsed() < Duration::from(ttl) && now >= self.at && now.since(self.at) < ttl
+        self.issued_instant.elapsed() < Duration::from(ttl)
+            && now >= self.issued_at
+            && now.since(self.issued_at) < ttl
     }
 }
 
@@ -440,7 +449,7 @@ fn fingerprint(request: &RawRequest) -> Result<[u8; 32]> {
     Ok(hash.finalize().into())
 }
 
-fn hashed(token: &str) -> [u8; 32] {
+fn hash_token(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
@@ -581,12 +590,12 @@ fn kind(request: &RawRequest) -> Result<Confirmation> {
     }
 }
 
-fn required(request: &RawRequest, preview: &ActionPreview) -> ApiError {
+fn confirmation_required(request: &RawRequest, preview: &ActionPreview) -> ApiError {
     let detail = format!("{} is a guarded action and requires confirmation", preview.act);
     refused(Code::ConfirmationRequired, detail).with_hint(explain_hint(request))
 }
 
-fn invalid(request: &RawRequest, detail: String) -> ApiError {
+fn invalid_confirmation(request: &RawRequest, detail: String) -> ApiError {
     refused(Code::ConfirmationInvalid, detail).with_hint(explain_hint(request))
 }
 

@@ -494,11 +494,11 @@ async fn tokens_are_bounded_per_actor_and_globally() {
     // A user with many tokens may have the full number explained with each.
     let issued = |nth: usize| Token {
         actor: Actor::Token(TokenId::from_u128((1000 + nth / CONFIRMATIONS_PER_ACTOR) as u128)),
-        request: [0; 32],
-        bound: Value::Null,
+        request_hash: [0; 32],
+        bound_state: Value::Null,
         number: 0,
-        made: Instant::now(),
-        at: START,
+        issued_instant: Instant::now(),
+        issued_at: START,
     };
     for nth in 0..2 * CONFIRMATIONS {
         server.http.confirmations.issue(&format!("act_{nth}"), issued(nth));

@@ -173,14 +173,16 @@ impl Watched {
         let authenticated_actor = self.authenticated_actor(parts);
         let actor_name = if let Some(actor) = authenticated_actor {
             actor.to_string()
-        } else if let Some(invalid_token) = bearer_tokens::presented(&core.state(), headers) {
+        } else if let Some(invalid_token) = bearer_tokens::presented_token_id(&core.state(), headers) {
             Actor::Token(invalid_token).to_string()
         } else {
             "nobody".to_owned()
         };
 
         let source = source(parts);
-        let flood = self.flood(kind, code, authenticated_actor, source.as_deref());
+
+        // Repeated attempts of some kinds are only counted, under this key, so that they cannot flood the journal.
+        let flood = self.flood_key(kind, code, authenticated_actor, source.as_deref());
         let reason = audit::scrubbed(why, &request, &secrets);
         let note = Note { source, code, reason, ..Note::new(kind, actor_name, request, outcome) };
         AuditedAttempt { at: core.now(), note, flood }
@@ -199,7 +201,7 @@ impl Watched {
 
     /// Under which name lines are counted that may become too many: those of nodes, of clients without a valid token, and
     /// of clients over the rate limit. Executed requests always get a line.
-    fn flood(
+    fn flood_key(
         &self,
         kind: Ended,
         code: Option<Code>,

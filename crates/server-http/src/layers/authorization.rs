@@ -36,6 +36,7 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         return ApiError::from(problem).into_response();
     };
 
+    // A session cookie is checked here, because the request may be forwarded. Tokens are checked further down.
     if let Err(refused) = sessions::authenticate(&http.auth, operation, &mut request) {
         return with_outcome(http, None, request_id, refused.into_response());
     }
@@ -43,7 +44,7 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         Attempt::set_actor(request.extensions(), caller.actor());
     }
 
-    let request = if forwarding::is_here(http, operation, &request) {
+    let request = if forwarding::can_answer_here(http, operation, &request) {
         request
     } else {
         // `forward` gives the request back if this server can answer it after all. Its future is boxed, because
@@ -55,10 +56,10 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     };
 
     // The age of this server's data is reported in a header. It must be sampled before the handler reads anything.
-    let current_as_of = forwarding::current(http);
+    let current_as_of = forwarding::last_up_to_date(http);
 
     let authentication =
-        authenticated(http, operation, request.uri(), request.headers(), request.extensions());
+        authenticate_caller(http, operation, request.uri(), request.headers(), request.extensions());
     let (caller, admission) = match authentication {
         Ok(caller) => {
             // Callers that are nodes must pass further checks.
@@ -67,6 +68,8 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         }
         Err(refused) => (None, Err(refused)),
     };
+
+    // An authenticated client can ask for the addresses of all servers by sending this header.
     let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
 
     let response = match admission {
@@ -147,7 +150,7 @@ async fn forward(
         Ok(forwarding::Dispatch::Answered(response)) => Err(response),
         Err(mut refused) => {
             if let Some((id, uri, headers, extensions)) = saved {
-                let caller = authenticated(http, operation, &uri, &headers, &extensions).ok().flatten();
+                let caller = authenticate_caller(http, operation, &uri, &headers, &extensions).ok().flatten();
                 request_outcome::recall(http, caller.as_ref(), id, &mut refused.problem);
             }
             Err(Box::new(refused.into_response()))
@@ -168,7 +171,7 @@ fn with_outcome(
     response
 }
 
-fn authenticated(
+fn authenticate_caller(
     http: &Http,
     operation: &Declared,
     uri: &Uri,
@@ -190,7 +193,7 @@ fn authenticated(
         Access::May(permission) => {
             caller.permission = permission;
             caller.exposure = operation.exposure;
-            caller.must_call(&http.core.state(), operation, uri.path())?;
+            caller.check_may_call(&http.core.state(), operation, uri.path())?;
         }
         Access::Node => drop(caller.node()?),
     }
@@ -199,7 +202,7 @@ fn authenticated(
 
 impl Caller {
     /// Whether its credential is still valid with the same role. Streams check this repeatedly.
-    pub fn lives(&self, http: &ApiState) -> bool {
+    pub fn is_still_valid(&self, http: &ApiState) -> bool {
         let state = http.core.state();
         let now = http.core.now();
         if self.session.is_some_and(|key| !http.auth.sessions.lives(&key, http.core.steady())) {
@@ -222,8 +225,8 @@ impl Caller {
     }
 
     /// Fails if the caller's credential has ended or changed during a wait.
-    pub fn still(&self, http: &ApiState) -> Result<()> {
-        if self.lives(http) {
+    pub fn check_still_valid(&self, http: &ApiState) -> Result<()> {
+        if self.is_still_valid(http) {
             return Ok(());
         }
         let why = "the token or session has ended, or its role has changed";

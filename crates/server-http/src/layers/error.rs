@@ -6,7 +6,7 @@ use crate::{
     bearer_tokens,
     extract::request_id,
     operation_by_path,
-    response::{ApiError, PendingProblem, RegistryContent, refused, write_out},
+    response::{ApiError, PendingProblem, RegistryContent, refused, set_problem_body},
     state::Http,
 };
 use axum::{
@@ -96,17 +96,20 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
 
     let is_from_other_server = response.extensions().get::<forwarding::FromOtherServer>().is_some();
     let is_error = response.status().is_client_error() || response.status().is_server_error();
-    if let Some(pending) = response.extensions_mut().remove::<PendingProblem>() {
+
+    // A handler's error arrives as an extension of the response, and is turned into a body only here.
+    let pending_problem = response.extensions_mut().remove::<PendingProblem>();
+    if let Some(pending) = pending_problem {
         if is_registry {
-            write_out_for_registry(&mut response, pending);
+            set_registry_error_body(&mut response, pending);
         } else {
-            write_out(&mut response, *pending.problem);
+            set_problem_body(&mut response, *pending.problem);
         }
         set_cluster_date(http, &mut response);
     } else if is_error && !is_from_other_server {
         // This error was produced by the HTTP library rather than by a handler, so it still needs a body in our format.
         let problem = from_status(response.status(), method, path);
-        write_out(&mut response, problem);
+        set_problem_body(&mut response, problem);
     }
 
     if response.status() == StatusCode::METHOD_NOT_ALLOWED
@@ -123,9 +126,9 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
     response
 }
 
-fn write_out_for_registry(response: &mut Response, pending: PendingProblem) {
+fn set_registry_error_body(response: &mut Response, pending: PendingProblem) {
     let body = with_registry_errors(&pending.problem, pending.missing_content);
-    write_out(response, *pending.problem);
+    set_problem_body(response, *pending.problem);
     *response.body_mut() = body;
 
     if let Some(challenge) = response.headers_mut().get_mut(header::WWW_AUTHENTICATE) {

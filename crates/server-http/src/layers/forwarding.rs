@@ -81,11 +81,11 @@ pub enum Dispatch {
 }
 
 /// Whether this server can answer at once.
-pub(crate) fn is_here(http: &Http, operation: &Declared, request: &Request) -> bool {
+pub(crate) fn can_answer_here(http: &Http, operation: &Declared, request: &Request) -> bool {
     let Some(cluster) = &http.cluster else { return true };
     match operation.served_by {
         ServedBy::Local => true,
-        ServedBy::Leader => leads_for(http, cluster, operation),
+        ServedBy::Leader => answers_as_leader(http, cluster, operation),
         ServedBy::LeaderFirst if !http.core.leads() => false,
         ServedBy::Any | ServedBy::LeaderFirst => {
             !request.uri().query().is_some_and(|query| query.contains(CONSISTENCY))
@@ -96,7 +96,7 @@ pub(crate) fn is_here(http: &Http, operation: &Declared, request: &Request) -> b
 
 /// Whether this server answers as the leader. Writes wait while it would refuse them: it goes on in a moment, or
 /// another server takes over.
-fn leads_for(http: &Http, cluster: &Cluster, operation: &Declared) -> bool {
+fn answers_as_leader(http: &Http, cluster: &Cluster, operation: &Declared) -> bool {
     http.core.leads() && (!operation.has_verdict || cluster.log().accepts_writes())
 }
 
@@ -134,7 +134,7 @@ fn in_ms(span: Duration) -> DurationMs {
     DurationMs::from_ms(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn here(request: Request) -> Result<Dispatch> {
+fn handle_here(request: Request) -> Result<Dispatch> {
     Ok(Dispatch::Here(Box::new(request)))
 }
 
@@ -144,9 +144,9 @@ pub(crate) async fn dispatch(
     operation: &'static Declared,
     request: Request,
 ) -> Result<Dispatch> {
-    let Some(cluster) = &http.cluster else { return here(request) };
+    let Some(cluster) = &http.cluster else { return handle_here(request) };
     match operation.served_by {
-        ServedBy::Local => here(request),
+        ServedBy::Local => handle_here(request),
         ServedBy::Leader => to_leader(http, cluster, operation, request).await,
         ServedBy::Any => read(http, cluster, operation, request).await,
         ServedBy::LeaderFirst => {
@@ -174,7 +174,7 @@ async fn try_leader(http: &Http, cluster: &Cluster, parts: &Parts) -> Option<Res
 }
 
 /// When the data of this server was current. Must be taken before anything is read.
-pub(crate) fn current(http: &Http) -> Option<Instant> {
+pub(crate) fn last_up_to_date(http: &Http) -> Option<Instant> {
     http.cluster.as_ref()?.current(&http.core)
 }
 
@@ -222,10 +222,11 @@ async fn read(
     let mut freshness = freshness(&mut request)?;
     let is_forwarded = request.extensions().get::<Forwarded>().is_some();
 
-    // This server can answer with recent data if it is up to date. Otherwise the read is upgraded to a stricter level.
+    // A read of recent data is answered here if this server is up to date. Otherwise it continues below with a
+    // stricter level: a follower asks the leader, and the leader first confirms that it still leads.
     if freshness == Freshness::Recent {
         freshness = match read_source(http, cluster).await {
-            Some(ReadSource::Here) => return here(request),
+            Some(ReadSource::Here) => return handle_here(request),
             Some(ReadSource::Leader) if http.core.leads() => Freshness::Linearizable,
             Some(ReadSource::Leader) => Freshness::Leader,
             None => return Err(no_quorum(cluster.age(&http.core))),
@@ -233,7 +234,7 @@ async fn read(
     }
 
     match freshness {
-        Freshness::Stale | Freshness::Recent => here(request),
+        Freshness::Stale | Freshness::Recent => handle_here(request),
 
         // A follower forwards the read to the leader, unless the read has been forwarded once already.
         Freshness::Leader | Freshness::Linearizable if !http.core.leads() && !is_forwarded => {
@@ -244,11 +245,11 @@ async fn read(
             add_query(&mut request, &format!("consistency={consistency}"));
             to_leader(http, cluster, operation, request).await
         }
-        Freshness::Leader if http.core.leads() => here(request),
+        Freshness::Leader if http.core.leads() => handle_here(request),
         Freshness::Leader => Err(no_leader("this member is not the leader")),
         Freshness::Linearizable => {
             wait_until_linearizable(http, cluster).await?;
-            here(request)
+            handle_here(request)
         }
     }
 }
@@ -317,12 +318,12 @@ pub async fn to_leader(
     operation: &Declared,
     request: Request,
 ) -> Result<Dispatch> {
-    if leads_for(http, cluster, operation) {
-        return here(request);
+    if answers_as_leader(http, cluster, operation) {
+        return handle_here(request);
     }
 
-    // For the renewal of a lease, the time that this server has been cut off from the leader is taken off the wait.
-    // This leaves the node time to try another server before its lease expires.
+    // A node that renews its lease must have time left to try another server before the lease expires. So its wait is
+    // shortened by the time for which this server has already been out of touch with the leader.
     let mut leader_wait = Duration::from(LEADER_WAIT);
     if operation.path == at::LEASE.path()
         && let Some(age) = cluster.age(&http.core)
@@ -339,8 +340,8 @@ pub async fn to_leader(
 
     // There may be no leader during an election, so this repeats until the deadline.
     loop {
-        if leads_for(http, cluster, operation) {
-            return here(Request::from_parts(parts, Body::from(body)));
+        if answers_as_leader(http, cluster, operation) {
+            return handle_here(Request::from_parts(parts, Body::from(body)));
         }
 
         let is_past_deadline = Instant::now() > deadline;
@@ -358,12 +359,13 @@ pub async fn to_leader(
                     Err(error) => {
                         let request_id =
                             if operation.has_verdict { extract::request_id(&parts.headers) } else { None };
-                        return Err(lost(&leader, &error, request_id));
+                        return Err(forwarding_error(&leader, &error, request_id));
                     }
                 }
             }
 
-            // A request is never forwarded twice. It has waited here in vain for this server to become the leader.
+            // A request from another server is never forwarded again. It can only wait for this server to become the
+            // leader, and that has not happened in time.
             (_, Some(forwarded)) if is_past_deadline && !http.core.leads() => {
                 let why = format!(
                     "member {} forwarded the request here, but this member is not the leader",
@@ -394,7 +396,7 @@ pub async fn to_member(
     let rpc = to_rpc(cluster, &request.parts, request.body.clone());
     let answer = cluster.forward(node, &member, rpc, FORWARD_WAIT.into()).await;
     let id = if in_log { request.id() } else { None };
-    answer.map(response).map_err(|error| lost(&Leader { node, member }, &error, id))
+    answer.map(response).map_err(|error| forwarding_error(&Leader { node, member }, &error, id))
 }
 
 /// The leader's answer to a request that this server cannot answer; none without a leader, or if the request was
@@ -473,7 +475,7 @@ fn redirect(leader: &Leader, uri: &Uri) -> Result<Response> {
     Ok(response)
 }
 
-fn lost(leader: &Leader, error: &TransportError, id: Option<RequestId>) -> ApiError {
+fn forwarding_error(leader: &Leader, error: &TransportError, id: Option<RequestId>) -> ApiError {
     let detail = format!("member {} {error}", leader.node);
     let problem = match (error, id) {
         (TransportError::Lost(_), Some(id)) => {
@@ -554,7 +556,7 @@ mod tests {
             member: holdfast_log::cluster::Member::default(),
         };
         let id = RequestId::from_parts(holdfast_types::Timestamp::from_ms(1), 2);
-        let outcome = |error, id| lost(&leader, &error, id).problem.outcome;
+        let outcome = |error, id| forwarding_error(&leader, &error, id).problem.outcome;
         assert_eq!(outcome(TransportError::Lost("x".into()), Some(id)), Outcome::Unknown);
         assert_eq!(outcome(TransportError::Lost("x".into()), None), Outcome::Unknown);
         assert_eq!(outcome(TransportError::Unreachable("x".into()), Some(id)), Outcome::NotExecuted);

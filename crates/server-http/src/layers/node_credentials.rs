@@ -29,7 +29,7 @@ pub(super) fn admit(http: &ApiState, operation: &Declared, caller: Option<&Calle
 pub(super) fn check(http: &ApiState, operation: &Declared, caller: Option<&Caller>) -> Result<()> {
     let Some(caller) = caller else { return Ok(()) };
     let Actor::Node(node) = caller.actor() else { return Ok(()) };
-    caller.still(http)?;
+    caller.check_still_valid(http)?;
     if http.core.state().is_disabled(node) && !is_open_to_disabled(operation) {
         let detail = "this node is disabled, so it gets no secrets";
         return Err(refused(Code::Forbidden, detail).with_hint(format!("holdfast nodes activate {node}")));

@@ -271,11 +271,11 @@ pub(crate) fn authenticate(auth: &Authenticator, operation: &Declared, request: 
     if operation.needs_reauthentication && !session.is_reauthenticated {
         Attempt::set_actor(request.extensions(), session.owner());
 
-        // Check the user's role first, because logging in again would not help a user who lacks it.
+        // If the user's role does not allow the operation, report that instead, since a new login would not help.
         let state = auth.core.state();
         let mut user = caller(&state, session.by, auth.core.now())?;
         user.permission = permission;
-        user.must_call(&state, operation, request.uri().path())?;
+        user.check_may_call(&state, operation, request.uri().path())?;
 
         let problem = Problem::new(Code::LoginRequired, "this action needs a new login");
         let hint = format!("log in again, and repeat this within {REAUTHENTICATION_TTL}");

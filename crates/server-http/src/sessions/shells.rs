@@ -80,7 +80,7 @@ pub(crate) fn issue(
     let session = session.ok_or_else(session_ended)?;
     let state = auth.core.state();
     let user = Caller { permission: Permission::Exec, ..caller(&state, session.by, auth.core.now())? };
-    user.must_call(&state, &routes::EXEC.declared(), path)?;
+    user.check_may_call(&state, &routes::EXEC.declared(), path)?;
 
     let secret = Secret::make(auth.core.random());
     let grant = Grant { hash: secret.hash(), path: path.to_owned(), instance, issued: auth.core.steady() };

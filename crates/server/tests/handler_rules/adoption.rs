@@ -71,27 +71,31 @@ fn renew(core: &Core, lease: &Lease, index: u64) {
 }
 
 fn plan(core: &Core) -> Plan {
-    Plan::of(&core.state(), IDENTITY.to_owned(), foreign_nodes::known(core))
+    Plan::of(&core.state(), IDENTITY.to_owned(), foreign_nodes::list(core))
 }
 
 fn bound(core: &Core, state: &Decided) -> Value {
-    confirmation::bound(&plan(core).shown(state)).map_err(|refused| refused.problem).expect("in bounds")
+    confirmation::bound(&plan(core).preview(state)).map_err(|refused| refused.problem).expect("in bounds")
 }
 
 #[tokio::test]
 async fn large_fleet_is_fully_adopted_with_bounded_output() {
     let core = fleet().await;
     let plan = plan(&core);
-    assert_eq!(plan.apart.rows.len() as u64, 2 * NODES);
-    assert_eq!(plan.highest(), Generation::new(5_000 + NODES), "the last node is taken over as well");
-    let shown = plan.shown(&core.state());
+    assert_eq!(plan.foreign.rows.len() as u64, 2 * NODES);
+    assert_eq!(
+        plan.highest_generation(),
+        Generation::new(5_000 + NODES),
+        "the last node is taken over as well"
+    );
+    let shown = plan.preview(&core.state());
     let facts = shown.facts.as_array().expect("rows");
     assert_eq!(facts.len(), ADOPT_NODES + 1);
     assert_eq!(facts[ADOPT_NODES]["node"], format!("and {} more", 2_000 - ADOPT_NODES));
     let rest = shown.will.iter().find(|line| line.contains("19840")).expect("a line for the other agents");
     assert!(rest.contains("992") && rest.contains(" 0"), "{rest}");
     assert_wording!("agents that are only counted", rest);
-    assert_eq!(foreign_nodes::first(&core).len(), ADOPT_NODES);
+    assert_eq!(foreign_nodes::status_rows(&core).len(), ADOPT_NODES);
 
     // Who is not named is confirmed all the same.
     let state = core.state();
@@ -129,6 +133,6 @@ async fn unrelated_event_keeps_adoption_confirmation_valid() {
         let next = later.head.next();
         later.apply(&envelope(next, event));
     }
-    assert!(later.generation_of(later.head) > plan(&core).highest());
+    assert!(later.generation_of(later.head) > plan(&core).highest_generation());
     assert_eq!(before, bound(&core, &later));
 }

@@ -293,15 +293,16 @@ fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
         ));
     }
 
-    // There is nothing to roll back if the release is current already, unless its deploy has failed.
-    let has_failed = app.status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed);
-    if release.current && !has_failed {
+    // Rolling back to the current release is useful only as a retry after its deploy has failed.
+    let has_last_deploy_failed =
+        app.status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed);
+    if release.current && !has_last_deploy_failed {
         return html! { h2 { "Release " (number) " is the current one" } p { "It serves, or is being deployed." } };
     }
 
     let is_serving = app.status.serving.as_ref().is_some_and(|serving| serving.release == number);
     let summary_url = app.url("");
-    let forms = app.forms().hidden("release", number).then(summary_url);
+    let forms = app.forms().hidden("release", number).next_page(summary_url);
     html! {
         h2 { "Roll back to release " (number) "?" }
         p .quiet { (release.references()) " · created by " (release.author) ", " (time(release.created, app.page.now)) }

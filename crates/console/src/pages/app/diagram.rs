@@ -26,7 +26,7 @@ const BLOCKS_MAX: usize = 24;
 /// A box in an outer column.
 struct OuterBox {
     /// The rows of the processes and tasks that the box is joined to.
-    joined: Vec<usize>,
+    connected_rows: Vec<usize>,
     content: Markup,
 }
 
@@ -37,22 +37,22 @@ pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]
     let status = &app.status;
 
     // The middle column has the processes with a route, then the other processes, and then the tasks.
-    let (mut processes, unrouted): (Vec<&ProcessStatus>, Vec<_>) =
+    let (routed, unrouted): (Vec<&ProcessStatus>, Vec<&ProcessStatus>) =
         status.processes.iter().partition(|process| has_route(app, &process.process));
-    processes.extend(unrouted);
+    let processes = [routed, unrouted].concat();
     let mut workloads: Vec<&Name> = processes.iter().map(|process| &process.process).collect();
     workloads.extend(tasks.iter().map(|task| &task.name));
 
     let route_boxes = status.routes.iter().map(|route| OuterBox {
-        joined: rows_of(&workloads, &route.process),
+        connected_rows: rows_of(&workloads, &route.process),
         content: route_box(app, route),
     });
     let volume_boxes = status.volumes.iter().map(|volume| OuterBox {
-        joined: rows_of(&workloads, users(volume)),
+        connected_rows: rows_of(&workloads, mounting_workloads(volume)),
         content: volume_box(app, volume),
     });
-    let left_column = align(route_boxes.collect());
-    let right_column = align(volume_boxes.collect());
+    let left_column = align_with_workloads(route_boxes.collect());
+    let right_column = align_with_workloads(volume_boxes.collect());
 
     let row_count = workloads.len().max(left_column.len()).max(right_column.len()).max(1);
     let view_box = format!("0 0 64 {}", row_count * ROW);
@@ -61,7 +61,7 @@ pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]
         div .app-map {
             (column("Routes", &left_column))
             svg viewBox=(view_box) aria-hidden="true" {
-                @for (box_row, workload_row) in joints(&left_column) { (line(box_row, workload_row)) }
+                @for (box_row, workload_row) in connections(&left_column) { (connecting_line(box_row, workload_row)) }
             }
 
             div {
@@ -72,7 +72,7 @@ pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]
             }
 
             svg viewBox=(view_box) aria-hidden="true" {
-                @for (box_row, workload_row) in joints(&right_column) { (line(workload_row, box_row)) }
+                @for (box_row, workload_row) in connections(&right_column) { (connecting_line(workload_row, box_row)) }
                 (dependency_arrows(app, &workloads))
             }
             (column("Volumes", &right_column))
@@ -104,11 +104,11 @@ fn dependency_arrows(app: &AppPage, workloads: &[&Name]) -> Markup {
 }
 
 /// Puts each box beside the first one that it is joined to, or as little below as possible. Other rows stay vacant.
-fn align(mut boxes: Vec<OuterBox>) -> Vec<Option<OuterBox>> {
-    boxes.sort_by_key(|outer_box| outer_box.first_joined_row().unwrap_or(usize::MAX));
+fn align_with_workloads(mut boxes: Vec<OuterBox>) -> Vec<Option<OuterBox>> {
+    boxes.sort_by_key(|outer_box| outer_box.first_connected_row().unwrap_or(usize::MAX));
     let mut rows = Vec::new();
     for outer_box in boxes {
-        let row = rows.len().max(outer_box.first_joined_row().unwrap_or(0));
+        let row = rows.len().max(outer_box.first_connected_row().unwrap_or(0));
         rows.resize_with(row, || None);
         rows.push(Some(outer_box));
     }
@@ -116,17 +116,17 @@ fn align(mut boxes: Vec<OuterBox>) -> Vec<Option<OuterBox>> {
 }
 
 impl OuterBox {
-    fn first_joined_row(&self) -> Option<usize> {
-        self.joined.iter().min().copied()
+    fn first_connected_row(&self) -> Option<usize> {
+        self.connected_rows.iter().min().copied()
     }
 }
 
 /// Returns the two ends of each line: the row of a box in this column, and the row of a process or task.
-fn joints(column: &[Option<OuterBox>]) -> Vec<(usize, usize)> {
+fn connections(column: &[Option<OuterBox>]) -> Vec<(usize, usize)> {
     let mut joints = Vec::new();
     for (box_row, outer_box) in column.iter().enumerate() {
         let Some(outer_box) = outer_box else { continue };
-        for &workload_row in &outer_box.joined {
+        for &workload_row in &outer_box.connected_rows {
             joints.push((box_row, workload_row));
         }
     }
@@ -143,7 +143,7 @@ fn column(title: &str, rows: &[Option<OuterBox>]) -> Markup {
     }
 }
 
-fn line(left: usize, right: usize) -> Markup {
+fn connecting_line(left: usize, right: usize) -> Markup {
     let left = left * ROW + MIDDLE;
     let right = right * ROW + MIDDLE;
     html! { path d=(format!("M0 {left}C32 {left} 32 {right} 64 {right}")) {} }
@@ -161,7 +161,7 @@ fn arrow(from: usize, to: usize) -> Markup {
 }
 
 /// A box: a name with a badge, a line of facts, and a line on what it leads to.
-fn link(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, relation: &str) -> Markup {
+fn linked_box(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, relation: &str) -> Markup {
     html! {
         a href=(url) class=(tone.class()) {
             span { strong title=(name) { (name) } " " (badge(tone, state)) }
@@ -174,7 +174,7 @@ fn link(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, rela
 fn route_box(app: &AppPage, route: &RouteRow) -> Markup {
     let state = route.state_label();
     let name = &if route.mode == RouteMode::Http { route.address() } else { route.label() };
-    link(
+    linked_box(
         &app.url("/settings#routes"),
         Tone::of_state(state),
         (name, state.word),
@@ -206,7 +206,7 @@ fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]
     }
     blocks.extend(std::iter::repeat_n(Tone::Ok, ready as usize).take(BLOCKS_MAX));
     blocks.truncate(BLOCKS_MAX);
-    figures.extend(memory_of(name, instances));
+    figures.extend(memory_usage_text(name, instances));
 
     let facts = html! {
         span .replicas aria-hidden="true" { @for tone in blocks { i class=(tone.class()) {} } }
@@ -218,8 +218,8 @@ fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]
         "#instances".to_owned()
     };
     let readiness = format!("{ready}/{desired} ready");
-    let dependencies = needs(app, name);
-    link(&url, process_tone(process), (name.as_str(), &readiness), &facts, &dependencies)
+    let dependencies = dependency_text(app, name);
+    linked_box(&url, process_tone(process), (name.as_str(), &readiness), &facts, &dependencies)
 }
 
 fn process_tone(process: &ProcessStatus) -> Tone {
@@ -238,7 +238,7 @@ fn process_tone(process: &ProcessStatus) -> Tone {
 }
 
 /// The memory that the instances of a process use together, with their limit; none if no instance has reported any.
-fn memory_of(process: &Name, instances: &[InstanceRow]) -> Option<String> {
+fn memory_usage_text(process: &Name, instances: &[InstanceRow]) -> Option<String> {
     let mut used = 0;
     let mut limit = 0;
     for instance in instances {
@@ -260,16 +260,16 @@ fn task_box(app: &AppPage, task: &TaskRow) -> Markup {
         schedule @ TaskTrigger::Schedule { .. } => schedule.to_string(),
     };
     let facts = html! { span .quiet { "task · " (trigger) } };
-    link(
+    linked_box(
         &app.url("/tasks"),
         task.last.as_ref().map_or(Tone::Idle, |run| Tone::of_state(run.state)),
         (task.name.as_str(), &state),
         &facts,
-        &needs(app, &task.name),
+        &dependency_text(app, &task.name),
     )
 }
 
-fn needs(app: &AppPage, name: &Name) -> String {
+fn dependency_text(app: &AppPage, name: &Name) -> String {
     app.status.depends_on.get(name).map(|others| format!("depends on {}", listed(others))).unwrap_or_default()
 }
 
@@ -283,13 +283,19 @@ fn volume_box(app: &AppPage, volume: &VolumeRow) -> Markup {
         }
         @for text in volume.database_summary(app.page.now).into_iter().flatten() { span .quiet { (text) } }
     };
-    let users = listed(users(volume));
+    let users = listed(mounting_workloads(volume));
     let relation = if users.is_empty() { users } else { format!("mounted by {users}") };
-    link(&app.url(format!("/volumes/{}", volume.id)), tone, (volume.name.as_str(), state), &facts, &relation)
+    linked_box(
+        &app.url(format!("/volumes/{}", volume.id)),
+        tone,
+        (volume.name.as_str(), state),
+        &facts,
+        &relation,
+    )
 }
 
 /// The processes and tasks that mount a volume.
-fn users(volume: &VolumeRow) -> Vec<&Name> {
+fn mounting_workloads(volume: &VolumeRow) -> Vec<&Name> {
     let Some(attachment) = &volume.attachment else { return Vec::new() };
     let mut users: Vec<&Name> = attachment.mounts.iter().map(|mount| &mount.process).collect();
     users.push(&attachment.process);
@@ -309,9 +315,9 @@ mod tests {
     #[test]
     fn boxes_stand_beside_what_they_are_joined_to() {
         let boxes = [vec![], vec![3, 4], vec![0], vec![0]]
-            .map(|joined| OuterBox { joined, content: Markup::default() });
-        let rows = align(boxes.into());
-        assert_eq!(joints(&rows), [(0, 0), (1, 0), (3, 3), (3, 4)]);
+            .map(|connected_rows| OuterBox { connected_rows, content: Markup::default() });
+        let rows = align_with_workloads(boxes.into());
+        assert_eq!(connections(&rows), [(0, 0), (1, 0), (3, 3), (3, 4)]);
         assert!(rows[2].is_none() && rows[4].is_some(), "a redirect comes last");
     }
 }

@@ -95,7 +95,8 @@ fn settings(form: &FormData) -> Value {
 
 /// The card of *New app*.
 pub(crate) fn new_app_card(page: &PageContext) -> Markup {
-    let form = Forms::default().omit(&["paths"]).then("/apps/{app}/{env}/git").open(page, &ACTIONS[CONNECT]);
+    let form =
+        Forms::default().omit(&["paths"]).next_page("/apps/{app}/{env}/git").open(page, &ACTIONS[CONNECT]);
     components::card("from-git", "From a Git repository", &form)
 }
 
@@ -192,7 +193,7 @@ fn facts(app: &AppPage, status: &GitStatus) -> Markup {
                 dt { "Last check" } dd { (maybe_time(status.checked, page.now, "not yet")) }
                 dt { "Last webhook" } dd { (maybe_time(status.notified, page.now, "none")) }
                 @if let Some(key) = &status.deploy_key { dt { "Deploy key" } dd { code { (key) } } }
-                @if let Some(pinned) = &status.host_fingerprint { dt { "Key of the server" } dd { code { (pinned) } } }
+                @if let Some(fingerprint) = &status.host_fingerprint { dt { "Key of the server" } dd { code { (fingerprint) } } }
             }
         }
     }

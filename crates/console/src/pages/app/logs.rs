@@ -208,7 +208,7 @@ fn view_of(page: &PageContext, instance: Option<InstanceId>) -> View {
         instance,
         process: page.url.param("process"),
         text: page.url.param("q").to_lowercase(),
-        at: moment(page),
+        around: moment(page),
         previous: false,
         lines: PAGE_LINES,
     }
@@ -256,7 +256,10 @@ fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
 /// Renders the form above a log: its filters, the buttons that move through time, and the download.
 fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Markup {
     let url = &app.page.url;
-    let first_time = batch.lines.first().map(Line::at).or(view.at).unwrap_or(app.page.now);
+
+    // The button "Earlier" continues from the first line that is shown, or from the time of the view if it is empty.
+    let view_time = view.around.unwrap_or(app.page.now);
+    let first_time = batch.lines.first().map_or(view_time, Line::at);
 
     html! {
         form .choose #log-form action={ (url.path) "#moment" } aria-label="Log" {
@@ -269,7 +272,7 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
 
             button #log-pause type="button" hidden { "Pause" }
             button #log-earlier name="at" value=(first_time.as_ms()) { "Earlier" }
-            @if let Some(shown_time) = view.at {
+            @if let Some(shown_time) = view.around {
                 @let last_time = batch.lines.last().map_or(shown_time, Line::at);
                 @let after_last_line = last_time.as_ms().saturating_add(1);
                 button #log-later name="at" value=(after_last_line) { "Later" }
@@ -289,7 +292,7 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
             }
 
             span .badge.idle #log-state role="status" {
-                @if let Some(shown_time) = view.at { "Around " (clock(shown_time)) } @else { "Not live" }
+                @if let Some(shown_time) = view.around { "Around " (utc_time_text(shown_time)) } @else { "Not live" }
             }
         }
     }
@@ -322,7 +325,7 @@ fn raw_log_url(app: &AppPage, instances: &Instances, id: InstanceId) -> String {
 }
 
 /// Month, day and time in UTC.
-fn clock(at: Timestamp) -> String {
+fn utc_time_text(at: Timestamp) -> String {
     at.to_string().get(5..19).unwrap_or_default().replace('T', " ")
 }
 
@@ -356,7 +359,7 @@ fn rows(app: &AppPage, lines: &[Line]) -> Markup {
             @let is_stderr = line.stream == LogStream::Stderr;
             div .stderr[is_stderr] .marked[marked_at == Some(at)] id=[(marked == Some(index)).then_some("moment")]
                 title=[is_stderr.then_some("stderr")] data-at=(at.as_ms()) {
-                @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (clock(at)) } " " }
+                @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (utc_time_text(at)) } " " }
                 b class={ "c" (colour(app, &line.process)) } { (line.process) " " (components::id_suffix(line.instance)) }
                 " " span { (line.text) }
             }

@@ -206,7 +206,7 @@ impl AppPage {
         let mut choices = vec![("", empty_choice)];
         choices.extend(names.into_iter().map(|name| (name, name)));
 
-        self.forms().choices("process", choices).value("image", image).folded(&self.page, &ACTIONS[..1])
+        self.forms().choices("process", choices).value("image", image).collapsed(&self.page, &ACTIONS[..1])
     }
 
     /// Renders the header of every tab: the name, state and addresses of the environment, and its actions.
@@ -271,10 +271,10 @@ impl AppPage {
 
         html! {
             (self.deploy_form())
-            (forms.folded(page, scale))
+            (forms.collapsed(page, scale))
             @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
-            @if !is_stopped { (forms.folded(page, restart_and_stop)) }
-            @if can_start { (forms.folded(page, start)) }
+            @if !is_stopped { (forms.collapsed(page, restart_and_stop)) }
+            @if can_start { (forms.collapsed(page, start)) }
             (shell::button(self, None))
         }
     }

@@ -94,11 +94,12 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
 
-    // Deleting an environment needs the same role as deleting a volume, unless the environment is a preview.
+    // Deleting an environment needs the same role as deleting a volume. Previews, which are the environments that
+    // expire, are exempt from that.
     let is_preview = app.status.expires.is_some();
     let may_delete = is_preview || page.may(&routes::VOLUME_DELETE);
     let delete_form =
-        if may_delete { app.forms().folded(page, [&ACTIONS[DELETE_ENV]]) } else { Markup::default() };
+        if may_delete { app.forms().collapsed(page, [&ACTIONS[DELETE_ENV]]) } else { Markup::default() };
     let has_delete_form = !delete_form.0.is_empty();
 
     let variables_part = manifest_part(&app, &manifest, "edit-variables", variables);
@@ -242,7 +243,7 @@ fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
                 }
             }
             (forms.open(&app.page, &ACTIONS[SET_SECRET]))
-            (forms.folded(&app.page, [&ACTIONS[UNSET_SECRET]]))
+            (forms.collapsed(&app.page, [&ACTIONS[UNSET_SECRET]]))
         }
     }
 }

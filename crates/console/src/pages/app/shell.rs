@@ -57,7 +57,7 @@ fn form(app: &AppPage, instance: Option<InstanceId>, label: &str) -> Markup {
 
 /// `GET /apps/{app}/{env}/shell`: after a reload, and for the live parts of an open terminal.
 pub(crate) async fn show(app: AppPage) -> Response {
-    let content = running(&app).await.map(|rows| {
+    let content = running_instances(&app).await.map(|rows| {
         html! {
             p .notice { "No shell is open. A shell ends when you leave or reload its page." }
             (instances(&app, &rows))
@@ -84,15 +84,15 @@ pub(crate) async fn open(
         Ok(status) => AppPage { page, status },
         Err(problem) => {
             let outcome = FormOutcome::refused(&problem, Some(actor));
-            return outcome.on(page.render(TITLE, Refresh::Never, Err(problem)));
+            return outcome.attach_to(page.render(TITLE, Refresh::Never, Err(problem)));
         }
     };
 
-    let rows = match running(&app).await {
+    let rows = match running_instances(&app).await {
         Ok(rows) => rows,
         Err(problem) => {
             let outcome = FormOutcome::refused(&problem, Some(actor));
-            return outcome.on(app.render(TITLE, Err(problem)));
+            return outcome.attach_to(app.render(TITLE, Err(problem)));
         }
     };
 
@@ -100,7 +100,7 @@ pub(crate) async fn open(
         Ok(terminal) => allow_terminal(render_above_instances(&app, &terminal, &rows), &headers),
         Err(problem) => {
             let response = render_above_instances(&app, &components::problem(&problem), &rows);
-            FormOutcome::refused(&problem, Some(actor)).on(layout::with_status(response, &problem))
+            FormOutcome::refused(&problem, Some(actor)).attach_to(layout::with_status(response, &problem))
         }
     }
 }
@@ -155,7 +155,7 @@ pub(crate) async fn refusal(page: PageContext, headers: HeaderMap, connection: E
 }
 
 /// The instances that can have a shell, by process.
-async fn running(app: &AppPage) -> ApiResult<Vec<InstanceRow>> {
+async fn running_instances(app: &AppPage) -> ApiResult<Vec<InstanceRow>> {
     let mut rows = app.page.all(&routes::INSTANCES, &app.names(), "").await?;
     rows.retain(is_running);
     rows.sort_by(|one, other| one.process.cmp(&other.process));

@@ -42,12 +42,12 @@ pub(crate) async fn show(app: AppPage) -> Response {
     // The diagram sums up the memory of the instances. It gets them only if the list is complete, since one page of a
     // longer list would give wrong sums.
     let is_whole_list = cursor.is_empty() && instances.as_ref().is_ok_and(|list| list.next.is_none());
-    let picture_instances = if is_whole_list { listed_instances } else { &[] };
+    let diagram_instances = if is_whole_list { listed_instances } else { &[] };
 
     let content = html! {
-        div #state data-renewed { (verdict(&app, listed_instances)) }
+        div #state data-renewed { (health_explanation(&app, listed_instances)) }
         div #rollout data-renewed { (rollout_card) }
-        (components::card("picture", "Structure", &structure(&app, &tasks, picture_instances)))
+        (components::card("picture", "Structure", &structure(&app, &tasks, diagram_instances)))
         div #instances data-renewed {
             @match &instances {
                 Ok(instances) => { (instances_table(&app, instances)) }
@@ -60,7 +60,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
 }
 
 /// The reasons of the verdict and the notes of agents; nothing if there are none.
-fn verdict(app: &AppPage, instances: &[InstanceRow]) -> Markup {
+fn health_explanation(app: &AppPage, instances: &[InstanceRow]) -> Markup {
     let verdict = &app.status.verdict;
     let notes = &app.status.notes;
     let is_healthy = verdict.health == EnvHealth::Healthy;
@@ -104,12 +104,16 @@ fn next_step(
         }
         EnvFault::Secrets { .. } => Some((app.url("/settings#secrets"), "Show the secrets")),
         EnvFault::Process { process, .. } => {
-            let failing = instances
+            let troubled = instances
                 .iter()
-                .filter(|row| row.process == *process && (row.reason.is_some() || row.restarts > 0));
+                .filter(|row| row.process == *process)
+                .filter(|row| row.reason.is_some() || row.restarts > 0);
 
             // Prefer an instance that is failing now to one that has only restarted, and then the latest to change.
-            let worst = failing.max_by_key(|row| (row.reason.is_some(), row.since))?;
+            let worst = troubled.max_by_key(|row| {
+                let is_failing_now = row.reason.is_some();
+                (is_failing_now, row.since)
+            })?;
             Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }
         EnvFault::Task { .. } => Some((app.url("/tasks"), "Show its runs")),
@@ -117,6 +121,7 @@ fn next_step(
         EnvFault::Volume { volume: Some(id), .. } => {
             Some((app.url(format!("/volumes/{id}")), "Show the volume"))
         }
+        // Any other fault links to its host, if it has one and the user may see hosts.
         _ if app.page.may(&routes::NODES) => {
             let name = fault.node()?;
             Some((format!("/nodes/{name}"), "Show the host"))

@@ -51,7 +51,7 @@ pub(super) fn set_variables(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -
                     Err(problem) => { (unreadable("the variables", problem)) }
                 }
             }
-            (forms.folded(&app.page, ACTIONS))
+            (forms.collapsed(&app.page, ACTIONS))
         }
     }
 }

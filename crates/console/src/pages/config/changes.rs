@@ -167,7 +167,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
         dl .card #state data-renewed {
             dt { "State" } dd { (stage(change, now)) }
             @if let Some(why) = &change.suspended { dt { "Suspended" } dd { (why) } }
-            @if let Some(until) = &change.waiting { dt { "Waiting" } dd { (until) } }
+            @if let Some(reason) = &change.waiting { dt { "Waiting" } dd { (reason) } }
             dt { "Namespace" } dd { (namespace_link(&change.namespace)) }
             @if let Some(release) = change.release {
                 @let namespace = namespace_url(&change.namespace);
@@ -185,7 +185,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
 
         (edits_table(view, url, can_edit))
         @if let Some(next) = &view.next { p { a href=(url.with("cursor", next.as_str())) { "More keys" } } }
-        div #affected data-renewed { @if is_open { (affected(view)) } }
+        div #affected data-renewed { @if is_open { (affected_apps(view)) } }
 
         (table("steps", "History", "none", &view.steps, &[
             ("Step", &|step: &ChangeStepRow| html! { (step.label()) }),
@@ -199,7 +199,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
 }
 
 /// The apps that get the values when the change is published.
-fn affected(view: &ChangeView) -> Markup {
+fn affected_apps(view: &ChangeView) -> Markup {
     let rows = view.affected.as_deref().unwrap_or_default();
     let empty = "none that you can see";
     html! {
@@ -341,7 +341,7 @@ fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&A
                 @let is_available = available.iter().any(|other| other.key == action.key);
                 @let is_open = view.open_steps.iter().any(|open| Some(open.step) == step_of(action));
                 @if !action.fields.is_empty() {
-                    (forms.folded(page, is_available.then_some(action)))
+                    (forms.collapsed(page, is_available.then_some(action)))
                 } @else if is_available {
                     (forms.button(page, action, action.title))
                 } @else if is_open {

@@ -80,7 +80,7 @@ async fn namespaces(page: &PageContext) -> ApiResult<Markup> {
     let namespaces = page.list(&routes::NAMESPACES, &[]).await?;
     let waiting = waiting_for_approval(page).await?;
     Ok(html! {
-        (head("Configuration", &Forms::default().folded(page, LIST_ACTIONS)))
+        (head("Configuration", &Forms::default().collapsed(page, LIST_ACTIONS)))
         p .quiet { "Values that apps read while they run. Variables and secrets are in the settings of each app." }
         (waiting)
         (search_form("/config", "Search keys, descriptions and values of all namespaces", ""))
@@ -186,7 +186,7 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
         let releases = releases.map(|row| (row.release, format!("release {}: {}", row.release, row.note)));
         let forms = Forms::default().hidden("namespace", &data.namespace.path).choices("release", releases);
         html! {
-            (head(data.namespace.path.as_str(), &forms.folded(&page, values::actions(&data.namespace))))
+            (head(data.namespace.path.as_str(), &forms.collapsed(&page, values::actions(&data.namespace))))
             (render(&data, &page.url, page.now))
             (forms.show(&page, ACTIONS))
         }

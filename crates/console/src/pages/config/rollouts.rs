@@ -90,7 +90,7 @@ pub(crate) static ACTIONS: &[Action] = &[
 
 struct PageData {
     path: NamespacePath,
-    answer: RolloutAnswer,
+    status: RolloutAnswer,
     clients: Page<ClientRow>,
     now: Timestamp,
 }
@@ -102,8 +102,8 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
 }
 
 fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
-    let rollout = data.answer.rollout.as_ref();
-    let mut forms = Forms::default().hidden("namespace", &data.path).value("stages", &data.answer.stages);
+    let rollout = data.status.rollout.as_ref();
+    let mut forms = Forms::default().hidden("namespace", &data.path).value("stages", &data.status.stages);
     if let Some(row) = rollout {
         forms = forms.hidden("release", row.release).hidden("stage", row.stage);
     }
@@ -118,7 +118,7 @@ fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
         .partition(|action| matches!(action.key, "promote-release" | "resume-release" | "pause-release"));
 
     html! {
-        (head(html! { "Rollout of " (namespace_link(&data.path)) }, &forms.folded(page, main)))
+        (head(html! { "Rollout of " (namespace_link(&data.path)) }, &forms.collapsed(page, main)))
         (render(data))
         (next_page(page, data.clients.next.as_deref()))
         (forms.show(page, rare))
@@ -128,7 +128,7 @@ fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
 async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     Ok(PageData {
         path: page.get(&routes::NAMESPACE, &[path], "").await?.path,
-        answer: page.get(&routes::CONFIG_ROLLOUT, &[path], "").await?,
+        status: page.get(&routes::CONFIG_ROLLOUT, &[path], "").await?,
         clients: page.list(&routes::CONFIG_CLIENTS, &[path]).await?,
         now: page.now,
     })
@@ -136,11 +136,11 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 
 /// Renders the rollout of a namespace's configuration, and the release that each of its clients has.
 fn render(data: &PageData) -> Markup {
-    let stages = &data.answer.stages;
+    let stages = &data.status.stages;
     let totals = ClientRow::totals(&data.clients.rows);
     html! {
         section .card #rollout data-renewed aria-label="Rollout" {
-            @match &data.answer.rollout {
+            @match &data.status.rollout {
                 Some(row) => (rollout(row, &data.path, data.now)),
                 None => p { "No rollout in progress: all clients get the newest release." },
             }
@@ -265,7 +265,7 @@ mod tests {
             "trouble": "<slow>", "age_ms": 3000 });
         let data = PageData {
             path: "shop".parse().expect("a path"),
-            answer: serde_json::from_value(answer).expect("an answer"),
+            status: serde_json::from_value(answer).expect("an answer"),
             clients: serde_json::from_value(json!({ "rows": [client] })).expect("clients"),
             now: Timestamp::from_ms(2000),
         };

@@ -152,7 +152,7 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
         let forms = forms(&data);
         let path = &data.namespace.path;
         html! {
-            (head(html! { "Rules of " a href=(namespace_url(path)) { (path) } }, &forms.folded(&page, &ACTIONS[..1])))
+            (head(html! { "Rules of " a href=(namespace_url(path)) { (path) } }, &forms.collapsed(&page, &ACTIONS[..1])))
             (render(&data))
             (forms.show(&page, ACTIONS[1..].iter().chain(stages)))
         }
@@ -218,12 +218,13 @@ fn rules_table(data: &PageData) -> Markup {
     let rules = &data.namespace.effective;
     let is_reviewed = needs_review(rules);
     let written = if rules.direct == Some(true) { "directly or as changes" } else { "only as changes" };
-    let authors_approve = if rules.four_eyes == Some(true) { "no" } else { "yes" };
+    let needs_other_approver = rules.four_eyes == Some(true);
+    let authors_approve = if needs_other_approver { "no" } else { "yes" };
     let entries = format!("{}; in use: {}", rules.entries.unwrap_or_default(), namespace.values);
     let size_limit = components::size(rules.bytes.unwrap_or_default());
     let size_used = components::size(ByteSize::from_bytes(namespace.bytes));
 
-    // `is_set` tests whether the settings of one namespace, this one or an ancestor, are the origin of the rule.
+    // To find the origin of a rule, its `is_set` is called with the settings of this namespace and of its ancestors.
     let rows = [
         Rule {
             name: "Values are written",

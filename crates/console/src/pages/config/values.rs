@@ -323,7 +323,7 @@ fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
     let title = html! { (data.key) span .quiet { " in " } (namespace_link(&data.namespace.path)) };
 
     html! {
-        (head(title, &forms.folded(page, actions(&data.namespace))))
+        (head(title, &forms.collapsed(page, actions(&data.namespace))))
         (render(data))
         (next_page(page, older.as_deref()))
     }

@@ -95,7 +95,7 @@ impl Client {
 
     /// A slot for a request to this provider. Known devices wait for one; others fail if none is free, or if their
     /// address has its share.
-    pub(crate) async fn slot(
+    pub(crate) async fn reserve_request_slot(
         &self,
         device: Option<Device>,
         from: Option<IpAddr>,
@@ -162,7 +162,9 @@ impl Client {
             secret_in_form: supports_form && !supports_header,
             keys,
         });
-        self.fetch.may_send_to(&metadata.authorization).map_err(|error| self.unavailable(error))?;
+
+        // Browsers will be redirected to the authorization URL, so check that it uses TLS.
+        self.fetch.check_redirect_target(&metadata.authorization).map_err(|error| self.unavailable(error))?;
 
         *self.metadata.lock() = Some((metadata.clone(), now));
         Ok(metadata)
@@ -210,7 +212,7 @@ impl Client {
         login: &PendingLogin,
         from: Option<IpAddr>,
     ) -> Result<String> {
-        let _slot = self.slot(login.device, from).await?;
+        let _slot = self.reserve_request_slot(login.device, from).await?;
         let metadata = self.metadata(auth.core.steady()).await?;
         let token = self.exchange(&metadata, code, &login.verifier).await?;
 

@@ -52,7 +52,7 @@ impl Fetch {
     }
 
     /// Whether browsers may be redirected to a URL.
-    pub(crate) fn may_send_to(&self, url: &Url) -> Result<(), FetchError> {
+    pub(crate) fn check_redirect_target(&self, url: &Url) -> Result<(), FetchError> {
         if url.scheme() == "https" || self.allows_loopback && is_loopback(url) {
             Ok(())
         } else {

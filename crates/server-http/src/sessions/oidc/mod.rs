@@ -144,14 +144,15 @@ impl ProviderLogin<'_> {
         check_fetch_site(self.headers)?;
         let auth = self.auth;
         let client = self.auth.providers.find(name)?;
-        let previous = sessions::current_key(auth, self.headers, self.connection);
+        let previous_session = sessions::current_key(auth, self.headers, self.connection);
         let device = Device::of(&auth.core, self.headers, self.connection).await;
 
         let now = auth.core.steady();
         let metadata = match client.cached_metadata(now) {
             Some(metadata) => metadata,
             None => {
-                let _slot = client.slot(device, self.address()).await?;
+                // Fetching the metadata is a request to the provider, and only a few of those may run at a time.
+                let _slot = client.reserve_request_slot(device, self.address()).await?;
                 client.metadata(now).await?
             }
         };
@@ -163,7 +164,8 @@ impl ProviderLogin<'_> {
         let verifier = Secret::make(random).reveal().to_owned();
         let provider = client.settings.name.clone();
         let to = if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to };
-        let login = PendingLogin { provider, device, previous, nonce, verifier, to, begun: now };
+        let login =
+            PendingLogin { provider, device, previous: previous_session, nonce, verifier, to, begun: now };
 
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
@@ -225,10 +227,11 @@ impl ProviderLogin<'_> {
 
         // Redeeming the code costs a request to the provider, so it is rate-limited. The attempt is counted as a
         // failure first, and forgiven if it succeeds.
-        let attempt = auth.logins.begin_from(self.address(), login.device)?;
+        let attempt = auth.logins.begin_provider_login(self.address(), login.device)?;
         let subject = client.subject(auth, &callback.code, &login, self.address()).await?;
         auth.logins.forgive(&attempt);
 
+        // The caller gets the identity now, because the next step can still fail.
         let identity = verified_identity.insert(Identity { issuer: client.settings.issuer.clone(), subject });
         let Some((person, Secrets { cookie, csrf })) =
             sessions::open_linked(auth, identity, login.previous, self.connection)

@@ -71,7 +71,7 @@ pub(super) struct View {
     /// What lines must contain, in lower case.
     pub(super) text: String,
     /// The lines around this time, instead of the last ones.
-    pub(super) at: Option<Timestamp>,
+    pub(super) around: Option<Timestamp>,
     /// Only lines from before the instance's present run.
     pub(super) previous: bool,
     pub(super) lines: usize,
@@ -79,7 +79,7 @@ pub(super) struct View {
 
 impl View {
     /// The lines that are read of each log.
-    fn depth(&self) -> usize {
+    fn scan_limit(&self) -> usize {
         if self.text.is_empty() { self.lines } else { self.lines.max(SEARCHED_LINES) }
     }
 
@@ -89,7 +89,7 @@ impl View {
 
     /// Keeps the lines that fit.
     fn trim(&self, lines: &mut MergedLines<Line>) {
-        if let Some(at) = self.at {
+        if let Some(at) = self.around {
             let before = lines.lines().take_while(|line| line.at() < at).count();
             lines.keep_oldest(before + self.lines / 2);
         }
@@ -201,7 +201,7 @@ impl Instances {
     /// Selects the logs that a view reads: those of existing instances, then those of the removed instances that ran
     /// nearest to the time of the view.
     fn select(&self, view: &View, now: Timestamp) -> Selection {
-        let view_time = view.at.unwrap_or(now);
+        let view_time = view.around.unwrap_or(now);
         let mut removed: Vec<&LogRow> =
             self.removed.iter().filter(|row| view.includes_process(&row.process)).collect();
         removed.sort_by_key(|row| distance_ms(row, view_time));
@@ -223,7 +223,7 @@ impl Instances {
         let reader = Reader { app, view, state: Mutex::default() };
         let selection = self.select(view, app.page.now);
         reader.read_all(&selection.sources, limit).await;
-        reader.take(&selection)
+        reader.take_batch(&selection)
     }
 }
 
@@ -285,7 +285,7 @@ impl Cursor {
     }
 
     /// Whether the next line of a log that was opened again at this cursor is known already.
-    fn skips(&mut self, at_ns: u64) -> bool {
+    fn skip_if_seen(&mut self, at_ns: u64) -> bool {
         let is_counted = at_ns == self.at_ns && self.count > 0;
         self.count -= usize::from(is_counted);
         is_counted || at_ns < self.at_ns
@@ -362,7 +362,7 @@ impl Reader<'_> {
         self.state().cursors.get(&id).copied().unwrap_or_default()
     }
 
-    fn take(&self, selection: &Selection) -> Batch {
+    fn take_batch(&self, selection: &Selection) -> Batch {
         let mut state = self.state();
         let mut lines = std::mem::take(&mut state.lines);
         self.view.trim(&mut lines);
@@ -388,8 +388,8 @@ impl Reader<'_> {
 
         for round in 1_u32.. {
             // Each round sends a batch even if it is empty, as a heartbeat. A view of the past needs only one batch.
-            let is_receiver_gone = batches.send(self.take(&selection)).await.is_err();
-            let shows_past = self.view.at.is_some();
+            let is_receiver_gone = batches.send(self.take_batch(&selection)).await.is_err();
+            let shows_past = self.view.around.is_some();
             if is_receiver_gone || shows_past {
                 return;
             }
@@ -420,7 +420,7 @@ impl Reader<'_> {
                         followed_hosts.remove(&ended_id);
                     }
                     _ = flush.tick() => {
-                        let batch = self.take(&selection);
+                        let batch = self.take_batch(&selection);
                         if !batch.lines.is_empty() && batches.send(batch).await.is_err() {
                             return;
                         }
@@ -477,7 +477,7 @@ impl Reader<'_> {
         let began = self.now();
         let read = async {
             let _turn = turns.acquire().await;
-            let Some(at) = self.view.at else { return self.read(source, Part::Last).await };
+            let Some(at) = self.view.around else { return self.read(source, Part::Last).await };
             let before = self.read(source, Part::Before(at)).await;
             self.read(source, Part::After(at)).await.and(before)
         };
@@ -499,7 +499,7 @@ impl Reader<'_> {
     /// Reads a part of one instance's log, and keeps the lines that are new and match the filter.
     async fn read(&self, source: &Source, part: Part) -> Result<(), ReadError> {
         let mut cursor = self.cursor(source.id);
-        let scan_limit = self.view.depth();
+        let scan_limit = self.view.scan_limit();
         let mut lines = self.open(source, part, cursor).await.map_err(ReadError::NotOpened)?;
         self.state().problems.remove(&source.id);
 
@@ -516,28 +516,42 @@ impl Reader<'_> {
 
             match part {
                 // The lines after the chosen time fill at most half of the view.
-                Part::After(_) if match_count >= self.view.lines / 2 || scanned_lines >= scan_limit => break,
+                Part::After(_) => {
+                    let fills_half_of_view = match_count >= self.view.lines / 2;
+                    if fills_half_of_view || scanned_lines >= scan_limit {
+                        break;
+                    }
+                }
 
-                // While following, the limit applies to each round separately.
+                // While following, the limit on scanned lines applies to each round separately.
                 Part::Follow if round_start.elapsed() > ROUND => {
                     scanned_lines = 0;
                     round_start = Instant::now();
                 }
 
-                // The instance writes faster than the page can show, so stop and let the next round skip to the end.
+                // If the instance writes faster than the page can show, stop and let the next round skip to the end.
                 // Stop only where the timestamp changes, because the cursor counts the lines that share a timestamp.
-                Part::Follow if scanned_lines > 2 * scan_limit && line.at != previous_line_ns => break,
-                _ => {}
+                Part::Follow => {
+                    let is_too_fast = scanned_lines > 2 * scan_limit;
+                    let has_new_timestamp = line.at != previous_line_ns;
+                    if is_too_fast && has_new_timestamp {
+                        break;
+                    }
+                }
+                Part::Last | Part::Before(_) => {}
             }
 
-            if cursor.skips(line.at) {
+            // A log that is opened again repeats the lines at the cursor.
+            let is_repeated = cursor.skip_if_seen(line.at);
+            if is_repeated {
                 continue;
             }
 
             // A long line counts as several lines.
             scanned_lines += 1 + line.text.len() / LINE_BYTES;
             previous_line_ns = line.at;
-            if self.add(source, &line) {
+            let is_match = self.keep_if_matching(source, &line);
+            if is_match {
                 match_count += 1;
             }
         }
@@ -547,15 +561,17 @@ impl Reader<'_> {
     /// Requests a part of one instance's log from the API. `cursor` says how far that log has been read.
     async fn open(&self, source: &Source, part: Part, cursor: Cursor) -> ApiResult<Lines> {
         let page = &self.app.page;
-        let depth = self.view.depth();
+        let scan_limit = self.view.scan_limit();
         let last_line_time = timestamp(cursor.at_ns);
 
         let tail = match part {
+            // The lines right after a time can be anywhere in the log, so no limit from its end applies.
             Part::After(_) => u32::MAX as usize,
-            Part::Last | Part::Follow | Part::Before(_) => depth,
+            Part::Last | Part::Follow | Part::Before(_) => scan_limit,
         };
         let since = match part {
-            // An agent skips files that are older than `since`, so polling an idle log costs little.
+            // A poll asks only for lines since about the previous poll. The agent then skips all older files, so
+            // polling an idle log costs little.
             Part::Last => last_line_time.max(cursor.polled.minus(POLL_OVERLAP)),
             Part::Follow => last_line_time,
             Part::Before(_) => Timestamp::ZERO,
@@ -585,7 +601,7 @@ impl Reader<'_> {
     }
 
     /// Keeps a line if it matches the filter, and returns whether it does.
-    fn add(&self, source: &Source, line: &LogLine) -> bool {
+    fn keep_if_matching(&self, source: &Source, line: &LogLine) -> bool {
         let text = format!("{}{}", line.stream.mark(), printable(&line.text));
         let is_match = self.view.text.is_empty() || text.to_lowercase().contains(&self.view.text);
 
@@ -695,7 +711,7 @@ mod tests {
         for at_ns in [5, 7, 7] {
             cursor.advance(at_ns);
         }
-        assert_eq!([5, 7, 7, 7, 8].map(|at_ns| cursor.skips(at_ns)), [true, true, true, false, false]);
+        assert_eq!([5, 7, 7, 7, 8].map(|at_ns| cursor.skip_if_seen(at_ns)), [true, true, true, false, false]);
     }
 
     #[test]
@@ -716,7 +732,7 @@ mod tests {
         };
         let found = Instances { removed: (0..200).map(row).collect(), ..Instances::default() };
         let nearest = |at: Option<u64>| {
-            let view = View { at: at.map(Timestamp::from_ms), ..View::default() };
+            let view = View { around: at.map(Timestamp::from_ms), ..View::default() };
             let selection = found.select(&view, Timestamp::from_ms(900_000));
             (selection.sources[0].id.as_u128(), selection.left_out)
         };
