@@ -1,7 +1,7 @@
 //! Plan and apply: what a manifest would change, and changing it.
 
 use crate::{
-    deploy_command::{check, check_volumes, command, existing, existing_id},
+    deploy_command::{check, check_volumes, command, existing_env, existing_env_id},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
     secrets,
@@ -45,7 +45,7 @@ pub(crate) async fn apply(
     let receipt = write::once(&http, &caller, &request, async |submission| {
         let body = read_body(&http, &caller, org, &request)?;
         check(&body.manifest)?;
-        let version = existing(&http.core.state(), org, &body).map(|env| env.changed);
+        let version = existing_env(&http.core.state(), org, &body).map(|env| env.changed);
         submission.precondition.check(version)?;
         prepare(&http, &caller, author, org, body).await
     });
@@ -159,7 +159,7 @@ pub(crate) async fn plan(
     ports.confirmed.extend(&unconfirmed.ports);
 
     // A plan shows whether a given value equals the stored secret, so the caller must be allowed to know that.
-    let env_id = existing_id(&state, org, &request);
+    let env_id = existing_env_id(&state, org, &request);
     if let Some(env_id) = env_id
         && !request.secrets.is_empty()
     {
@@ -169,8 +169,11 @@ pub(crate) async fn plan(
     let (given_secret_changes, given_secret_warnings) =
         secrets::plan_given(http, org, env_id, &request.secrets, &mut requested_manifest).await?;
 
-    // The command is decided but not submitted, so that the plan is refused whenever the apply would be.
+    // The draft is the release that the apply would create. If drafting fails, that is reported only after the checks
+    // below, whose errors take precedence.
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
+
+    // The command is decided but not submitted, so that the plan is refused whenever the apply would be.
     let apply =
         DeployCommand::Apply { org, env: request.env.clone(), manifest: requested_manifest, images, ports };
     let command = previews::with_expiry(Command::Deploy(apply), request.expires);
@@ -179,7 +182,7 @@ pub(crate) async fn plan(
     let Draft { declared, mut manifest, images, mut warnings } =
         draft.map_err(|error| submission::would_be_refused(&error))?;
 
-    let env = existing(&state, org, &request).map(Arc::as_ref);
+    let env = existing_env(&state, org, &request).map(Arc::as_ref);
     let is_masked = mask_hidden_files(&state, caller, env, &mut manifest, &mut warnings);
     let release_exists =
         !is_masked && env.is_some_and(|env| has_release(&state, env, &declared, &manifest, &images));

@@ -113,7 +113,8 @@ pub(crate) async fn of_node(
             if source.push.state == PushState::Building {
                 source.report(&http, &build, GitStep::Fetched { push: source.number, commit, files }).await?;
             }
-            Ok(Json(source.is_still_building(&http)).into_response())
+            let should_continue = source.is_still_building(&http);
+            Ok(Json(should_continue).into_response())
         }
         BuildCall::Built { request: reported, images } => {
             let source = source.ok_or_else(missing_push)?;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// The deploy of a copy waits for its restore.
 const RESTORE_DEADLINE: DurationMs = DurationMs::from_secs(86_400);
 
-fn server_of(volume: &Volume) -> Result<&DatabaseServer> {
+fn database_server_of(volume: &Volume) -> Result<&DatabaseServer> {
     let server = volume.database.as_deref();
     server.ok_or_else(|| {
         refused(Code::Conflict, format!("the volume {} holds no database", volume.short_name()))
@@ -101,7 +101,7 @@ fn restore_of(volume: &VolumeRef, from: Source) -> Restore {
     Restore { env: volume.env.id, name, replica: 0, of: Some(volume.id), from, to: None, size: None }
 }
 
-fn source(request: &DatabaseRestoreRequest) -> Result<Source> {
+fn requested_source(request: &DatabaseRestoreRequest) -> Result<Source> {
     match (request.at, &request.backup) {
         (None, None) => Ok(Source::Default),
         (Some(time), None) => Ok(Source::Time(time)),
@@ -119,7 +119,7 @@ pub(crate) async fn restore_beside(
 ) -> Result<Prepared> {
     let Write { http, caller, state, body, .. } = &write;
     let VolumeRef { env, record, .. } = &volume;
-    let current_server = server_of(record)?;
+    let current_server = database_server_of(record)?;
     caller.must_reach(state, state.named_env_scope(env.org, &env.app, &body.into))?;
     if state.env_names.contains_key(&(env.record.app, body.into.clone())) {
         let hint =
@@ -136,7 +136,7 @@ pub(crate) async fn restore_beside(
         None if rooms.takes(state, record.node, record.size).is_ok() => Some(record.node),
         None => None,
     };
-    let restore = Restore { to, ..restore_of(&volume, source(body)?) };
+    let restore = Restore { to, ..restore_of(&volume, requested_source(body)?) };
 
     let restored_server =
         restore.database(state, &rooms).map_err(|rejection| would_be_refused(&rejection))?;
@@ -160,7 +160,7 @@ pub(crate) async fn upgrade(
 ) -> Result<GuardedAction> {
     let Write { http, caller, state, body, .. } = &write;
     let VolumeRef { env, record, .. } = &volume;
-    let old = server_of(record)?;
+    let old = database_server_of(record)?;
 
     // The image of the new version can be derived only if the database runs the official image.
     let is_official = old.image.reference == Database::default_image(old.database.version);

@@ -54,15 +54,15 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn existing<'a>(
+pub(crate) fn existing_env<'a>(
     state: &'a State,
     org: OrgId,
     request: &ApplyRequest,
 ) -> Option<&'a Arc<Environment>> {
-    state.envs.get(&existing_id(state, org, request)?)
+    state.envs.get(&existing_env_id(state, org, request)?)
 }
 
-pub(crate) fn existing_id(state: &State, org: OrgId, request: &ApplyRequest) -> Option<EnvId> {
+pub(crate) fn existing_env_id(state: &State, org: OrgId, request: &ApplyRequest) -> Option<EnvId> {
     let app = state.app_names.get(&(org, request.manifest.app.clone()))?;
     state.env_names.get(&(*app, request.env.clone())).copied()
 }

@@ -267,7 +267,8 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
 
     let mut steps = vec![DeployStep::Decided { at: deploy.started }];
     steps.extend(migrations(state, deploy));
-    if deploy.state >= DeployState::Rolling {
+    let has_begun_rolling = deploy.state >= DeployState::Rolling;
+    if has_begun_rolling {
         steps.push(DeployStep::Instances { ready, desired, placed });
     }
     if deploy.failures > 0 {

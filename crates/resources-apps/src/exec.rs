@@ -132,9 +132,9 @@ impl Session {
         // While the session is being set up, ping the client, and give up if it leaves or its credential is revoked.
         let granted = tokio::select! {
             biased;
-            error = revoked(&self.http, &self.caller) => return Err(error),
-            () = keep_waiting(client) => return Ok(()),
-            granted = self.begin(&request) => granted,
+            error = wait_for_revocation(&self.http, &self.caller) => return Err(error),
+            () = ping_until_gone(client) => return Ok(()),
+            granted = self.grant_and_connect(&request) => granted,
         };
         if let Err(error) = &granted {
             audit::refusal(&self.http, &self.caller, &self.parts, &request, &error.problem).await;
@@ -153,13 +153,14 @@ impl Session {
         let (to_client, from_client) = client.split();
         let (to_agent, from_agent) = (&mut agent).split();
         let outcome = tokio::select! {
-            error = revoked(&self.http, &self.caller) => Err(error),
+            error = wait_for_revocation(&self.http, &self.caller) => Err(error),
             () = relay(from_client, to_agent) => Ok(()),
             () = relay(from_agent, to_client) => return Err(self.agent_lost(node)),
-            _ = revoked(&self.http, &node_caller) => return Err(self.agent_lost(node)),
+            _ = wait_for_revocation(&self.http, &node_caller) => return Err(self.agent_lost(node)),
         };
 
-        // Tell the agent that the client is gone for good. That is not so if this server is merely stopping.
+        // Tell the agent if the client is gone for good: it has left, or its credential is no longer valid. The wait
+        // for a revocation also ends when this server stops, so the credential is checked once more.
         let has_client_left = outcome.is_ok();
         if has_client_left || self.caller.still(&self.http).is_err() {
             send_last(&mut agent, Frame::Left).await;
@@ -173,7 +174,7 @@ impl Session {
     }
 
     /// Grants a request, and records that once its agent is there. A dry run has no agent.
-    async fn begin(&self, request: &Request) -> Result<(Grant, Option<(Socket, Caller)>)> {
+    async fn grant_and_connect(&self, request: &Request) -> Result<(Grant, Option<(Socket, Caller)>)> {
         let (grant, node) = self.grant(request).await?;
         if request.dry_run {
             return Ok((grant, None));
@@ -414,7 +415,7 @@ pub(crate) fn process_of(state: &State, env: &EnvironmentRef, name: Option<&Name
 }
 
 /// Waits until a credential is no longer valid, by an event, a logout or time.
-async fn revoked(http: &Http, caller: &Caller) -> ApiError {
+async fn wait_for_revocation(http: &Http, caller: &Caller) -> ApiError {
     let mut applied = http.core.applied();
     loop {
         let logout = http.auth.sessions.ended.notified();
@@ -462,7 +463,7 @@ async fn relay<E>(
 }
 
 /// Keeps the connection of a client open while it waits for its grant. Ends if it leaves.
-async fn keep_waiting(client: &mut Socket) {
+async fn ping_until_gone(client: &mut Socket) {
     while timeout(limits::STREAM_PING.into(), client.next()).await.is_err()
         && client.send(Frame::Ping.encode()).await.is_ok()
     {}

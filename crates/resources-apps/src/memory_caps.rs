@@ -213,7 +213,7 @@ fn rows(
 
         // A lower cap is suggested only if the process was observed for long enough, and has not hit its cap lately.
         let is_peak_reliable =
-            observed_for >= OBSERVATION_MIN && own_cap.is_none_or(|own| !was_outgrown(read, own));
+            observed_for >= OBSERVATION_MIN && own_cap.is_none_or(|own| !was_hit_lately(read, own));
         let cap_for_peak = peak.map(|peak| fitted(peak, resize));
         let lower_cap = cap_for_peak.filter(|size| is_peak_reliable && *size < cap);
 
@@ -231,7 +231,8 @@ fn rows(
 
         // The cap is still changing if a host has not applied it yet, or if an instance does not run with it yet.
         let host_lags = state.replicas_of(env_id).any(|(id, instance)| {
-            instance.process == *name && instance.is_live() && hosts.applies_cap(id, instance) == Some(false)
+            let is_live_replica = instance.process == *name && instance.is_live();
+            is_live_replica && hosts.applies_cap(id, instance) == Some(false)
         });
         let instance_lags = placed.iter().any(|instance| {
             let is_starting = resize == Resize::Replace && instance.is_live() && !instance.was_ready;
@@ -259,7 +260,7 @@ fn rows(
     rows
 }
 
-fn was_outgrown(read: &Read, cap: &Cap) -> bool {
+fn was_hit_lately(read: &Read, cap: &Cap) -> bool {
     match cap.state {
         CapState::Reached => true,
         CapState::Restored => read.http.core.now().since(cap.since) < RESTORED_KEPT,

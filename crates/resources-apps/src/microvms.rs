@@ -81,8 +81,7 @@ pub(crate) fn warnings(
             ));
         }
 
-        // Warn about each volume that a microVM gets for the first time. A volume that `needs_trust` has had one
-        // before.
+        // Warn about each volume that a microVM gets for the first time.
         let mut volume_nodes = Vec::<NodeId>::new();
         for declared in manifest.volumes_of(name) {
             let volume = &declared.name;
@@ -91,7 +90,9 @@ pub(crate) fn warnings(
                 match env_id.and_then(|id| state.volumes.named(id, volume, replica)) {
                     Some((_, existing)) => {
                         volume_nodes.push(existing.node);
-                        is_new_to_microvm |= !existing.needs_trust();
+                        // A volume needs an operator's trust once a microVM has had it.
+                        let was_in_microvm = existing.needs_trust();
+                        is_new_to_microvm |= !was_in_microvm;
                     }
                     None => is_new_to_microvm = true,
                 }

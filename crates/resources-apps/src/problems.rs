@@ -26,6 +26,7 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
     let mut entries = org_status::visible(read, org, &status);
     entries.sort_by_key(|entry| Reverse(entry.summary.health));
 
+    // Only the leader can judge the health of apps, so only it reports that check as done.
     if read.http.core.leads() {
         list.passed.push(Passed::Apps { count: entries.len() as u32 });
     }

@@ -486,7 +486,8 @@ impl RegistryRequest {
             // in the size check below.
             let _missing = images.ensure(repository, &blob.digest).await;
 
-            // A blob that is hidden from the caller counts as missing, even if this server has it.
+            // A blob that is hidden from the caller counts as missing, even if this server has it. `Store::keep`
+            // returns the size of a stored blob, and protects the blob from removal for a while.
             let may_use = !hidden_blobs.contains(&blob.digest)
                 || images.was_sent_elsewhere(repository, &blob.digest).await;
             let stored_size =

@@ -230,18 +230,20 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
 
     let mut rows = Vec::new();
     for (&number, version) in bundle.into_iter().flat_map(|bundle| &bundle.versions) {
-        // `since` is the version in which a value was set. An older value that the previous version lacked has been
-        // restored by a rollback.
         let previous = bundle.and_then(|bundle| bundle.versions.get(&(number - 1)));
         let mut set = Vec::new();
         let mut restored = Vec::new();
         for (name, value) in &version.values {
-            if value.since == number {
+            let set_in_version = value.since;
+            if set_in_version == number {
                 set.push(name.clone());
-            } else if value.since < number
-                && let Some(previous) = previous
-                && previous.values.get(name).is_none_or(|old| old.since != value.since)
-            {
+                continue;
+            }
+
+            // An older value that the previous version lacked has been restored by a rollback.
+            let Some(previous) = previous else { continue };
+            let was_in_previous = previous.values.get(name).is_some_and(|old| old.since == set_in_version);
+            if set_in_version < number && !was_in_previous {
                 restored.push(name.clone());
             }
         }
@@ -302,10 +304,9 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     write.precondition.check(Some(record.changed))?;
 
     // The login of a database may be changed only by a password rotation, which tells the database first. A rotation
-    // is recognized by its lack of options.
-    if options.is_some()
-        && let Some(name) = secrets.keys().find(|name| state.is_database_login(env, name))
-    {
+    // sends no options for variables, so a request with options cannot be one.
+    let may_be_rotation = options.is_none();
+    if !may_be_rotation && let Some(name) = secrets.keys().find(|name| state.is_database_login(env, name)) {
         let detail = format!("{name} is the login of a database, which would not know the new value");
         return Err(refused(Code::Conflict, detail).with_hint("holdfast db rotate-password"));
     }
@@ -325,9 +326,13 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
             let Some(stored) = current.values.get(name) else { return true };
             let has_new_recipients =
                 variables.get(name).is_some_and(|new| Some(new) != stored.variable.as_ref());
-            let has_same_text = next.decrypt(name, stored).is_ok_and(|text| text == *value);
             // A name that is both set and unset must stay in the request, or its value would be removed.
-            unset.contains(name) || has_new_recipients || !has_same_text
+            if unset.contains(name) || has_new_recipients {
+                return true;
+            }
+
+            let has_same_text = next.decrypt(name, stored).is_ok_and(|text| text == *value);
+            !has_same_text
         });
     }
     variables.retain(|name, _| secrets.contains_key(name));

@@ -3,7 +3,7 @@
 //! Each such change is a warning. A route that they have closed is opened only if the request names it. The reasons are
 //! in docs/decisions/0176-safe-applies.md.
 
-use crate::{deploy_command::existing_id, manifest_diff};
+use crate::{deploy_command::existing_env_id, manifest_diff};
 use holdfast_api::{ApplyRequest, Code, Difference, ReopenedRoute};
 use holdfast_domain::{Author, ChangeTarget, Opening, RecentChange, Reopening, State, secrets::Origin};
 use holdfast_server_http::{Result, refused};
@@ -27,7 +27,7 @@ pub(crate) struct Applier<'a> {
 
 impl<'a> Applier<'a> {
     pub(crate) fn new(state: &State, author: Author, org: OrgId, request: &'a ApplyRequest) -> Self {
-        Self { author, env: existing_id(state, org, request), request }
+        Self { author, env: existing_env_id(state, org, request), request }
     }
 
     /// Whether the apply would record that its file has seen the changes of others. That needs a project.
@@ -52,13 +52,16 @@ pub(crate) fn warnings(state: &State, applier: &Applier<'_>, differences: &[Diff
     let mut unclaimed: Vec<&Difference> = differences.iter().collect();
     for change in env.recent_changes.newest_first().take_while(|change| change.event >= oldest_unseen.event) {
         let mut undone = Vec::new();
-        for made in differences_of(state, change) {
-            let Some(index) = unclaimed.iter().position(|planned| has_set(&made, planned)) else { continue };
+        for past in differences_of(state, change) {
+            let Some(index) = unclaimed.iter().position(|planned| has_set_present_value(&past, planned))
+            else {
+                continue;
+            };
             let planned = unclaimed.remove(index);
 
             // An author who has never applied, such as a user in the console's editor, has probably seen the change.
             // Such an author is warned only if the plan reverts it exactly.
-            let is_exact_revert = planned.after == made.before;
+            let is_exact_revert = planned.after == past.before;
             if has_applied || is_exact_revert {
                 undone.push(planned.path.as_str());
             }
@@ -166,7 +169,7 @@ fn differences_of(state: &State, change: &RecentChange) -> Vec<Difference> {
 
 /// Whether the present value of a planned difference is the one that `made` has set. It is not if that deploy has
 /// failed.
-fn has_set(made: &Difference, planned: &Difference) -> bool {
+fn has_set_present_value(made: &Difference, planned: &Difference) -> bool {
     let has_values = made.before.is_some() || made.after.is_some();
     made.path == planned.path && (!has_values || made.after == planned.before)
 }

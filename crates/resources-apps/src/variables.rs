@@ -39,7 +39,8 @@ pub(crate) fn choose(
     options: Option<&VariableOptions>,
 ) -> Result<BTreeMap<SecretKey, Variable>> {
     let Some(options) = options else { return Ok(BTreeMap::new()) };
-    if options.build_only && (options.plain || !options.processes.is_empty()) {
+    let has_runtime_options = options.plain || !options.processes.is_empty();
+    if options.build_only && has_runtime_options {
         return Err(refused(
             Code::InvalidRequest,
             "a secret for builds only is not plain, and has no processes",
@@ -128,7 +129,8 @@ fn recipients(
     // Before the first deploy no processes are known, so the value goes to the app as a whole.
     let Some(workloads) = workloads else { return Ok(Some(Recipients::App(OwnImage::default()))) };
     let no_process = Recipients::Only(BTreeSet::new());
-    if workloads.places(name) {
+    let is_placed_by_manifest = workloads.places(name);
+    if is_placed_by_manifest {
         // The manifest already says where the value goes, so no further process gets it.
         let is_variable = options.plain || earlier.is_some();
         return Ok(if is_variable { Some(no_process) } else { None });

@@ -40,6 +40,7 @@ const fn stage(stage: Stage) -> ChangeStage {
 pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp) -> Option<ChangeRow> {
     let stored = past.changes.get(&id)?;
     let open = state.config.changes.get(&id);
+    // A closed change keeps the approvals that it got, and needs no more.
     let (approvals, needed) = match open {
         Some(open) => holdfast_domain::approvals(state, open, now),
         None => (u8::try_from(stored.approvals).unwrap_or(u8::MAX), 0),

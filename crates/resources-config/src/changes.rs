@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Returns the view of configuration. It waits a while for the view to reach the state, and then takes it as it is.
-async fn view(http: &Http, state: &State) -> Configs {
+async fn config_history(http: &Http, state: &State) -> Configs {
     let _late = http.core.wait_for(state.head).await;
     http.core.with_views(|views| views.config().clone())
 }
@@ -39,7 +39,7 @@ async fn view(http: &Http, state: &State) -> Configs {
 /// `GET …/changes`: lists the changes of an org, newest first.
 pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<ChangeRow>> {
     let Read { http, caller, state, query, .. } = read;
-    let past = view(&http, &state).await;
+    let past = config_history(&http, &state).await;
 
     let mut only_namespace = None;
     if let Some(path) = &query.namespace {
@@ -121,7 +121,7 @@ pub(crate) async fn show(
 ) -> Result<Versioned<ChangeView>> {
     let state = read::fresh(&http, query.at_least).await?;
     let org = caller.org(&state, &org_name)?;
-    let past = view(&http, &state).await;
+    let past = config_history(&http, &state).await;
 
     let id: ChangeId = id_text.parse().map_err(|_| no_change(&id_text))?;
     let stored = match past.changes.get(&id) {

@@ -75,7 +75,7 @@ pub(crate) fn unconditional(precondition: &Precondition, instead: &str) -> Resul
 }
 
 /// The current event or the requested one, whichever is later: readers of the history wait for the view.
-pub(crate) fn newest(http: &Http, at_least: Option<EventId>) -> Option<EventId> {
+pub(crate) fn head_or_later(http: &Http, at_least: Option<EventId>) -> Option<EventId> {
     at_least.max(Some(http.core.state().head))
 }
 

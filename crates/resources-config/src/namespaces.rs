@@ -85,7 +85,7 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     if settings_to_reset.contains(&SettingName::Inherits) {
         // Going back to the default parent needs the same permissions as naming it.
         if let Some(default_parent_path) = namespace.record.path.front() {
-            let _checked = permitted_parent(state, &write.caller, org, &default_parent_path)?;
+            permitted_parent(state, &write.caller, org, &default_parent_path)?;
         }
         new_parent = Some(Inherits::Front);
     }
@@ -165,7 +165,7 @@ pub(crate) async fn delete(
         }
     };
 
-    let is_empty = record.values == 0 && state.config.open_of(namespace).next().is_none();
+    let is_empty = record.values == 0 && state.config.open_changes_of(namespace).next().is_none();
     let confirm = if is_empty { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(
         confirm,
@@ -186,7 +186,7 @@ fn preview_deletion(
         "This deletes the namespace {path}. Its values ({}) can no longer be read.",
         namespace.values
     )];
-    let open = state.config.open_of(id).count();
+    let open = state.config.open_changes_of(id).count();
     if open > 0 {
         will.push(format!("Its unpublished changes ({open}) are withdrawn."));
     }

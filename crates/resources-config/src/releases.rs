@@ -31,7 +31,7 @@ use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, NamespacePath, l
 use std::{iter::Peekable, ops::Bound, sync::Arc};
 
 /// The history of a namespace.
-fn history(past: &History, id: NamespaceId) -> Result<&Arc<view::NamespaceRow>> {
+fn history_of(past: &History, id: NamespaceId) -> Result<&Arc<view::NamespaceRow>> {
     match past.namespace(id) {
         Some(history) => Ok(history),
         None if past.is_broken() => Err(view_quarantined()),
@@ -58,7 +58,7 @@ fn unreadable(why: HistoryError) -> ApiError {
 pub(crate) async fn versions(read: Read, namespace_ref: NamespaceRef) -> Result<Page<VersionRow>> {
     let key = key(&read.path["key"])?;
     let past = with_history(&read.http, &read.state).await?;
-    let Some(versions) = history(&past, namespace_ref.id)?.keys.get(&key) else {
+    let Some(versions) = history_of(&past, namespace_ref.id)?.keys.get(&key) else {
         return Err(missing(format_args!("key {key} of {}", namespace_ref.record.path)));
     };
     newest_first(versions.len(), &read.query, |number| {
@@ -69,7 +69,7 @@ pub(crate) async fn versions(read: Read, namespace_ref: NamespaceRef) -> Result<
 /// `GET …/releases`, newest first.
 pub(crate) async fn list(read: Read, namespace_ref: NamespaceRef) -> Result<Page<PublicationRow>> {
     let past = with_history(&read.http, &read.state).await?;
-    let releases = &history(&past, namespace_ref.id)?.releases;
+    let releases = &history_of(&past, namespace_ref.id)?.releases;
     newest_first(releases.len(), &read.query, |number| {
         releases.get(number - 1).map(|release| config_to_api::publication(&read.state, release))
     })
@@ -104,7 +104,7 @@ fn read_value(
         (Some(_), Some(_)) => Err(refused(Code::InvalidRequest, "specify a version or an event, not both")),
         (Some(version), None) => {
             // Versions are numbered from 1 without gaps.
-            let versions = history(past, id)?.keys.get(&key);
+            let versions = history_of(past, id)?.keys.get(&key);
             let row = versions.and_then(|versions| versions.get((version as usize).checked_sub(1)?)).copied();
             let wanted = Vec::from_iter(row.map(|row| Version { key, from: id, row }));
             Ok(past.read(wanted).map_err(unreadable)?.pop())
@@ -143,7 +143,7 @@ impl PastValues {
             }
             (Some(release), None) => event_of_release(&past, id, release)?,
         };
-        if event < history(&past, id)?.created.event {
+        if event < history_of(&past, id)?.created.event {
             return Err(missing(format_args!("namespace {} at event {event}", namespace_ref.record.path)));
         }
 
@@ -224,7 +224,7 @@ fn is_wanted(wanted: &ValueFilter<'_>, version: &VersionedValue) -> bool {
 
 /// The event that published a release. For release 0 it is the one that created the namespace.
 fn event_of_release(past: &History, id: NamespaceId, release: u32) -> Result<EventId> {
-    let history = history(past, id)?;
+    let history = history_of(past, id)?;
     let index = match release_index(history, release) {
         Ok(index) => index,
         // A quarantined view may lack a release that exists.
@@ -273,7 +273,7 @@ pub(crate) async fn compare(
     let id = namespace_ref.id;
     let query = read.query;
 
-    let own = history(&past, id)?;
+    let own = history_of(&past, id)?;
     let to = query.to.unwrap_or(own.releases.len() as u32);
     let from = query.from.unwrap_or_else(|| to.saturating_sub(1));
     check_release_exists(own, from)?;
@@ -373,7 +373,8 @@ pub(crate) async fn rollback(
     if is_partial {
         note.push_str(" (partial)");
     }
-    if write.state.config.policy(namespace).direct {
+    let allows_direct_writes = write.state.config.policy(namespace).direct;
+    if allows_direct_writes {
         return Ok(ConfigCommand::WriteInStages { namespace, edits, note: note.into(), stages });
     }
 
@@ -427,7 +428,7 @@ fn rollback_edits(
     namespace: &Namespace,
     release: u32,
 ) -> Result<RollbackEdits> {
-    let namespace_history = history(past, id)?;
+    let namespace_history = history_of(past, id)?;
     check_release_exists(namespace_history, release)?;
 
     // Find the keys that were written since that release.

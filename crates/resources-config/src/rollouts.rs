@@ -39,7 +39,8 @@ fn row(state: &State, rollout: &Rollout) -> RolloutRow {
     });
 
     // A paused rollout has no time for its next stage.
-    let bake = if rollout.paused.is_some() { None } else { rollout.now().and_then(|stage| stage.bake) };
+    let bake =
+        if rollout.paused.is_some() { None } else { rollout.current_stage().and_then(|stage| stage.bake) };
     RolloutRow {
         release: rollout.release,
         older: rollout.older.0,

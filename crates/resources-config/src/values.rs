@@ -4,7 +4,9 @@ use crate::{
     documents::{self, CONFIG_DOCUMENT_BYTES, Representation, document_too_large, negotiate},
     edits::{convert_edits, invalid_value, with_conditions},
     from_api,
-    namespace_requests::{NamespaceRef, find_namespace, key, newest, not_modified, with_etag, with_vary},
+    namespace_requests::{
+        NamespaceRef, find_namespace, head_or_later, key, not_modified, with_etag, with_vary,
+    },
     releases::{self, PastValues},
     value_filter::ValueFilter,
 };
@@ -78,7 +80,8 @@ pub(crate) async fn list(
 
     // Earlier values come from the history, which must first catch up with the state.
     let is_past = query.release.is_some() || query.event.is_some();
-    let at_least = if is_past { newest(&http, query.at_least.max(query.event)) } else { query.at_least };
+    let at_least =
+        if is_past { head_or_later(&http, query.at_least.max(query.event)) } else { query.at_least };
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     if let Some(past) = PastValues::of(&http, &namespace_ref, &query)? {
@@ -86,7 +89,7 @@ pub(crate) async fn list(
             Form::Rows => with_vary(Versioned::new(state.head, past.page(query).await?)),
             Form::Document(format) => {
                 let text = past.document(query, format).await?;
-                with_vary(plain(state.head, media, text.into_bytes()))
+                with_vary(bytes_response(state.head, media, text.into_bytes()))
             }
         });
     }
@@ -102,7 +105,7 @@ pub(crate) async fn list(
         Form::Rows => Ok(with_etag(&tag, Versioned::new(state.head, page(&state, &view, &query)?))),
         Form::Document(format) => {
             let text = document(&view, &query, format)?;
-            Ok(with_etag(&tag, plain(state.head, media, text.into_bytes())))
+            Ok(with_etag(&tag, bytes_response(state.head, media, text.into_bytes())))
         }
     }
 }
@@ -119,7 +122,7 @@ fn tag_of(seen: &ReaderView<'_>, media: &str) -> String {
 }
 
 /// A response with these bytes.
-fn plain(event: EventId, media: &'static str, bytes: Vec<u8>) -> Response {
+fn bytes_response(event: EventId, media: &'static str, bytes: Vec<u8>) -> Response {
     let mut response = Versioned::new(event, ()).into_response();
     let media = if media.starts_with("text/") {
         HeaderValue::from_str(&format!("{media}; charset=utf-8")).expect("a media type")
@@ -250,7 +253,8 @@ pub(crate) async fn show(
 
     // An earlier value comes from the history, which must first catch up with the state.
     let is_past = query.version.is_some() || query.event.is_some();
-    let at_least = if is_past { newest(&http, query.at_least.max(query.event)) } else { query.at_least };
+    let at_least =
+        if is_past { head_or_later(&http, query.at_least.max(query.event)) } else { query.at_least };
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     let key = key(&name)?;
@@ -278,7 +282,9 @@ pub(crate) async fn show(
             let problem = Problem::new(Code::Forbidden, format!("{key} is a secret, and is not shown"));
             Err(problem.with_hint(format!("holdfast config get {namespace} {key} --reveal")).into())
         }
-        ValueForm::Raw => Ok(with_etag(&tag, plain(state.head, media, value.bytes.as_bytes().to_vec()))),
+        ValueForm::Raw => {
+            Ok(with_etag(&tag, bytes_response(state.head, media, value.bytes.as_bytes().to_vec())))
+        }
         ValueForm::Row => {
             let row = row_of(&from, &key, &entry).ok_or_else(|| no_key(&key, &namespace))?;
             Ok(with_etag(&tag, Versioned::new(state.head, row)))

@@ -122,21 +122,22 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         query.client.map(|client| client.to_string()),
         position,
     );
-    let of_node = node.map(|node| (node, org, path));
+    // A node may watch the namespace only as long as its plan contains it.
+    let node_scope = node.map(|node| (node, org, path));
     let mut reader = WatchReader {
         permissions_version: http.change_feed.permissions_version(),
         http,
         caller,
-        of_node,
+        node_scope,
         watch,
         _permit: permit,
-        _share: node_permit,
+        _node_permit: node_permit,
     };
 
     if streams::wants_events(&headers) {
         return Ok(streams::respond(follow(reader, stopping)));
     }
-    let first = reader.first(query.wait, &stopping).await?;
+    let first = reader.first_change(query.wait, &stopping).await?;
     Ok(page(reader, first))
 }
 
@@ -220,12 +221,12 @@ struct WatchReader {
     http: Http,
     caller: Caller,
     /// For a node: the namespace that its plan must contain.
-    of_node: Option<(NodeId, OrgId, NamespacePath)>,
+    node_scope: Option<(NodeId, OrgId, NamespacePath)>,
     watch: Watch,
     /// The version of permissions that was checked last.
     permissions_version: u64,
     _permit: StreamPermit,
-    _share: Option<holdfast_rt::Permit<NodeId>>,
+    _node_permit: Option<holdfast_rt::Permit<NodeId>>,
 }
 
 impl WatchReader {
@@ -236,7 +237,7 @@ impl WatchReader {
 
         let version = self.http.change_feed.permissions_version();
         let must_check =
-            version != self.permissions_version || self.caller.session.is_some() || self.of_node.is_some();
+            version != self.permissions_version || self.caller.session.is_some() || self.node_scope.is_some();
         self.permissions_version = version;
         if must_check && !self.is_permitted() {
             return Err(FeedEnded);
@@ -251,7 +252,7 @@ impl WatchReader {
 
     /// Checks that the node's plan still contains the namespace.
     fn is_named(&self) -> Result<()> {
-        let Some((node, org, path)) = &self.of_node else { return Ok(()) };
+        let Some((node, org, path)) = &self.node_scope else { return Ok(()) };
         if node_plans::names_config(&self.http.core.state(), *node, *org, path) {
             Ok(())
         } else {
@@ -265,7 +266,7 @@ impl WatchReader {
     }
 
     /// The first change of a page; waits for it if `wait` is set.
-    async fn first(&mut self, wait: bool, stopping: &Stopping) -> Result<Option<Message>> {
+    async fn first_change(&mut self, wait: bool, stopping: &Stopping) -> Result<Option<Message>> {
         let until = Instant::now() + Duration::from(limits::POLL_WAIT);
         loop {
             let next = self.next().await;

@@ -30,7 +30,7 @@ pub fn namespace(state: &State, id: NamespaceId, namespace: &Namespace) -> Names
         paused: pause.map(ToString::to_string),
         values: namespace.values,
         bytes: namespace.bytes,
-        open_changes: state.config.open_of(id).count() as u32,
+        open_changes: state.config.open_changes_of(id).count() as u32,
         changed: namespace.changed,
     }
 }

@@ -11,7 +11,7 @@ impl Content {
             content.add("release", namespace.release.to_string());
             content.add("values", namespace.values.to_string());
             content.add("settings of event", namespace.changed.to_string());
-            content.add("open changes", state.config.open_of(id).count().to_string());
+            content.add("open changes", state.config.open_changes_of(id).count().to_string());
         }
         content
     }

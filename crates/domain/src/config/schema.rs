@@ -122,14 +122,14 @@ struct Cost {
 impl Cost {
     const STEP: Self = Self { steps: 1, pattern_size: 0 };
 
-    const fn and(self, other: Self) -> Self {
+    const fn plus(self, other: Self) -> Self {
         Self {
             steps: self.steps.saturating_add(other.steps),
             pattern_size: self.pattern_size.saturating_add(other.pattern_size),
         }
     }
 
-    const fn without(self, other: Self) -> Self {
+    const fn minus(self, other: Self) -> Self {
         Self {
             steps: self.steps.saturating_sub(other.steps),
             pattern_size: self.pattern_size.saturating_sub(other.pattern_size),
@@ -161,31 +161,34 @@ impl Schema {
     }
 
     /// The bytes that must be compiled before its first use on this server.
-    pub(crate) fn unread(&self) -> u64 {
+    pub(crate) fn uncompiled_bytes(&self) -> u64 {
         if self.ready.get().is_some() { 0 } else { self.text.len() as u64 }
     }
 
-    fn ready(&self) -> Option<&Compiled> {
+    fn compiled(&self) -> Option<&Compiled> {
         self.ready.get_or_init(|| Compiled::read(&self.text).ok()).as_ref()
     }
 
     /// The violation of a key's value; none if it is valid.
-    pub fn against(&self, key: &ConfigKey, value: &Value) -> Option<Violation> {
+    pub fn find_violation(&self, key: &ConfigKey, value: &Value) -> Option<Violation> {
         let why = self.why_invalid(key, value)?;
         Some(Violation { key: key.clone(), why })
     }
 
     /// Validates the value of one key, and describes the violation if there is one.
     fn why_invalid(&self, key: &ConfigKey, value: &Value) -> Option<String> {
-        let Some(compiled) = self.ready() else {
+        let Some(compiled) = self.compiled() else {
             return Some("the schema cannot be read by this Holdfast; set it again".to_owned());
         };
 
+        // Secrets and binary values have no JSON form, and are not validated.
+        let json = value.json()?;
+
         // The schema describes an object of all keys, so the value is wrapped in an object with only its key.
         let mut fields = serde_json::Map::new();
-        fields.insert(key.as_str().to_owned(), value.json()?);
+        fields.insert(key.as_str().to_owned(), json);
         let object = serde_json::Value::Object(fields);
-        if self.work(key, value) > CONFIG_SCHEMA_TOTAL_STEPS {
+        if self.validation_steps(key, value) > CONFIG_SCHEMA_TOTAL_STEPS {
             return Some("it would take too long to validate against the schema".to_owned());
         }
         if compiled.validator.is_valid(&object) {
@@ -209,11 +212,11 @@ impl Schema {
 
     /// An approximate upper bound on the steps to validate a value: the key's rules for each part of the value, and
     /// each pattern position for each character.
-    pub fn work(&self, key: &ConfigKey, value: &Value) -> u64 {
+    pub fn validation_steps(&self, key: &ConfigKey, value: &Value) -> u64 {
         if matches!(value.kind, ValueKind::Binary | ValueKind::Secret) {
             return 0;
         }
-        let Some(ready) = self.ready() else { return 0 };
+        let Some(ready) = self.compiled() else { return 0 };
         let length = key.as_str().len() + value.bytes.as_bytes().len();
         // An invalid value is read twice: to detect the violation, and to describe it.
         let read = (length as u64).saturating_mul(ready.cost(key).pattern_size as u64).saturating_mul(2);
@@ -231,7 +234,7 @@ impl Schema {
 
 impl Compiled {
     fn cost(&self, key: &ConfigKey) -> Cost {
-        self.common.and(self.own.get(key.as_str()).copied().unwrap_or_default())
+        self.common.plus(self.own.get(key.as_str()).copied().unwrap_or_default())
     }
 
     /// Steps for all parts of a value, without what patterns read.
@@ -270,7 +273,8 @@ impl Compiled {
         let _required_keys = parse_required(required_list.as_ref())?;
         draft202012::meta::validate(&schema).map_err(|error| meta_schema_error(&error))?;
 
-        let mut walk = Walk { root: &schema, within: Vec::new(), costs: BTreeMap::new(), patterns: 0 };
+        let mut walk =
+            Walk { root: &schema, open_locations: Vec::new(), costs: BTreeMap::new(), patterns: 0 };
         let total = walk.cost("#", &schema)?;
         if total.steps > CONFIG_SCHEMA_STEPS {
             return Err(SchemaError::new("#", "it is too complex once its references are resolved"));
@@ -282,9 +286,9 @@ impl Compiled {
         let definition_costs = walk.costs_under("$defs");
         let mut left_out = Cost::default();
         for cost in cost_per_key.values().chain(definition_costs.values()) {
-            left_out = left_out.and(*cost);
+            left_out = left_out.plus(*cost);
         }
-        let common = total.without(left_out);
+        let common = total.minus(left_out);
 
         // The patterns share one memory budget, and no pattern gets more than a quarter of it.
         let pattern_bytes = CONFIG_SCHEMA_PATTERN_BYTES / walk.patterns.max(4);
@@ -399,7 +403,7 @@ fn parse_required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKe
 /// Computes the worst-case cost of a schema, and finds forbidden references.
 struct Walk<'s> {
     root: &'s serde_json::Value,
-    within: Vec<String>,
+    open_locations: Vec<String>,
     costs: BTreeMap<String, Cost>,
     patterns: usize,
 }
@@ -411,15 +415,14 @@ impl<'s> Walk<'s> {
             return Ok(*cost);
         }
 
-        // `within` is the stack of the locations that are being visited.
-        if self.within.iter().any(|outer| outer == location) {
+        if self.open_locations.iter().any(|outer| outer == location) {
             return Err(SchemaError::new(location, "it refers to itself, so validation might never end"));
         }
-        if self.within.len() > REFERENCE_DEPTH_MAX {
+        if self.open_locations.len() > REFERENCE_DEPTH_MAX {
             return Err(SchemaError::new(location, "references are nested too deeply"));
         }
 
-        self.within.push(location.to_owned());
+        self.open_locations.push(location.to_owned());
         let mut cost = Cost::STEP;
         match schema {
             serde_json::Value::Object(fields) => {
@@ -436,18 +439,18 @@ impl<'s> Walk<'s> {
                         }
                         _ => self.field_cost(location, name, value)?,
                     };
-                    cost = cost.and(field_cost);
+                    cost = cost.plus(field_cost);
                 }
             }
             serde_json::Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
                     let item_cost = self.cost(&format!("{location}/{index}"), item)?;
-                    cost = cost.and(item_cost);
+                    cost = cost.plus(item_cost);
                 }
             }
             _ => {}
         }
-        self.within.pop();
+        self.open_locations.pop();
 
         self.costs.insert(location.to_owned(), cost);
         Ok(cost)
@@ -464,9 +467,9 @@ impl<'s> Walk<'s> {
         for (name, schema) in schemas {
             let inside = inside(&format!("{location}/{keyword}"), name);
             if keyword == "patternProperties" {
-                cost = cost.and(self.pattern_cost(&inside, name)?);
+                cost = cost.plus(self.pattern_cost(&inside, name)?);
             }
-            cost = cost.and(self.cost(&inside, schema)?);
+            cost = cost.plus(self.cost(&inside, schema)?);
         }
         Ok(cost)
     }
@@ -505,7 +508,7 @@ impl<'s> Walk<'s> {
         let Some(text) = value.as_str() else { return self.cost(&inside, value) };
 
         let why = match name {
-            "pattern" => return Ok(Cost::STEP.and(self.pattern_cost(&inside, text)?)),
+            "pattern" => return Ok(Cost::STEP.plus(self.pattern_cost(&inside, text)?)),
             // The validator decodes %61 as a, and would resolve another target.
             "$ref" if text.contains('%') => "a reference must not contain %",
             "$ref" if text == "#" || text.starts_with("#/") => match self.root.pointer(&text[1..]) {

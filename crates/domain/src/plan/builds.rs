@@ -87,8 +87,10 @@ pub(super) fn choose_host(
 
         // If a deploy or another build holds memory for now, it is better to wait than to run with a lower limit.
         let has_other_builds = state.envs_building_on(node).next().is_some();
-        let full_memory = limits.memory.bytes().max(memory.bytes());
-        let is_crowded = (is_deploying || has_other_builds) && slot.free < full_memory;
+        let unreduced_bytes = limits.memory.bytes().max(memory.bytes());
+        let is_crowded = (is_deploying || has_other_builds) && slot.free < unreduced_bytes;
+
+        // A build that must yield starts only where a second build would fit beside it.
         let lacks_room_for_two = must_yield && slot.free < 2 * limits.memory.bytes();
         let is_busy = is_crowded || lacks_room_for_two || state.is_building_for(node, env);
 
@@ -103,7 +105,7 @@ pub(super) fn choose_host(
                 "no host has {} of memory left for a build; make room with: holdfast memory fit",
                 build::MEMORY_MIN
             );
-        } else if let Some(cap) = harmless_cap(state, env, node, limits.memory) {
+        } else if let Some(cap) = cap_that_spares_rivals(state, env, node, limits.memory) {
             let limits = BuildLimits { memory: cap, ..limits };
             candidates.push(BuildHost { node, limits, has_cache: cache_node == Some(node) });
         } else {
@@ -209,7 +211,7 @@ fn urgent_runs(state: &State, rival: EnvId, builder: EnvId) -> Vec<InstanceId> {
 }
 
 /// Whether a rival of a build for `builder` would lack room if a node had so much memory free.
-fn is_held_up(state: &State, rival: EnvId, builder: EnvId, node: NodeId, free: ByteSize) -> bool {
+fn would_lack_room(state: &State, rival: EnvId, builder: EnvId, node: NodeId, free: ByteSize) -> bool {
     let runs = urgent_runs(state, rival, builder);
     runs.iter().any(|run| is_run_short_with(state, *run, node, free))
         || is_short_with(state, rival, node, free)
@@ -217,15 +219,15 @@ fn is_held_up(state: &State, rival: EnvId, builder: EnvId, node: NodeId, free: B
 
 /// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if
 /// even the least cap would hold one up.
-fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Option<ByteSize> {
+fn cap_that_spares_rivals(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Option<ByteSize> {
     let free = state.nodes[&node].free();
     let mut rivals = rivals(state, env);
-    rivals.retain(|rival| !is_held_up(state, *rival, env, node, free));
+    rivals.retain(|rival| !would_lack_room(state, *rival, env, node, free));
 
     for cap in sizes(wanted.min(free)) {
         let taken = Process::new(cap).host_memory(state.required_microvm(env));
         let left = ByteSize::from_bytes(free.bytes().saturating_sub(taken.bytes()));
-        if !rivals.iter().any(|rival| is_held_up(state, *rival, env, node, left)) {
+        if !rivals.iter().any(|rival| would_lack_room(state, *rival, env, node, left)) {
             return Some(cap);
         }
     }
@@ -260,8 +262,8 @@ pub(super) fn displacement(
         }
 
         // Stopping helps only if the rival lacks room now, and would have room without the node's builds.
-        let lacks_room = is_held_up(state, rival, build.env, node, free);
-        if lacks_room && !is_held_up(state, rival, build.env, node, free_without_builds) {
+        let lacks_room = would_lack_room(state, rival, build.env, node, free);
+        if lacks_room && !would_lack_room(state, rival, build.env, node, free_without_builds) {
             let is_deploy = lacks_instances(state, rival);
             return Some(if is_deploy { "a deploy needed its memory" } else { "a task needed its memory" });
         }
@@ -281,6 +283,7 @@ pub(super) fn displacement(
         if !is_next || !lacks_room_for_build {
             continue;
         }
+        // The pending build is worth stopping this one only if it waits for a busy host, and not for lack of any host.
         if let Err(BuildWait::Turn) = choose_host(state, observed, fleet, now, (pending, run)) {
             return Some("the build of an environment that is no preview needed its memory");
         }

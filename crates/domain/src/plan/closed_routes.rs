@@ -96,8 +96,8 @@ fn port_error(state: &State, observed: &Observed, route: &Route, listen: u16) ->
     for (id, status) in &observed.nodes {
         let Some(node) = state.nodes.get(id) else { continue };
         let Some(edge) = &status.edge else { continue };
-        let taken_ports = if is_udp { &edge.ports.others_udp } else { &edge.ports.others };
-        if taken_ports.contains(&listen) {
+        let ports_of_other_programs = if is_udp { &edge.ports.others_udp } else { &edge.ports.others };
+        if ports_of_other_programs.contains(&listen) {
             return Some(format!(
                 "another program listens on {} of node {}, and the edge there waits until it ends",
                 route.matches, node.name

@@ -84,7 +84,7 @@ pub struct ClientReports {
 /// How the clients are that have a release.
 #[derive(Debug, Default)]
 struct Health {
-    all: usize,
+    total: usize,
     unhealthy: usize,
     /// The problem of one of the unhealthy clients.
     example: Option<String>,
@@ -93,12 +93,12 @@ struct Health {
 impl Health {
     /// Whether too many clients with the release are unhealthy.
     fn is_bad(&self) -> bool {
-        self.unhealthy * 100 > self.all * CONFIG_UNHEALTHY_PERCENT
+        self.unhealthy * 100 > self.total * CONFIG_UNHEALTHY_PERCENT
     }
 
     fn describe(&self) -> String {
         let unhealthy = self.unhealthy;
-        let all = self.all;
+        let all = self.total;
         let example = self.example.as_deref().unwrap_or("no details");
         format!("{unhealthy} of {all} clients that have it are unhealthy, for example {example}")
     }
@@ -113,7 +113,7 @@ struct Window {
 /// Counts the clients that have the release of a rollout, and how many of them are unhealthy.
 ///
 /// Clients of descendant namespaces count too. Reports from before the start of `window` are ignored.
-fn health(
+fn client_health(
     state: &State,
     clients: &ClientReports,
     id: NamespaceId,
@@ -122,8 +122,8 @@ fn health(
 ) -> Health {
     let Window { since, now } = window;
 
-    // Gather the reports of the namespace and its descendants. If several actors report under one client id, the actor
-    // with the smallest claim owns that id.
+    // Gather the reports of the namespace and its descendants. Several actors may report under one client id. Each
+    // report then is a claim to that id, the claim that sorts first wins, and only its actor's reports count.
     let mut reports = Vec::new();
     let mut claims = BTreeMap::new();
     let mut pending = vec![id];
@@ -140,14 +140,15 @@ fn health(
     let mut health = Health::default();
     for (namespace, client, report) in reports {
         let is_owner = claims.get(client).is_some_and(|claim| claim.actor == report.by);
-        let Some(reached_at) = rollout.reached(id, client.as_str()) else { continue };
+        let Some(reached_at) = rollout.reached_at(id, client.as_str()) else { continue };
 
         // The release may have crashed a client before it could report it. So a missing client counts as having the
         // release, unless its heartbeat was already overdue when the rollout reached it.
         let is_missing = report.is_missing(state, namespace, now);
         let next_heartbeat_due = report.at.plus(CONFIG_HEARTBEAT_DEADLINE);
-        let has_release =
-            if is_missing { next_heartbeat_due >= reached_at } else { report.event >= rollout.begun };
+        let was_alive_when_reached = next_heartbeat_due >= reached_at;
+        let has_reported_release = report.event >= rollout.begun;
+        let has_release = if is_missing { was_alive_when_reached } else { has_reported_release };
 
         // A client is noticed to be missing only once its silence has lasted for the whole timeout.
         let noticed_at = if is_missing { report.at.plus(CONFIG_HEARTBEAT_TIMEOUT) } else { report.at };
@@ -156,7 +157,7 @@ fn health(
             continue;
         }
 
-        health.all += 1;
+        health.total += 1;
         let trouble = match &report.trouble {
             Some(trouble) => Some(trouble.clone()),
             None if is_missing => Some("it stopped reporting".to_owned()),
@@ -206,7 +207,8 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
     let cause = rollout.changed;
 
     // Only reports since the stage began or was resumed count here. Older ones would pause a resumed rollout again.
-    let recent_health = health(state, clients, namespace, rollout, Window { since: rollout.since, now });
+    let recent_health =
+        client_health(state, clients, namespace, rollout, Window { since: rollout.since, now });
     if recent_health.is_bad() {
         let why = recent_health.describe();
         let step = RolloutStep::Pause { why: why.as_str().into() };
@@ -215,18 +217,20 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
     }
 
     // The bake time is how long a stage lasts. A stage without one is promoted only by a user.
-    let stage = rollout.now()?;
+    let stage = rollout.current_stage()?;
     let bake = stage.bake?;
     let is_baked = now.since(rollout.since) >= bake;
 
     // This server must also have collected reports for long enough to know how the clients are.
-    let has_enough_reports = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
+    let listening_time = now.since(clients.since);
+    let has_enough_reports = listening_time >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
     if !is_baked || !has_enough_reports {
         return None;
     }
 
     // Older reports of trouble do not pause the rollout, but they do hold up its promotion.
-    let overall_health = health(state, clients, namespace, rollout, Window { since: Timestamp::ZERO, now });
+    let overall_health =
+        client_health(state, clients, namespace, rollout, Window { since: Timestamp::ZERO, now });
     if overall_health.is_bad() {
         return None;
     }

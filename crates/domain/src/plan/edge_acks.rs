@@ -21,7 +21,7 @@ pub fn edges_acknowledged(
     now: Timestamp,
     generation: Generation,
 ) -> bool {
-    Edges::new(state, observed, now).acknowledged(generation)
+    Edges::new(state, observed, now).have_acknowledged(generation)
 }
 
 /// One edge whose acknowledgement counts.
@@ -64,7 +64,7 @@ impl Edges {
     }
 
     /// Whether every edge acts on a plan at least this new.
-    pub(super) fn acknowledged(&self, generation: Generation) -> bool {
+    pub(super) fn have_acknowledged(&self, generation: Generation) -> bool {
         self.suspicion.is_none()
             && self.counted.iter().all(|edge| edge.generation.is_some_and(|applied| applied >= generation))
     }

@@ -4,8 +4,8 @@
 use super::{
     Observed, backoff,
     edge_acks::Edges,
-    node_liveness::{is_offline, move_hold},
-    rollout::ask,
+    node_liveness::{is_offline, why_not_replaced},
+    rollout::placement_request,
     service_address_acks::Caller,
 };
 use crate::{
@@ -48,19 +48,19 @@ pub(super) struct Replica<'a> {
     /// Ready, and every edge knows.
     pub(super) available: bool,
     /// When it will have been ready for as long as is relied on; `None` while it is not ready.
-    pub(super) stable: Option<Timestamp>,
+    pub(super) stable_at: Option<Timestamp>,
     /// The routes that reach it when it is ready.
     pub(super) routes: BTreeSet<RouteId>,
 }
 
 impl Replica<'_> {
-    pub(super) fn ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         self.instance.state == InstanceState::Ready
     }
 
     /// Whether a deploy relies on it.
     pub(super) fn is_stable(&self, now: Timestamp) -> bool {
-        self.stable.is_some_and(|at| now >= at)
+        self.stable_at.is_some_and(|at| now >= at)
     }
 
     /// Where it is counted: among all, and by each route.
@@ -73,18 +73,19 @@ impl Replica<'_> {
 /// one release may answer a route that the other does not.
 pub(super) struct Available {
     /// The number of instances that must stay available.
-    pub(super) least: u32,
+    pub(super) minimum: u32,
     /// The available instances of each route; `None` counts all.
     routes: BTreeMap<Option<RouteId>, u32>,
 }
 
 impl Available {
-    /// Removes a seat and returns the remaining count, if enough remain on each of its routes.
-    pub(super) fn spare(&mut self, replica: &Replica<'_>) -> Option<u32> {
+    /// Stops counting a replica, provided that enough others stay available on each of its routes, and returns how many
+    /// do. Otherwise changes nothing, and returns `None`.
+    pub(super) fn try_remove(&mut self, replica: &Replica<'_>) -> Option<u32> {
         let own_share = u32::from(replica.available);
         let scarcest = replica.counted().map(|route| self.routes.get(&route).copied().unwrap_or(0)).min()?;
         let left = scarcest.saturating_sub(own_share);
-        if left < self.least {
+        if left < self.minimum {
             return None;
         }
 
@@ -113,13 +114,13 @@ pub(super) struct Group<'a> {
     pub(super) routes: BTreeSet<RouteId>,
     /// A route leads to old ones that the target's do not answer: it moves, or goes, at cutover, and
     /// until then only the old ones serve it.
-    pub(super) held: bool,
+    pub(super) keeps_old_until_cutover: bool,
     /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
     pub(super) held_back: Option<ProcessWait>,
     /// The group is held back by a task. Whatever the strategy, the release that serves keeps its instances.
     pub(super) awaits_task: bool,
     /// Live and to stay.
-    pub(super) keep: Vec<Replica<'a>>,
+    pub(super) staying: Vec<Replica<'a>>,
     /// Live, serving or able to, and to be replaced.
     pub(super) old: Vec<Replica<'a>>,
     /// Live, of a failed deploy, and not serving.
@@ -143,15 +144,15 @@ pub(super) struct Group<'a> {
 impl<'a> Group<'a> {
     /// The instances that get connections, without those on offline nodes.
     pub(super) fn ready(&self) -> impl Iterator<Item = &Replica<'a>> {
-        self.keep.iter().chain(&self.old).filter(|replica| replica.ready())
+        self.staying.iter().chain(&self.old).filter(|replica| replica.is_ready())
     }
 
     pub(super) fn kept_available(&self) -> u32 {
-        self.keep.iter().filter(|replica| replica.available).count() as u32
+        self.staying.iter().filter(|replica| replica.available).count() as u32
     }
 
     pub(super) fn live(&self) -> u32 {
-        (self.keep.len() + self.old.len()) as u32
+        (self.staying.len() + self.old.len()) as u32
     }
 
     /// Whether instances that are to go may still be running.
@@ -161,27 +162,27 @@ impl<'a> Group<'a> {
 
     pub(super) fn available(&self) -> Available {
         let mut routes = BTreeMap::<Option<RouteId>, u32>::new();
-        for replica in self.keep.iter().chain(&self.old).filter(|replica| replica.available) {
+        for replica in self.staying.iter().chain(&self.old).filter(|replica| replica.available) {
             for route in replica.counted() {
                 *routes.entry(route).or_default() += 1;
             }
         }
-        Available { least: self.desired, routes }
+        Available { minimum: self.desired, routes }
     }
 
     /// Whether one of the instances to keep is stable.
-    pub(super) fn is_proven(&self, now: Timestamp) -> bool {
-        self.desired == 0 || self.keep.iter().any(|replica| replica.is_stable(now))
+    pub(super) fn has_stable_instance(&self, now: Timestamp) -> bool {
+        self.desired == 0 || self.staying.iter().any(|replica| replica.is_stable(now))
     }
 
     /// All that is wanted is available and stable, and nothing is left to be replaced before cutover.
-    pub(super) fn is_rolled(&self, now: Timestamp) -> bool {
+    pub(super) fn is_rolled_out(&self, now: Timestamp) -> bool {
         let wanted =
-            self.keep.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
+            self.staying.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
         let relied_on = wanted.filter(|replica| replica.available && replica.is_stable(now)).count() as u32;
-        (self.desired..=self.max).contains(&(self.keep.len() as u32))
+        (self.desired..=self.max).contains(&(self.staying.len() as u32))
             && relied_on >= self.desired
-            && (self.old.is_empty() || self.held)
+            && (self.old.is_empty() || self.keeps_old_until_cutover)
             && self.useless.is_empty()
             && self.evicted.is_empty()
     }
@@ -197,7 +198,7 @@ pub(super) struct Inventory<'a> {
     pub(super) mode: Mode<'a>,
     /// A deploy that nothing is placed for yet, since its secrets are not all there. What serves is kept
     /// running meanwhile.
-    pub(super) waiting: Option<(DeployId, &'a Deploy)>,
+    pub(super) awaiting_secrets: Option<(DeployId, &'a Deploy)>,
     /// The release of the target deploy.
     pub(super) release: Option<&'a Arc<Release>>,
     pub(super) strategy: Strategy,
@@ -236,7 +237,7 @@ impl<'a> Inventory<'a> {
         let serving = deploy_with_id(state, env.serving);
 
         // While a deploy waits for secrets, it is not rolled out, and the serving deploy stays the target.
-        let (rolling, waiting) = match rolling {
+        let (rolling, awaiting_secrets) = match rolling {
             Some((_, deploy)) if state.awaits_secrets(deploy) => (None, rolling),
             _ => (rolling, None),
         };
@@ -255,7 +256,7 @@ impl<'a> Inventory<'a> {
             observed,
             now,
             mode,
-            waiting,
+            awaiting_secrets,
             release: target.and_then(|deploy| state.releases.get(&deploy.release)),
             strategy: state.strategy(env),
             edges,
@@ -320,26 +321,27 @@ impl<'a> Inventory<'a> {
         let is_stranded = self.is_stranded(instance);
         let may_stay = self.may_stay(&replica);
         let is_rolling = self.is_rolling();
-        let may_still_run = self.lingers(instance);
+        let may_still_run = self.is_on_reachable_node(instance);
 
         let group = self.groups.get_mut(&instance.process).expect("the group was added above");
         match instance.state {
             InstanceState::Stopped => return,
             InstanceState::Failed => group.failed.push(replica),
+            // A released instance has finished draining, and only has to stop.
             InstanceState::Draining if instance.released => {}
             InstanceState::Draining => group.draining.push(replica),
             _ if is_evicted => group.evicted.push(replica),
             _ if is_useless => group.useless.push(replica),
             _ if is_stranded => group.stranded.push(replica),
             _ if may_stay => {
-                group.keep.push(replica);
+                group.staying.push(replica);
                 return;
             }
             _ => {
                 // If the new instances do not answer all routes of this one, the old ones are held until the cutover.
                 let has_other_routes = !replica.routes.is_subset(&group.routes);
                 if is_rolling && group.declared && has_other_routes {
-                    group.held = true;
+                    group.keeps_old_until_cutover = true;
                 }
                 group.old.push(replica);
             }
@@ -357,7 +359,8 @@ impl<'a> Inventory<'a> {
         let process = &instance.process;
 
         let is_ready = instance.state == InstanceState::Ready;
-        let available = is_ready && !self.is_stranded(instance) && self.edges.acknowledged(instance.routed);
+        let available =
+            is_ready && !self.is_stranded(instance) && self.edges.have_acknowledged(instance.routed);
 
         let declares_volumes = release.is_some_and(|release| !release.manifest.volumes.is_empty());
         let index = if declares_volumes { state.replica_of(id) } else { None };
@@ -368,7 +371,7 @@ impl<'a> Inventory<'a> {
             Some(release) if is_on_trial => release.settling(process),
             _ => DurationMs::default(),
         };
-        let stable = if is_ready { Some(instance.since.plus(settling)) } else { None };
+        let stable_at = if is_ready { Some(instance.since.plus(settling)) } else { None };
 
         let routes =
             self.routes.entry((instance.release, process.clone())).or_insert_with(|| match release {
@@ -376,7 +379,7 @@ impl<'a> Inventory<'a> {
                 None => BTreeSet::new(),
             });
 
-        Replica { id, instance, index, available, stable, routes: routes.clone() }
+        Replica { id, instance, index, available, stable_at, routes: routes.clone() }
     }
 
     /// Returns whether a live instance can stay, or has to be replaced.
@@ -399,7 +402,7 @@ impl<'a> Inventory<'a> {
 
         // An instance that matches the target stays if it is ready. If it belongs to the serving or the rolling deploy,
         // it also stays while it is not ready, because it may recover.
-        let is_viable = replica.ready() || self.is_wanted(instance);
+        let is_viable = replica.is_ready() || self.is_wanted(instance);
         if is_viable && target.is_some_and(|deploy| self.state.is_as_of(instance, deploy)) {
             return true;
         }
@@ -412,12 +415,14 @@ impl<'a> Inventory<'a> {
         // Between deploys, a ready instance that a failed deploy has left may stand in for an instance of the target.
         // That is ruled out if it has to stop before an instance of the target can start.
         let group = &self.groups[&instance.process];
-        let stops_before_target = self.strategy == Strategy::Recreate || replica.index.is_some();
-        if group.unique || group.has_volumes || (target.is_some() && stops_before_target) {
+        let has_replica_volumes = replica.index.is_some();
+        let stops_before_target = self.strategy == Strategy::Recreate || has_replica_volumes;
+        let blocks_target = target.is_some() && stops_before_target;
+        if group.unique || group.has_volumes || blocks_target {
             return false;
         }
         let answers_all_routes = group.routes.is_subset(&replica.routes);
-        replica.ready() && answers_all_routes && self.has_mounts_of_target(instance)
+        replica.is_ready() && answers_all_routes && self.has_mounts_of_target(instance)
     }
 
     /// Whether an instance mounts what it would mount under the target; true if either release is unknown.
@@ -448,7 +453,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// The instance may still run while it goes. What was on a lost node cannot be waited for.
-    fn lingers(&self, instance: &Instance) -> bool {
+    fn is_on_reachable_node(&self, instance: &Instance) -> bool {
         let node = self.state.nodes.get(&instance.node);
         node.is_some_and(|node| node.health == NodeHealth::Reachable)
     }
@@ -485,7 +490,9 @@ impl<'a> Inventory<'a> {
     /// A host that changes from a `tls` route to an HTTP route and has no certificate yet. Its old instances have one.
     pub(super) fn uncertified(&self) -> Option<HostPattern> {
         let org = self.state.org_of(self.env_id)?;
-        if self.strategy != Strategy::Rolling || !self.groups.values().any(|group| group.held) {
+        if self.strategy != Strategy::Rolling
+            || !self.groups.values().any(|group| group.keeps_old_until_cutover)
+        {
             return None;
         }
 
@@ -512,7 +519,7 @@ impl<'a> Inventory<'a> {
 
     /// How many may be placed now: the missing ones, with a surge of at most one. If old ones must stay until cutover,
     /// all are placed at once. With `recreate` the old ones must be gone first.
-    pub(super) fn room(&self, group: &Group<'_>) -> u32 {
+    pub(super) fn placeable_count(&self, group: &Group<'_>) -> u32 {
         if group.held_back.is_some() {
             return 0;
         }
@@ -523,11 +530,12 @@ impl<'a> Inventory<'a> {
             return 0;
         }
 
-        let missing = group.desired.saturating_sub(group.keep.len() as u32 + self.unmoved(group));
+        let missing =
+            group.desired.saturating_sub(group.staying.len() as u32 + self.unreplaceable_count(group));
         if self.strategy == Strategy::Recreate {
             return if self.is_clear(group) { missing } else { 0 };
         }
-        if group.held {
+        if group.keeps_old_until_cutover {
             return missing;
         }
         missing.min((group.max + 1).saturating_sub(group.live()))
@@ -537,16 +545,19 @@ impl<'a> Inventory<'a> {
     pub(super) fn has_unconfirmed(&self, group: &Group<'_>) -> bool {
         let process = group.old.first().map(|replica| &replica.instance.process);
         self.state.replicas_of(self.env_id).any(|(_, instance)| {
-            Some(&instance.process) == process && self.state.may_run(instance) && !self.lingers(instance)
+            Some(&instance.process) == process
+                && self.state.may_run(instance)
+                && !self.is_on_reachable_node(instance)
         })
     }
 
     /// How many instances on offline nodes may not be replaced now.
-    pub(super) fn unmoved(&self, group: &Group<'_>) -> u32 {
+    pub(super) fn unreplaceable_count(&self, group: &Group<'_>) -> u32 {
         let mut held_nodes: BTreeSet<_> =
             group.stranded.iter().map(|replica| replica.instance.node).collect();
-        held_nodes
-            .retain(|node| move_hold(self.state, self.observed, self.env_id, *node, self.now).is_some());
+        held_nodes.retain(|node| {
+            why_not_replaced(self.state, self.observed, self.env_id, *node, self.now).is_some()
+        });
         group.stranded.iter().filter(|replica| held_nodes.contains(&replica.instance.node)).count() as u32
     }
 
@@ -573,8 +584,8 @@ impl<'a> Inventory<'a> {
     }
 
     /// Everything that a deploy waits for before its cutover is there.
-    pub(super) fn is_rolled(&self) -> bool {
-        self.groups.values().filter(|group| group.declared).all(|group| group.is_rolled(self.now))
+    pub(super) fn is_rolled_out(&self) -> bool {
+        self.groups.values().filter(|group| group.declared).all(|group| group.is_rolled_out(self.now))
             && self.uncertified().is_none()
             && self.migrations().is_empty()
     }
@@ -582,7 +593,7 @@ impl<'a> Inventory<'a> {
     /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.
     pub(super) fn unplaced_without_old(&self) -> Option<Unplaced> {
         let staying: BTreeSet<InstanceId> =
-            self.groups.values().flat_map(|group| &group.keep).map(|replica| replica.id).collect();
+            self.groups.values().flat_map(|group| &group.staying).map(|replica| replica.id).collect();
         let mut fleet = Fleet::new(self.state, self.observed, self.now);
 
         // Processes with volumes take over their own memory.
@@ -598,8 +609,8 @@ impl<'a> Inventory<'a> {
             if group.has_volumes || group.awaits_task {
                 continue;
             }
-            let missing = group.desired.saturating_sub(group.keep.len() as u32);
-            let Some(ask) = ask(self, name, missing) else { continue };
+            let missing = group.desired.saturating_sub(group.staying.len() as u32);
+            let Some(ask) = placement_request(self, name, missing) else { continue };
             if let Some(unplaced) = self.place(&mut fleet, &ask).unplaced {
                 return Some(unplaced);
             }

@@ -6,7 +6,7 @@ use super::{
     environment_inventory::{Group, Inventory, Mode, Replica},
     explain_placement::{Shortfalls, spare_host_lines},
     explain_volumes::{snapshots_text, volume_lines},
-    node_liveness::{move_hold, suspicion},
+    node_liveness::{suspicion, why_not_replaced},
     waits::{LISTED_INSTANCES_MAX, describe_waits, group_waits, secrets_wait},
 };
 use crate::{
@@ -54,13 +54,13 @@ pub struct Difference {
 
 impl Inventory<'_> {
     /// A line that keeps the environment from converging.
-    pub(super) fn line(&self, health: EnvHealth, fault: EnvFault) -> Difference {
+    pub(super) fn problem_line(&self, health: EnvHealth, fault: EnvFault) -> Difference {
         Difference { health, severity: Severity::Problem, fault, since: self.env.changed }
     }
 
     /// A line that does not keep the environment from converging.
-    pub(super) fn note(&self, health: EnvHealth, fault: EnvFault) -> Difference {
-        Difference { severity: Severity::Info, ..self.line(health, fault) }
+    pub(super) fn info_line(&self, health: EnvHealth, fault: EnvFault) -> Difference {
+        Difference { severity: Severity::Info, ..self.problem_line(health, fault) }
     }
 
     /// How much what the last deploy has left behind counts: an old failure holds up nothing.
@@ -110,7 +110,7 @@ fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
     let (_, ended) = inventory.state.runs.of(inventory.env_id).find(|(id, _)| *id == run)?;
     let fault =
         EnvFault::Task { task: task.clone(), run, outcome: ended.outcome()?, is_scheduled: true, detail };
-    Some(inventory.note(Degraded, fault))
+    Some(inventory.info_line(Degraded, fault))
 }
 
 /// For each process, the connections that the firewall has refused: to other environments, and to hosts.
@@ -132,7 +132,7 @@ fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> 
     refusals.into_iter().map(move |(process, note)| {
         let detail = note.text.replace(char::is_control, " ");
         let symptom = Symptom::ConnectionsNotAllowed;
-        inventory.note(Healthy, EnvFault::Symptom { process: process.clone(), symptom, detail })
+        inventory.info_line(Healthy, EnvFault::Symptom { process: process.clone(), symptom, detail })
     })
 }
 
@@ -142,7 +142,7 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let deploy = inventory.state.deploys.get(&id)?;
     let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
     let seconds_left = deploy.deadline.since(inventory.now).as_ms() / 1000;
-    let awaits_secrets = inventory.waiting.is_some_and(|(waiting_id, _)| waiting_id == id);
+    let awaits_secrets = inventory.awaiting_secrets.is_some_and(|(waiting_id, _)| waiting_id == id);
 
     let (fault, detail) = match deploy.state {
         DeployState::Succeeded => return None,
@@ -175,7 +175,8 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
         DeployState::Failed => Degraded,
         _ => Deploying,
     };
-    let line = inventory.line(health, EnvFault::Deploy { deploy: id, release: number, state: fault, detail });
+    let line = inventory
+        .problem_line(health, EnvFault::Deploy { deploy: id, release: number, state: fault, detail });
     Some(Difference { severity: inventory.severity_of_deploy(), ..line })
 }
 
@@ -222,7 +223,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
 
     let in_use = counts.into_iter().map(|(version, instances)| SecretsInUse { version, instances }).collect();
     let health = if rolling.is_some() { Deploying } else { Degraded };
-    let line = inventory.line(health, EnvFault::Secrets { newest, in_use, rollout });
+    let line = inventory.problem_line(health, EnvFault::Secrets { newest, in_use, rollout });
     Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
@@ -332,7 +333,7 @@ fn processes_down(state: &State, env: EnvId, wanted: &BTreeMap<Name, u32>) -> St
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let waits = group_waits(inventory, name, group);
     let has_no_target = matches!(inventory.mode, Mode::Idle);
-    let is_as_declared = waits.is_empty() && (group.is_rolled(inventory.now) || has_no_target);
+    let is_as_declared = waits.is_empty() && (group.is_rolled_out(inventory.now) || has_no_target);
 
     let mut crashes = Vec::new();
     for replica in group.ready() {
@@ -364,7 +365,7 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let severity = if is_as_declared && !is_crash_looping { Severity::Info } else { Severity::Problem };
 
     // Unlike `crashes`, this also covers the instances that are not ready.
-    let mut live = group.keep.iter().chain(&group.old);
+    let mut live = group.staying.iter().chain(&group.old);
     let has_crashed = live.any(|replica| replica.instance.recent_crash(inventory.now).is_some());
     let fault = EnvFault::Process {
         process: name.clone(),
@@ -379,7 +380,7 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
 
 /// The last event that changed an instance of a group, apart from those on offline nodes.
 fn last_change(group: &Group<'_>) -> Option<EventId> {
-    let lists = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
+    let lists = [&group.staying, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
     lists.into_iter().flatten().map(|replica| replica.instance.changed).max()
 }
 
@@ -396,8 +397,8 @@ fn is_only_draining(inventory: &Inventory<'_>, group: &Group<'_>, waits: &[Proce
 
     inventory.env.rolling.is_none()
         && group.desired > 0
-        && group.keep.len() as u32 == group.desired
-        && group.keep.iter().all(|replica| replica.available && replica.is_stable(now))
+        && group.staying.len() as u32 == group.desired
+        && group.staying.iter().all(|replica| replica.available && replica.is_stable(now))
         && group.evicted.is_empty()
         && group.failed.is_empty()
         && !group.draining.is_empty()
@@ -409,8 +410,9 @@ fn is_only_draining(inventory: &Inventory<'_>, group: &Group<'_>, waits: &[Proce
 fn process_health(inventory: &Inventory<'_>, group: &Group<'_>) -> EnvHealth {
     let ready = group.ready().count() as u32;
     let now = inventory.now;
-    let live = group.keep.iter().chain(&group.old);
-    let unready: Vec<_> = live.filter(|replica| !replica.ready()).map(|replica| replica.instance).collect();
+    let live = group.staying.iter().chain(&group.old);
+    let unready: Vec<_> =
+        live.filter(|replica| !replica.is_ready()).map(|replica| replica.instance).collect();
     let has_fault = !group.failed.is_empty()
         || !group.stranded.is_empty()
         || unready.iter().any(|instance| instance.was_ready || instance.crash.is_some());
@@ -456,10 +458,11 @@ fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
             RouteState::Updating => RoutePhase::Updating,
         };
         let detail = inventory.edges.behind(route.routed).join(", ");
-        inventory.line(Deploying, EnvFault::RoutePending { route: route.matches.clone(), phase, detail })
+        inventory
+            .problem_line(Deploying, EnvFault::RoutePending { route: route.matches.clone(), phase, detail })
     } else {
         let health = closed_health(inventory, route, &causes);
-        inventory.line(health, EnvFault::RouteClosed { route: route.matches.clone(), causes })
+        inventory.problem_line(health, EnvFault::RouteClosed { route: route.matches.clone(), causes })
     };
 
     let since = inventory.state.event_of(route.routed).unwrap_or(inventory.state.head);
@@ -509,6 +512,7 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
     let Inventory { state, observed, env_id, now, .. } = *inventory;
     let node = state.nodes.get(&id)?;
     let pressure = observed.agent(id).and_then(|agent| agent.pressure);
+    // A node is "apart" if it holds a plan that this cluster's log never made. Such a node is sent no plans.
     let apart_reason = observed.nodes.get(&id).and_then(|status| status.apart.clone());
     let contact = observed.contact(state, id, NodeRole::Agent, now);
 
@@ -524,7 +528,7 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
     } else if node.health == NodeHealth::Offline {
         let is_needed = has_volumes || has_live_instance(inventory, id);
         if is_needed {
-            let hold = move_hold(state, observed, env_id, id, now);
+            let hold = why_not_replaced(state, observed, env_id, id, now);
             (Degraded, Severity::Problem, HostFault::Offline { is_needed, hold })
         } else {
             // The environment has nothing on this node, so it does not matter whether the node returns.

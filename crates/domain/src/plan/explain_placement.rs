@@ -1,7 +1,7 @@
 //! Explains placement node by node, with the planner's own ranking. It describes the present: why an instance was put
 //! on a node at the time is not stored.
 
-use super::{Difference, Observed, environment_inventory::Inventory, rollout::ask};
+use super::{Difference, Observed, environment_inventory::Inventory, rollout::placement_request};
 use crate::{
     placement::{
         Ask, Fleet,
@@ -41,9 +41,9 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
 
     let mut rows = Vec::new();
     for (name, group) in &inventory.groups {
-        let Some(ask) = ask(&inventory, name, 1) else { continue };
+        let Some(ask) = placement_request(&inventory, name, 1) else { continue };
         let mut running = BTreeMap::<NodeId, Vec<InstanceId>>::new();
-        for replica in group.keep.iter().chain(&group.old).chain(&group.stranded) {
+        for replica in group.staying.iter().chain(&group.old).chain(&group.stranded) {
             running.entry(replica.instance.node).or_default().push(replica.id);
         }
 
@@ -122,7 +122,7 @@ pub(super) fn spare_host_lines(inventory: &Inventory<'_>, all: &Shortfalls) -> V
         }
         let detail = format!("{shortfall}; add a node or free memory");
         let fault = EnvFault::Symptom { process: name.clone(), symptom: Symptom::NoSpareHost, detail };
-        lines.push(inventory.note(EnvHealth::Degraded, fault));
+        lines.push(inventory.info_line(EnvHealth::Degraded, fault));
     }
     lines
 }

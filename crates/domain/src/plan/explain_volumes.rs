@@ -22,7 +22,7 @@ const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
 /// Why instances of a process stay on a draining node.
 pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
     let state = inventory.state;
-    let mut on_node = group.keep.iter().chain(&group.old).filter(|replica| replica.instance.node == node);
+    let mut on_node = group.staying.iter().chain(&group.old).filter(|replica| replica.instance.node == node);
     let staying = on_node.find(|replica| {
         state.is_pinned(replica.id, replica.instance)
             || (group.shares_volumes && state.has_volumes(replica.id))
@@ -63,7 +63,7 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     if let Some((name, detail)) = inventory.unplaced_shared_volume() {
         let fault =
             EnvFault::Volume { name: name.to_string(), volume: None, state: VolumeFault::NotCreated, detail };
-        lines.push(inventory.line(EnvHealth::Degraded, fault));
+        lines.push(inventory.problem_line(EnvHealth::Degraded, fault));
     }
 
     let Some(release) = inventory.release else { return lines };
@@ -83,7 +83,7 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
             let is_new = volume.report.condition == Condition::Creating;
             let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
             let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
-            lines.push(inventory.line(health, fault));
+            lines.push(inventory.problem_line(health, fault));
         }
     }
     lines

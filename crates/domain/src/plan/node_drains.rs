@@ -54,7 +54,7 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
     for env in envs {
         let Some(inventory) = Inventory::new(state, env, observed, now) else { continue };
         for (name, group) in &inventory.groups {
-            if let Some(why) = obstacle(&inventory, name, group, id) {
+            if let Some(why) = why_stuck(&inventory, name, group, id) {
                 stuck.push(format!("{} {name}: {why}", state.env_label(env)));
             }
         }
@@ -67,7 +67,7 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
 }
 
 /// Says why the instances of a process are stuck on a draining node. Returns `None` if they are leaving as planned.
-fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
+fn why_stuck(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
     // A draining instance is stuck once it is well past the time that its open connections are given.
     for replica in group.draining.iter().filter(|replica| replica.instance.node == node) {
         let connection_grace = inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
@@ -94,7 +94,7 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
     }
 
     // A replacement exists. It is an obstacle if it has reported a problem, or takes too long to become available.
-    let failing = group.keep.iter().find(|replica| {
+    let failing = group.staying.iter().find(|replica| {
         let has_problem = replica.instance.reason.is_some();
         let is_late = inventory.now >= replica.instance.since.plus(DRAIN_STUCK);
         !replica.available && (has_problem || is_late)
@@ -108,7 +108,11 @@ pub(super) struct Moves(BTreeMap<NodeId, u32>);
 
 impl Moves {
     /// A draining node of the group that has as many moves as it may.
-    pub(super) fn at_limit(&mut self, inventory: &Inventory<'_>, group: &Group<'_>) -> Option<NodeId> {
+    pub(super) fn node_at_move_limit(
+        &mut self,
+        inventory: &Inventory<'_>,
+        group: &Group<'_>,
+    ) -> Option<NodeId> {
         let state = inventory.state;
         sources(inventory, group)
             .into_iter()
@@ -116,7 +120,7 @@ impl Moves {
     }
 
     /// Counts a move of the group.
-    pub(super) fn begin(&mut self, inventory: &Inventory<'_>, group: &Group<'_>) {
+    pub(super) fn count_move(&mut self, inventory: &Inventory<'_>, group: &Group<'_>) {
         for node in sources(inventory, group) {
             *self.on(inventory.state, node) += 1;
         }

@@ -27,7 +27,7 @@ const UPGRADE_GRACE: DurationMs = DurationMs::from_secs(180);
 ///
 /// Nodes get more than a lease to find a new leader, but not one on the machine of a lost server: two silent
 /// programs say that the machine is gone, not that the node is searching.
-fn expiry(state: &State, observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
+fn lease_expiry(state: &State, observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
     let last_report =
         [observed.agent(id), observed.edge(id)].into_iter().flatten().max_by_key(|role| role.last);
     match last_report {
@@ -57,7 +57,7 @@ pub(super) fn is_offline(observed: &Observed, id: NodeId, node: &Node, now: Time
 /// In that case this server may be the one that is cut off from the network, so no instance is replaced. Disabled nodes
 /// do not count, nor do nodes that an operator has confirmed as lost.
 pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
-    let counted = state.nodes.iter().filter(|(id, node)| {
+    let counted_nodes = state.nodes.iter().filter(|(id, node)| {
         node.roles.contains(&NodeRole::Agent)
             && node.state != NodeState::Disabled
             && !state.scheduler.is_lost(**id)
@@ -68,14 +68,16 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
     let mut all = 0u64;
     let mut silent = 0u64;
     let mut has_expired_lease = false;
-    for (id, node) in counted {
+    for (id, node) in counted_nodes {
         let is_offline = is_offline(observed, *id, node, now);
-        let expiry = expiry(state, observed, *id, now);
+        let lease_end = lease_expiry(state, observed, *id, now);
         all += 1;
-        if is_offline || soon >= expiry {
+        if is_offline || lease_end <= soon {
             silent += 1;
         }
-        has_expired_lease |= is_offline || now >= expiry;
+        if is_offline || lease_end <= now {
+            has_expired_lease = true;
+        }
     }
 
     let is_majority_silent = all >= 2 && silent * 2 > all;
@@ -104,7 +106,7 @@ pub(super) fn move_limit(state: &State, now: Timestamp) -> Option<String> {
 
 /// Says why the instances that an environment has on an offline node are not replaced yet. Returns `None` if they may
 /// be replaced now.
-pub(super) fn move_hold(
+pub(super) fn why_not_replaced(
     state: &State,
     observed: &Observed,
     env: EnvId,
@@ -122,7 +124,7 @@ pub(super) fn move_hold(
         return Some(why);
     }
 
-    let lease_end = expiry(state, observed, node, now);
+    let lease_end = lease_expiry(state, observed, node, now);
     let is_upgrading = state.upgrades.has_turn(Process::Node(node, NodeRole::Agent));
     if is_upgrading && now < lease_end.plus(UPGRADE_GRACE) {
         return Some(format!("it is being upgraded, and gets {UPGRADE_GRACE} to return"));
@@ -155,7 +157,9 @@ fn health_change(
     now: Timestamp,
 ) -> Option<Step> {
     let (health, why) = match node.health {
-        NodeHealth::Reachable if now >= expiry(state, observed, id, now) => (NodeHealth::Offline, "expired"),
+        NodeHealth::Reachable if now >= lease_expiry(state, observed, id, now) => {
+            (NodeHealth::Offline, "expired")
+        }
         NodeHealth::Offline if !node.is_revoked && has_live_lease(observed, id, now) => {
             (NodeHealth::Reachable, "was renewed")
         }
@@ -171,7 +175,7 @@ fn health_change(
 /// When the next node goes offline unless it renews its lease.
 pub fn next_expiry(state: &State, observed: &Observed, now: Timestamp) -> Option<Timestamp> {
     let reachable = state.nodes.iter().filter(|(_, node)| node.health == NodeHealth::Reachable);
-    reachable.map(|(id, _)| expiry(state, observed, *id, now)).filter(|at| *at > now).min()
+    reachable.map(|(id, _)| lease_expiry(state, observed, *id, now)).filter(|at| *at > now).min()
 }
 
 /// Advances the request horizon past old requests, and past the oldest ones if there are too many.

@@ -49,7 +49,7 @@ impl Inventory<'_> {
     pub(super) fn dependency_wakes(&self) -> Vec<Timestamp> {
         let workloads = self.release.into_iter().flat_map(|release| release.manifest.workloads());
         let names = workloads.flat_map(|(_, workload)| &workload.needs_only_started);
-        let replicas = names.filter_map(|name| self.groups.get(name)).flat_map(|group| &group.keep);
+        let replicas = names.filter_map(|name| self.groups.get(name)).flat_map(|group| &group.staying);
         replicas.map(|replica| replica.instance.since.plus(STARTED_DEPENDENCY_WAIT)).collect()
     }
 
@@ -67,19 +67,19 @@ impl Group<'_> {
     /// Whether all wanted instances of the target have run for [`STARTED_DEPENDENCY_WAIT`] or are ready, and one of them
     /// is not ready.
     fn has_started(&self, now: Timestamp) -> bool {
-        let booting = self.keep.iter().filter(|replica| replica.instance.state == InstanceState::Booting);
+        let booting = self.staying.iter().filter(|replica| replica.instance.state == InstanceState::Booting);
         let overdue = booting
             .filter(|replica| now >= replica.instance.since.plus(STARTED_DEPENDENCY_WAIT))
             .count() as u32;
-        let ready = self.keep.iter().filter(|replica| replica.ready()).count() as u32;
+        let ready = self.staying.iter().filter(|replica| replica.is_ready()).count() as u32;
         overdue > 0 && overdue + ready >= self.desired
     }
 
     /// Whether all wanted instances are of the target and ready, and no old one serves that could have gone by now.
     fn is_deployed(&self) -> bool {
         let wanted =
-            self.keep.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
-        let ready = wanted.filter(|replica| replica.ready()).count() as u32;
-        self.desired == 0 || (ready >= self.desired && (self.old.is_empty() || self.held))
+            self.staying.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
+        let ready = wanted.filter(|replica| replica.is_ready()).count() as u32;
+        self.desired == 0 || (ready >= self.desired && (self.old.is_empty() || self.keeps_old_until_cutover))
     }
 }

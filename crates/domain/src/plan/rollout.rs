@@ -16,7 +16,7 @@ use super::{
     edge_acks::{Edges, edge_nodes},
     environment_inventory::{Available, Group, Inventory, Mode, Replica},
     node_drains::Moves,
-    spread::{Crowding, crowding, turn},
+    spread::{Crowding, crowding, drain_order},
     volume_placement::VolumePlacer,
     waits::{cutover_waits, describe_waits},
 };
@@ -146,9 +146,8 @@ impl Pass<'_, '_> {
 
             // Edges route to an instance that has been ready until they acknowledge a plan without it. The same goes
             // for the agents of services that call it directly.
-            let edges_may_route = instance.was_ready && !inventory.edges.acknowledged(instance.routed);
-            let callers_may_route = !inventory.callers_behind(instance).is_empty();
-            let may_get_traffic = edges_may_route || callers_may_route;
+            let edges_may_route = instance.was_ready && !inventory.edges.have_acknowledged(instance.routed);
+            let may_get_traffic = edges_may_route || !inventory.callers_behind(instance).is_empty();
             let is_in_use = may_get_traffic || inventory.is_connected(id);
             if !is_in_use {
                 let release = InstanceCommand::Release { instance: id, forced: false };
@@ -190,7 +189,7 @@ impl Pass<'_, '_> {
         let inventory = self.inventory;
         for (id, route) in inventory.state.routes_of(inventory.env_id) {
             let is_pending = matches!(route.state, RouteState::Validated | RouteState::Updating);
-            if is_pending && inventory.edges.acknowledged(route.routed) {
+            if is_pending && inventory.edges.have_acknowledged(route.routed) {
                 self.push(
                     Command::Deploy(DeployCommand::ActivateRoute { route: id }),
                     inventory.env.changed,
@@ -212,7 +211,7 @@ impl Pass<'_, '_> {
 
     /// Fails a deploy whose secrets were not set in time.
     fn end_waiting(&mut self) {
-        if let Some((id, deploy)) = self.inventory.waiting
+        if let Some((id, deploy)) = self.inventory.awaiting_secrets
             && self.inventory.now >= deploy.deadline
         {
             let waiting = super::explain::secrets_wanted(self.inventory.state, deploy);
@@ -281,7 +280,7 @@ impl Pass<'_, '_> {
         }
 
         let target = match self.inventory.mode {
-            Mode::Idle => return self.lose_left_over(group),
+            Mode::Idle => return self.give_up_leftovers(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
         if group.awaits_task && !is_stopped {
@@ -300,13 +299,12 @@ impl Pass<'_, '_> {
         let mut available = group.available();
         self.drain_surplus(name, group, target, &mut available);
         self.allocate(name, group, target);
-        self.lose_stranded(group, &mut available);
+        self.give_up_stranded(group, &mut available);
 
         let stops_old_first = self.inventory.strategy == Strategy::Recreate || group.unique;
-        let keeps_old_until_cutover = group.held;
         if stops_old_first {
-            self.clear_old(group);
-        } else if !keeps_old_until_cutover {
+            self.drain_all_old(group);
+        } else if !group.keeps_old_until_cutover {
             self.drain_old(group, &mut available);
         }
     }
@@ -327,11 +325,11 @@ impl Pass<'_, '_> {
         // Instances on offline nodes are given up only if enough others are available for both releases: `wanted` is
         // the count of the serving release, and `group.desired` that of the new one.
         let mut available = group.available();
-        available.least = wanted.max(group.desired);
-        self.lose_stranded(group, &mut available);
+        available.minimum = wanted.max(group.desired);
+        self.give_up_stranded(group, &mut available);
 
-        // With `recreate`, two releases must not run side by side. So nothing starts while any process that waits for
-        // the task has an instance that may be running and is not a live one of the serving release.
+        // With `recreate`, two releases must not run side by side. So look for an instance that may still be running
+        // although it no longer serves, among the processes that wait for the task.
         let would_overlap = state.replicas_of(env).any(|(_, instance)| {
             let may_run = instance.holds_memory() && state.is_reachable(instance.node);
             let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
@@ -344,14 +342,14 @@ impl Pass<'_, '_> {
             return;
         }
 
-        let not_yet_replaceable = inventory.unmoved(group);
+        let not_yet_replaceable = inventory.unreplaceable_count(group);
         let missing = wanted.saturating_sub(group.live() + not_yet_replaceable);
         let count = missing.min(self.steps_left());
         if count == 0 {
             return;
         }
 
-        let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
+        let kept = group.staying.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
         let source = MemorySource::of_replica(manifest, name);
         let ask = Ask { kept, source, ..Ask::new(state, env, name, &manifest.processes[name], count) };
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
@@ -366,11 +364,11 @@ impl Pass<'_, '_> {
 
     /// Gives up instances on offline nodes once they are replaced. A unique one has to go first, when its node is
     /// confirmed as lost.
-    fn lose_stranded(&mut self, group: &Group<'_>, available: &mut Available) {
+    fn give_up_stranded(&mut self, group: &Group<'_>, available: &mut Available) {
         for replica in &group.stranded {
             let why = if group.unique && self.inventory.state.scheduler.is_lost(replica.instance.node) {
                 "its node is confirmed as lost"
-            } else if available.spare(replica).is_some() {
+            } else if available.try_remove(replica).is_some() {
                 "its node is offline, and enough others are available"
             } else {
                 continue;
@@ -381,7 +379,7 @@ impl Pass<'_, '_> {
     }
 
     /// Gives up what a failed first deploy has left on a node that is confirmed as lost. Nothing replaces it.
-    fn lose_left_over(&mut self, group: &Group<'_>) {
+    fn give_up_leftovers(&mut self, group: &Group<'_>) {
         let scheduler = &self.inventory.state.scheduler;
         for replica in group.stranded.iter().filter(|replica| scheduler.is_lost(replica.instance.node)) {
             let command = Command::Instance(InstanceCommand::Lose { instance: replica.id });
@@ -391,15 +389,15 @@ impl Pass<'_, '_> {
 
     /// Drains surplus instances, the least useful first.
     fn drain_surplus(&mut self, name: &Name, group: &Group<'_>, target: DeployId, available: &mut Available) {
-        let surplus = (group.keep.len() as u32).saturating_sub(group.max);
+        let surplus = (group.staying.len() as u32).saturating_sub(group.max);
         if surplus == 0 {
             return;
         }
 
         let crowding = crowding(self.inventory, name, group);
-        let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
+        let mut order: Vec<&Replica<'_>> = group.staying.iter().collect();
         order.sort_by_key(|replica| Usefulness {
-            is_ready: replica.ready(),
+            is_ready: replica.is_ready(),
             is_available: replica.available,
             is_stable: replica.is_stable(self.inventory.now),
             matches_target: self.inventory.state.is_as_of(replica.instance, target),
@@ -411,10 +409,10 @@ impl Pass<'_, '_> {
         for replica in order.into_iter().take(surplus as usize) {
             // A ready instance may serve through an edge that has not reported yet, so it is drained only if enough
             // others are known to be available.
-            if replica.ready() && available.spare(replica).is_none() {
+            if replica.is_ready() && available.try_remove(replica).is_none() {
                 continue;
             }
-            self.drain(replica, format!("{} wanted and {} live", group.desired, group.keep.len()));
+            self.drain(replica, format!("{} wanted and {} live", group.desired, group.staying.len()));
         }
     }
 
@@ -424,9 +422,9 @@ impl Pass<'_, '_> {
 
         // Missing instances can always be placed. Any further instance replaces an old one. That counts as a move if
         // the old one is on a draining node, and such a node allows only a few moves at a time.
-        let mut count = inventory.room(group);
+        let mut count = inventory.placeable_count(group);
         let missing = group.desired.saturating_sub(group.live());
-        if count > missing && self.round.moves.at_limit(inventory, group).is_some() {
+        if count > missing && self.round.moves.node_at_move_limit(inventory, group).is_some() {
             count = missing;
         }
         let is_backing_off = inventory.backoff_until().is_some();
@@ -437,13 +435,14 @@ impl Pass<'_, '_> {
         // One pass of the planner takes a limited number of steps. Placing more instances than that would reserve
         // memory in vain, which other environments may need.
         count = count.min(self.steps_left());
-        let Some(ask) = ask(inventory, name, count) else { return };
+        let Some(ask) = placement_request(inventory, name, count) else { return };
 
         let Inventory { state, observed, now, .. } = *inventory;
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let Assignment { nodes, .. } = inventory.place(fleet, &ask);
-        if nodes.len() > missing as usize {
-            self.round.moves.begin(inventory, group);
+        let replaces_old_instance = nodes.len() > missing as usize;
+        if replaces_old_instance {
+            self.round.moves.count_move(inventory, group);
         }
 
         for node in nodes {
@@ -453,15 +452,15 @@ impl Pass<'_, '_> {
                 deploy: target,
                 node,
             });
-            let why = format!("{} of {name} wanted and {} live", group.desired, group.keep.len());
+            let why = format!("{} of {name} wanted and {} live", group.desired, group.staying.len());
             self.push(command, inventory.env.changed, why);
         }
     }
 
     /// Drains all old instances before a new one is placed, unless it could not be placed even then.
-    fn clear_old(&mut self, group: &Group<'_>) {
+    fn drain_all_old(&mut self, group: &Group<'_>) {
         let is_held_back = group.held_back.is_some() && self.inventory.strategy != Strategy::Recreate;
-        if is_held_back || self.round.moves.at_limit(self.inventory, group).is_some() {
+        if is_held_back || self.round.moves.node_at_move_limit(self.inventory, group).is_some() {
             return;
         }
         if group.old.is_empty() {
@@ -473,7 +472,7 @@ impl Pass<'_, '_> {
             return;
         }
 
-        self.round.moves.begin(self.inventory, group);
+        self.round.moves.count_move(self.inventory, group);
         let why = if group.unique { "unique" } else { "recreate" };
         for replica in &group.old {
             self.drain(replica, format!("old ones stop before new ones start ({why})"));
@@ -483,17 +482,18 @@ impl Pass<'_, '_> {
     /// Drains old instances as new ones replace them.
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
         // Until a new instance is stable, as many instances must stay available as there were before the deploy.
-        let has_stable_new = group.is_proven(self.inventory.now);
-        available.least = if has_stable_new { group.desired } else { group.max };
-        let new_one_serves = has_stable_new && (group.desired == 0 || group.keep.iter().any(Replica::ready));
+        let has_stable_new = group.has_stable_instance(self.inventory.now);
+        available.minimum = if has_stable_new { group.desired } else { group.max };
+        let needs_no_new = group.desired == 0;
+        let new_one_serves = has_stable_new && (needs_no_new || group.staying.iter().any(Replica::is_ready));
 
         // Too many old instances leave no room to start the first new one, so that excess has to go. Once a new
         // instance exists there is no excess: the old ones stay, because the new one may fail.
-        let has_new = !group.keep.is_empty();
+        let has_new = !group.staying.is_empty();
         let mut excess = if has_new { 0 } else { group.live().saturating_sub(group.max) };
 
         // Old instances that are not ready are drained first.
-        for replica in group.old.iter().filter(|replica| !replica.ready()) {
+        for replica in group.old.iter().filter(|replica| !replica.is_ready()) {
             if new_one_serves {
                 self.drain(replica, "it does not serve and a new one does");
             } else if excess > 0 {
@@ -503,20 +503,19 @@ impl Pass<'_, '_> {
         }
 
         // Ready instances follow, as long as enough others stay available. Those of the serving deploy go last.
-        let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
+        let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.is_ready()).collect();
         ready.sort_by_cached_key(|replica| {
             let is_serving = self.inventory.env.serving == Some(replica.instance.deploy);
-            let placement_order = turn(self.inventory, group, replica);
-            (is_serving, placement_order)
+            (is_serving, drain_order(self.inventory, group, replica))
         });
         for replica in ready {
             let may_drain = has_stable_new || excess > 0;
             if !may_drain {
                 break;
             }
-            if let Some(left) = available.spare(replica) {
+            if let Some(left) = available.try_remove(replica) {
                 excess = excess.saturating_sub(1);
-                self.drain(replica, format!("{left} others are available and {} wanted", available.least));
+                self.drain(replica, format!("{left} others are available and {} wanted", available.minimum));
             }
         }
     }
@@ -525,7 +524,7 @@ impl Pass<'_, '_> {
         let Mode::Rolling(deploy, record) = self.inventory.mode else { return };
         let inventory = self.inventory;
         match record.state {
-            DeployState::Rolling if inventory.is_rolled() => {
+            DeployState::Rolling if inventory.is_rolled_out() => {
                 self.push(
                     Command::Deploy(DeployCommand::CutOver { deploy }),
                     inventory.env.changed,
@@ -558,8 +557,8 @@ struct Usefulness {
 }
 
 /// Makes the request to place `count` instances of a process of the target.
-pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
-    let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
+pub(super) fn placement_request(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
+    let kept = inventory.groups.get(name)?.staying.iter().map(|replica| replica.instance.node).collect();
     let source = MemorySource::of_replica(&inventory.release?.manifest, name);
     let process = inventory.process(name)?;
     Some(Ask { kept, source, ..Ask::new(inventory.state, inventory.env_id, name, process, count) })
@@ -576,7 +575,7 @@ fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailur
     if let Some(failure) = inventory.migration_failure() {
         return Some(failure);
     }
-    if inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused() {
+    if inventory.now >= deploy.deadline && !inventory.is_rolled_out() && !inventory.is_deadline_paused() {
         return Some(DeployFailure::Deadline { waiting: describe_waits(inventory) });
     }
     None
@@ -592,7 +591,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     let Inventory { state, observed, now, .. } = *inventory;
     let mut times = Vec::new();
 
-    if let Some((_, deploy)) = inventory.waiting {
+    if let Some((_, deploy)) = inventory.awaiting_secrets {
         times.push(deploy.deadline);
     }
     if let Mode::Rolling(_, deploy) = inventory.mode
@@ -600,12 +599,12 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     {
         times.push(deploy.deadline);
         times.extend(inventory.dependency_wakes());
-        let staying = inventory.groups.values().flat_map(|group| &group.keep);
-        times.extend(staying.filter_map(|replica| replica.stable));
+        let staying = inventory.groups.values().flat_map(|group| &group.staying);
+        times.extend(staying.filter_map(|replica| replica.stable_at));
     }
 
     // If instances are still to be placed, the end of the backoff after a failure matters.
-    if inventory.groups.values().any(|group| inventory.room(group) > 0) {
+    if inventory.groups.values().any(|group| inventory.placeable_count(group) > 0) {
         times.extend(inventory.backoff_until());
     }
 
@@ -639,7 +638,7 @@ fn needs_placement_retry(inventory: &Inventory<'_>) -> bool {
         let has_outdated_cap =
             group.old.iter().any(|replica| inventory.state.has_outdated_cap(replica.instance));
         let is_tied_to_node = may_sleep || group.has_volumes || group.shares_volumes;
-        if has_outdated_cap || (is_tied_to_node && inventory.room(group) > 0) {
+        if has_outdated_cap || (is_tied_to_node && inventory.placeable_count(group) > 0) {
             return true;
         }
     }

@@ -132,8 +132,9 @@ impl<'a> Inventory<'a> {
         let replicas = state.wanted(self.env);
         may_create(state, self.env_id, volume.size)?;
 
-        let VolumeAffinity { node, missing: disk_needed } = users.affinity(state, &replicas)?;
-        if let Some(node) = node {
+        let VolumeAffinity { node: node_of_other_volumes, missing: disk_needed } =
+            users.affinity(state, &replicas)?;
+        if let Some(node) = node_of_other_volumes {
             placer.reserve(state, node, volume.size)?;
             return Ok(node);
         }
@@ -144,7 +145,7 @@ impl<'a> Inventory<'a> {
         ask.memory = ByteSize::default();
         let mut verdicts = fleet.verdicts_for(state, manifest, &ask);
 
-        // Prefer nodes that would still have memory for one extra instance.
+        // Prefer nodes that would still have memory for one extra instance, by sorting the others to the end.
         if !manifest.sleeps() {
             verdicts.sort_by_cached_key(|(node, _)| {
                 let bytes_with_extra = users.memory(state, &replicas, *node) + largest_instance_bytes;
@@ -256,7 +257,8 @@ impl Pass<'_, '_> {
                 self.push(drain, instance.changed, "it waits for an instance on an offline node");
                 return true;
             }
-            if state.is_queued(id) && target.is_some_and(|target| state.is_as_of(instance, target)) {
+            let needs_hand_over = state.is_queued(id);
+            if needs_hand_over && target.is_some_and(|target| state.is_as_of(instance, target)) {
                 queued.push((id, instance));
             }
         }

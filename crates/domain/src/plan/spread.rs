@@ -95,7 +95,7 @@ pub(super) fn crowding(
 ) -> BTreeMap<InstanceId, Crowding> {
     let mut per_host = BTreeMap::new();
     let mut order: Vec<(u32, InstanceId, NodeId)> = Vec::new();
-    for replica in &group.keep {
+    for replica in &group.staying {
         let node = replica.instance.node;
         let index_on_host = next_index(&mut per_host, node);
         order.push((index_on_host, replica.id, node));
@@ -134,8 +134,8 @@ pub(super) enum Turn {
 }
 
 /// The order in which old instances make way.
-pub(super) fn turn(inventory: &Inventory<'_>, group: &Group<'_>, old: &Replica<'_>) -> Turn {
-    if group.keep.iter().any(|kept| kept.instance.node == old.instance.node) {
+pub(super) fn drain_order(inventory: &Inventory<'_>, group: &Group<'_>, old: &Replica<'_>) -> Turn {
+    if group.staying.iter().any(|kept| kept.instance.node == old.instance.node) {
         return Turn::Doubled;
     }
 

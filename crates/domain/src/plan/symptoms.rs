@@ -33,7 +33,7 @@ pub(super) struct Network {
     /// Edges that clients may connect to. An operator gives up a silent one by draining it, or confirming its loss.
     edges: BTreeMap<NodeId, Contact>,
     /// Dead links between nodes that report, in both directions.
-    cuts: DeadLinks,
+    dead_peers: DeadLinks,
     /// Nodes in the overlay whose first report this leader still expects.
     unreported: BTreeSet<NodeId>,
     /// Most nodes are silent, so this server may be the one that is cut off.
@@ -48,21 +48,21 @@ impl Network {
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Edge)) {
             let contact = observed.contact(state, *id, NodeRole::Edge, now);
             let is_given_up = node.state == NodeState::Draining || state.scheduler.is_lost(*id);
-            let is_off = node.state == NodeState::Disabled
-                || node.is_revoked
-                || (is_given_up && contact != Contact::Live);
-            if !is_off {
+            let is_given_up_and_gone = is_given_up && contact != Contact::Live;
+            let is_out_of_service =
+                node.state == NodeState::Disabled || node.is_revoked || is_given_up_and_gone;
+            if !is_out_of_service {
                 edges.insert(*id, contact);
             }
         }
 
         // A dead link counts only between two live nodes. It is recorded in both directions.
-        let mut cuts = DeadLinks::new();
+        let mut dead_peers = DeadLinks::new();
         for (node, peers) in links.iter().filter(|(node, _)| is_live(state, observed, **node, now)) {
             for peer in peers {
                 if peer != node && is_live(state, observed, *peer, now) {
-                    cuts.entry(*node).or_default().insert(*peer);
-                    cuts.entry(*peer).or_default().insert(*node);
+                    dead_peers.entry(*node).or_default().insert(*peer);
+                    dead_peers.entry(*peer).or_default().insert(*node);
                 }
             }
         }
@@ -76,7 +76,7 @@ impl Network {
         }
 
         let may_be_cut_off = suspicion(state, observed, now).is_some();
-        Self { edges, cuts, unreported, may_be_cut_off }
+        Self { edges, dead_peers, unreported, may_be_cut_off }
     }
 
     /// What keeps clients and other processes from the instances of an environment, besides these `differences`.
@@ -89,7 +89,11 @@ impl Network {
             let Some(cause) = self.unreachable_cause(inventory, route, differences) else { continue };
             let is_cut_off = matches!(cause, Unreachable::CutOff { .. });
             let fault = EnvFault::RouteUnreachable { route: route.matches.clone(), cause };
-            lines.push(if is_cut_off { inventory.line(Down, fault) } else { inventory.note(Down, fault) });
+            lines.push(if is_cut_off {
+                inventory.problem_line(Down, fault)
+            } else {
+                inventory.info_line(Down, fault)
+            });
         }
 
         if !routes.is_empty() {
@@ -108,15 +112,15 @@ impl Network {
     }
 
     fn is_cut(&self, node: NodeId, peer: NodeId) -> bool {
-        self.cuts.get(&node).is_some_and(|peers| peers.contains(&peer))
+        self.dead_peers.get(&node).is_some_and(|peers| peers.contains(&peer))
     }
 
     fn edge_line(&self, inventory: &Inventory<'_>, id: NodeId, contact: Contact) -> Difference {
         let node = inventory.state.node_name(id);
         if contact == Contact::Expected || self.may_be_cut_off {
-            inventory.note(Unknown, EnvFault::EdgeUnknown { node })
+            inventory.info_line(Unknown, EnvFault::EdgeUnknown { node })
         } else {
-            inventory.note(Degraded, EnvFault::EdgeSilent { node })
+            inventory.info_line(Degraded, EnvFault::EdgeSilent { node })
         }
     }
 
@@ -175,7 +179,7 @@ impl Network {
     ///
     /// A link matters if an edge needs it to reach a routed instance, or if an instance needs it to call a service.
     fn link_lines(&self, inventory: &Inventory<'_>, routes: &[&Route]) -> Vec<Difference> {
-        if self.cuts.is_empty() && self.unreported.is_empty() {
+        if self.dead_peers.is_empty() && self.unreported.is_empty() {
             return Vec::new();
         }
         let state = inventory.state;
@@ -188,8 +192,8 @@ impl Network {
             .map(|(_, instance)| instance.node)
             .collect();
         let mut listeners = listening_nodes(state, env);
-        for target in state.targets(env) {
-            listeners.extend(listening_nodes(state, target));
+        for called_env in state.targets(env) {
+            listeners.extend(listening_nodes(state, called_env));
         }
         let mut routed = BTreeSet::new();
         for (_, group) in routes.iter().filter_map(|route| group_of(inventory, route)) {
@@ -199,7 +203,7 @@ impl Network {
         // A link is stored with its lower node first, so that both directions count as one.
         let mut dead_links = BTreeSet::new();
         for &listener in &listeners {
-            let Some(peers) = self.cuts.get(&listener) else { continue };
+            let Some(peers) = self.dead_peers.get(&listener) else { continue };
             for &peer in peers {
                 let is_edge_link = routed.contains(&listener) && self.edges.contains_key(&peer);
                 if callers.contains(&peer) || is_edge_link {
@@ -212,14 +216,14 @@ impl Network {
         for link in dead_links.into_iter().take(LISTED_MAX) {
             let mut nodes = link.map(|id| state.node_name(id));
             nodes.sort();
-            lines.push(inventory.note(Degraded, EnvFault::LinkDown { nodes }));
+            lines.push(inventory.info_line(Degraded, EnvFault::LinkDown { nodes }));
         }
 
         // If the environment spans several nodes, also say when some of them have not reported on their links yet.
         let needs_links = callers.len() > 1 || (!routed.is_empty() && self.edges.len() > 1);
         let has_unreported_listener = listeners.iter().any(|node| self.unreported.contains(node));
         if needs_links && has_unreported_listener {
-            lines.push(inventory.note(Unknown, EnvFault::LinksUnknown));
+            lines.push(inventory.info_line(Unknown, EnvFault::LinksUnknown));
         }
         lines
     }
@@ -275,10 +279,11 @@ pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
     let mut lines = Vec::new();
     for (name, group) in &inventory.groups {
         for symptom in [Symptom::WorkersKilled, Symptom::ScratchFull, Symptom::WrongProtocol] {
-            let mut all = group.keep.iter().chain(&group.old).flat_map(|replica| notes(inventory, replica));
+            let mut all =
+                group.staying.iter().chain(&group.old).flat_map(|replica| notes(inventory, replica));
             let Some(note) = all.find(|note| symptom_of(&note.kind) == Some(symptom)) else { continue };
             let fault = EnvFault::Symptom { process: name.clone(), symptom, detail: note.text.clone() };
-            lines.push(inventory.note(Degraded, fault));
+            lines.push(inventory.info_line(Degraded, fault));
         }
     }
     lines
@@ -296,7 +301,7 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
         let detail = "when it was last needed, apps in use had all the memory for your org's sleeping apps. Requests get 503 \
                       until one of those is idle. Lower memory caps let more apps be awake at once";
         let fault = EnvFault::Symptom { process, symptom: Symptom::NoRoomToWake, detail: detail.to_owned() };
-        return Some(inventory.note(Degraded, fault));
+        return Some(inventory.info_line(Degraded, fault));
     }
     if inventory.env.rolling.is_some() || !state.is_split(env_id) {
         return None;
@@ -306,7 +311,7 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     let detail = format!(
         "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together with {steps}"
     );
-    Some(inventory.note(Healthy, EnvFault::Symptom { process, symptom: Symptom::CannotSleep, detail }))
+    Some(inventory.info_line(Healthy, EnvFault::Symptom { process, symptom: Symptom::CannotSleep, detail }))
 }
 
 /// Reports the alerts and the stalled jobs of the volumes that an environment declares.
@@ -323,7 +328,7 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
 
         if let Some((kind, detail)) = held_up_job(inventory, id, volume) {
             let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
-            lines.push(inventory.note(Degraded, fault));
+            lines.push(inventory.info_line(Degraded, fault));
         }
         if !volume.is_current() {
             continue;
@@ -338,7 +343,7 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
             };
             let detail = raised.text.clone();
             let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
-            lines.push(inventory.note(Degraded, fault));
+            lines.push(inventory.info_line(Degraded, fault));
         }
     }
     lines

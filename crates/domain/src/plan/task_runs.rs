@@ -163,14 +163,15 @@ impl<'a> Inventory<'a> {
         if run.of.build.is_some() {
             return self.build_expiry(id, run);
         }
-        if self.is_disowned(run) {
+        if self.has_lost_authorization(run) {
             return Some(DISOWNED.to_owned());
         }
 
         let Some((_, release)) = self.state.target_of(run) else {
+            let is_declared_task = run.of.command.is_empty();
             let why = match run.of.cause {
                 Cause::Deploy => "no deploy waits for it",
-                _ if run.of.command.is_empty() => "it is not declared",
+                _ if is_declared_task => "it is not declared",
                 _ => "another release serves now",
             };
             return Some(why.to_owned());
@@ -189,11 +190,11 @@ impl<'a> Inventory<'a> {
             Cause::Request if run.is_pending() => run.of.start_within.min(REQUEST_PLACEMENT_WAIT),
             _ => run.of.start_within,
         };
-        self.gives_up(id, run, wait)
+        self.timeout_reason(id, run, wait)
     }
 
     /// Whether the credential behind a run has been revoked, or the connection behind a build has lost its rights.
-    fn is_disowned(&self, run: &Run) -> bool {
+    fn has_lost_authorization(&self, run: &Run) -> bool {
         let Self { state, now, .. } = *self;
         let connection = run.of.build.and_then(|build| build.push).map(|(env, _)| env);
         state.is_credential_revoked(run.by, now)
@@ -214,11 +215,11 @@ impl<'a> Inventory<'a> {
                 wait = REQUEST_PLACEMENT_WAIT;
             }
         }
-        self.gives_up(id, run, wait)
+        self.timeout_reason(id, run, wait)
     }
 
     /// What a run has waited for, once it has waited this long.
-    fn gives_up(&self, id: InstanceId, run: &Run, wait: DurationMs) -> Option<String> {
+    fn timeout_reason(&self, id: InstanceId, run: &Run, wait: DurationMs) -> Option<String> {
         if self.now < run.created.plus(wait) {
             return None;
         }
@@ -248,7 +249,7 @@ impl Pass<'_, '_> {
                 self.push_run(RunCommand::Stop { run: id, why: why.to_owned() }, why);
             } else if !has_ended && let Some(why) = inventory.why_lost(run) {
                 self.push_run(RunCommand::Lose { run: id, why: why.clone() }, why);
-            } else if run.is_open_build() && inventory.is_disowned(run) {
+            } else if run.is_open_build() && inventory.has_lost_authorization(run) {
                 self.stop_build(id, run, DISOWNED);
             } else if run.may_start()
                 && let Some(why) = inventory.why_expired(id, run)
@@ -374,7 +375,7 @@ fn choose_node(
         let mut placer = VolumePlacer::new(observed);
         let already_placed = [];
         let node = placer
-            .take(&inventory, fleet, loan.lender, &already_placed)
+            .place_replica(&inventory, fleet, loan.lender, &already_placed)
             .map_err(|error| error.to_string())?;
 
         // Check that the run can take the volumes over from the instances that have them now.

@@ -72,6 +72,8 @@ impl<'a> Verdicts<'a> {
 
         let mut reasons = differences(&inventory, &self.shortfalls);
         reasons.extend(symptoms::of_volumes(&inventory));
+        // Nodes report only to the leader, so only the leader knows the state of the network.
+        let is_leader = self.network.is_some();
         if let Some(network) = &self.network {
             reasons.extend(symptoms::of_instances(&inventory));
             reasons.extend(symptoms::of_sleep(&inventory));
@@ -79,7 +81,7 @@ impl<'a> Verdicts<'a> {
         } else {
             // Only the leader has the leases of nodes, so on this server every node seems silent.
             reasons.retain(|reason| !matches!(reason.fault, EnvFault::Node { state: HostFault::Silent, .. }));
-            reasons.insert(0, inventory.line(EnvHealth::Unknown, EnvFault::NotLeader));
+            reasons.insert(0, inventory.problem_line(EnvHealth::Unknown, EnvFault::NotLeader));
         }
 
         let is_stopped = is_stopped(&inventory);
@@ -89,9 +91,8 @@ impl<'a> Verdicts<'a> {
 
         // "Down" is softened to "degraded" if some part of the environment still answers, or if this server is not the
         // leader and so cannot be sure.
-        let is_leader = self.network.is_some();
         let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
-        if has_down && (!is_leader || serves(&inventory, &reasons)) {
+        if has_down && (!is_leader || still_answers(&inventory, &reasons)) {
             for reason in reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down) {
                 reason.health = EnvHealth::Degraded;
             }
@@ -149,7 +150,7 @@ fn partly_stopped_summary(inventory: &Inventory<'_>, label: &str) -> Option<Stri
 }
 
 /// Whether a route to one of its processes answers or, without such routes, one of its processes runs.
-fn serves(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
+fn still_answers(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
     let outages: Vec<&EnvFault> = reasons
         .iter()
         .filter(|reason| reason.health == EnvHealth::Down)

@@ -29,12 +29,12 @@ impl<'a> Inventory<'a> {
         let pinned =
             group.stranded.iter().filter(|replica| self.state.is_pinned(replica.id, replica.instance));
         let taken: BTreeSet<u32> =
-            group.keep.iter().chain(pinned).filter_map(|replica| replica.index).collect();
+            group.staying.iter().chain(pinned).filter_map(|replica| replica.index).collect();
         (0..group.desired).filter(|replica| !taken.contains(replica)).collect()
     }
 
     /// Whether instances with volumes wait, because with `recreate` the old ones of other processes stop first.
-    pub(super) fn awaits_others(&self) -> bool {
+    pub(super) fn awaits_other_processes(&self) -> bool {
         self.strategy == Strategy::Recreate
             && self.is_rolling()
             && self
@@ -51,14 +51,15 @@ impl<'a> Inventory<'a> {
         if !group.has_volumes {
             return Some("the other instances that share its volumes are not prepared".to_owned());
         }
-        if self.awaits_others() {
+        if self.awaits_other_processes() {
             return Some("old instances of other processes stop first (recreate)".to_owned());
         }
 
-        let started: Vec<_> = group.keep.iter().filter(|replica| !self.state.is_queued(replica.id)).collect();
+        let started: Vec<_> =
+            group.staying.iter().filter(|replica| !self.state.is_queued(replica.id)).collect();
         let unstable = match started.iter().find(|replica| !replica.available) {
             Some(unavailable) => unavailable,
-            None if group.is_proven(self.now) => return None,
+            None if group.has_stable_instance(self.now) => return None,
             None => started.first()?,
         };
         Some(format!("one replica at a time: {} is not stable yet", unstable.id.short()))
@@ -98,12 +99,12 @@ impl Pass<'_, '_> {
     }
 
     pub(super) fn reconcile_volumes(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
-        self.retire(group);
-        self.fill(name, group, target);
+        self.drain_unneeded(group);
+        self.place_missing_replicas(name, group, target);
 
         let inventory = self.inventory;
         let mut queued = group
-            .keep
+            .staying
             .iter()
             .filter(|replica| inventory.state.is_queued(replica.id) && !is_surplus(replica, group.max));
         if let Some(next) = queued.find(|replica| inventory.hand_over_wait(group, replica).is_none()) {
@@ -115,9 +116,9 @@ impl Pass<'_, '_> {
     /// Stops the instances of a process with volumes that are no longer needed. Their volumes are kept.
     ///
     /// An instance that a successor is waiting for is left alone, because the hand-over of its volumes stops it.
-    fn retire(&mut self, group: &Group<'_>) {
+    fn drain_unneeded(&mut self, group: &Group<'_>) {
         let Inventory { state, now, .. } = *self.inventory;
-        for replica in &group.keep {
+        for replica in &group.staying {
             if is_surplus(replica, group.max) {
                 self.drain(replica, surplus_text(group, replica));
             } else if awaits_offline_node(state, replica.id, replica.instance) {
@@ -127,19 +128,20 @@ impl Pass<'_, '_> {
 
         // The previous number of instances may stay until enough new ones are available and one is stable.
         let serving =
-            group.keep.iter().filter(|replica| replica.available && !is_surplus(replica, group.desired));
-        let is_replaced = serving.count() as u32 >= group.desired && group.is_proven(now);
+            group.staying.iter().filter(|replica| replica.available && !is_surplus(replica, group.desired));
+        let is_replaced = serving.count() as u32 >= group.desired && group.has_stable_instance(now);
         let allowed_count = if is_replaced { group.desired } else { group.max };
 
         let mut available = group.available();
         for replica in group.old.iter().filter(|replica| !state.is_awaited(replica.id)) {
-            if state.is_queued(replica.id) {
+            let awaits_hand_over = state.is_queued(replica.id);
+            if awaits_hand_over {
                 self.drain(replica, "it waits for a hand-over, and is no longer wanted");
             } else if is_surplus(replica, allowed_count) {
                 self.drain(replica, surplus_text(group, replica));
             } else if is_replaced
                 && !state.is_pinned(replica.id, replica.instance)
-                && available.spare(replica).is_some()
+                && available.try_remove(replica).is_some()
             {
                 self.drain(replica, "the instances with volumes have replaced it");
             }
@@ -152,7 +154,7 @@ impl Pass<'_, '_> {
             }
             let why = if state.scheduler.is_lost(replica.instance.node) {
                 "its node is confirmed as lost"
-            } else if available.spare(replica).is_some() {
+            } else if available.try_remove(replica).is_some() {
                 "its node is offline, and enough others are available"
             } else {
                 continue;
@@ -163,11 +165,12 @@ impl Pass<'_, '_> {
     }
 
     /// Places an instance of `deploy` for each replica of a process with volumes that has no such instance yet.
-    fn fill(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
+    fn place_missing_replicas(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, .. } = *inventory;
-        let must_wait =
-            group.held_back.is_some() || inventory.backoff_until().is_some() || inventory.awaits_others();
+        let must_wait = group.held_back.is_some()
+            || inventory.backoff_until().is_some()
+            || inventory.awaits_other_processes();
         if must_wait {
             return;
         }
@@ -181,7 +184,7 @@ impl Pass<'_, '_> {
 
             let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
             let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
-            let Ok(node) = placer.take(inventory, fleet, replica_slot, &chosen) else {
+            let Ok(node) = placer.place_replica(inventory, fleet, replica_slot, &chosen) else {
                 // A replica without volumes could go to any node. If it finds none, the later replicas will not either.
                 if replica_slot.volumes(state).is_empty() {
                     return;
@@ -200,8 +203,10 @@ impl Pass<'_, '_> {
 
             // An old instance without volumes may become the predecessor of the new replica. Stop here, so that the
             // next pass can see which old instances are left for the other replicas.
-            let has_unclaimed_old =
-                group.old.iter().any(|old| old.index.is_none() && !state.is_awaited(old.id));
+            let has_unclaimed_old = group.old.iter().any(|old| {
+                let has_volumes = old.index.is_some();
+                !has_volumes && !state.is_awaited(old.id)
+            });
             if has_unclaimed_old {
                 return;
             }

@@ -59,7 +59,7 @@ impl VolumePlacer {
     /// Chooses the node for a replica with volumes, and reserves memory and disk space there.
     ///
     /// `chosen` lists the index and the node of each replica that the caller has already placed in this pass.
-    pub(super) fn take(
+    pub(super) fn place_replica(
         &mut self,
         inventory: &Inventory<'_>,
         fleet: &mut Fleet,
@@ -101,7 +101,8 @@ impl VolumePlacer {
         // A replica without volumes may go to any node.
         let blockers = replica_slot.blockers(state)?;
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
-        ask.kept = nodes_of_replicas(state, replica_slot, chosen).into_values().collect();
+        let sibling_nodes = nodes_of_replicas(state, replica_slot, chosen);
+        ask.kept = sibling_nodes.into_values().collect();
 
         // Rank the nodes without regard to memory, which `reserve_on` checks. A replica needs less memory on a node
         // where it takes over from an old instance.
@@ -306,9 +307,10 @@ impl VolumePlacer {
         }
 
         if wanted > volume.size {
-            let promised = self.promised.entry(volume.node).or_default();
-            *promised += wanted.bytes() - volume.size.bytes();
-            self.rooms.fits(state, volume.node, ByteSize::from_bytes(*promised))?;
+            // The node needs room for this growth together with that of the volumes checked before.
+            let promised_bytes = self.promised.entry(volume.node).or_default();
+            *promised_bytes += wanted.bytes() - volume.size.bytes();
+            self.rooms.fits(state, volume.node, ByteSize::from_bytes(*promised_bytes))?;
         }
         Ok(())
     }

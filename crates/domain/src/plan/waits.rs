@@ -4,7 +4,7 @@ use super::{
     Observed, PLAN_STEPS,
     environment_inventory::{Group, Inventory, Replica},
     node_drains::Moves,
-    rollout::ask,
+    rollout::placement_request,
     volume_placement::VolumePlacer,
 };
 use crate::{
@@ -33,7 +33,9 @@ pub fn deploy_waits(state: &State, id: DeployId, observed: &Observed, now: Times
         return Vec::new();
     }
 
-    if deploy.state != DeployState::Cutover && inventory.waiting.is_some_and(|(waiting, _)| waiting == id) {
+    if deploy.state != DeployState::Cutover
+        && inventory.awaiting_secrets.is_some_and(|(waiting, _)| waiting == id)
+    {
         return vec![secrets_wait(state, deploy)];
     }
     rollout_waits(&inventory)
@@ -80,7 +82,7 @@ pub(super) fn rollout_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
         waits.extend(cutover_waits(inventory));
     } else {
         let mut groups: Vec<_> = inventory.groups.iter().collect();
-        groups.retain(|(_, group)| group.declared && !group.is_rolled(inventory.now));
+        groups.retain(|(_, group)| group.declared && !group.is_rolled_out(inventory.now));
         groups.sort_by_key(|(_, group)| group.held_back.is_some());
         waits.extend(groups.into_iter().map(|(name, group)| DeployWait::Process {
             process: name.clone(),
@@ -106,7 +108,7 @@ pub(super) fn cutover_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
         if !group.old.is_empty() {
             waits.push(DeployWait::OldInstances { process: name.clone(), count: group.old.len() as u32 });
         }
-        let surplus = (group.keep.len() as u32).saturating_sub(group.desired);
+        let surplus = (group.staying.len() as u32).saturating_sub(group.desired);
         if surplus > 0 {
             waits.push(DeployWait::Surplus { process: name.clone(), count: surplus });
         }
@@ -124,8 +126,8 @@ pub(super) fn cutover_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
 /// Lists everything that a process is waiting for before it reaches its desired state.
 pub(super) fn group_waits(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<ProcessWait> {
     let starting =
-        group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
-    let unready_old = group.old.iter().filter(|replica| !replica.ready());
+        group.staying.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
+    let unready_old = group.old.iter().filter(|replica| !replica.is_ready());
     let leaving = unready_old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
     let mut unsettled: Vec<&Replica<'_>> = starting.chain(leaving).collect();
 
@@ -159,7 +161,7 @@ pub(super) fn placement_wait(
     name: &Name,
     group: &Group<'_>,
 ) -> Option<ProcessWait> {
-    let lacks_instances = (group.keep.len() as u32) < group.desired;
+    let lacks_instances = (group.staying.len() as u32) < group.desired;
     if lacks_instances && group.held_back.is_some() {
         return group.held_back.clone();
     }
@@ -171,7 +173,7 @@ pub(super) fn placement_wait(
         return Some(ProcessWait::RoomWithoutOld { detail: unplaced.to_string() });
     }
 
-    let count_to_place = inventory.room(group);
+    let count_to_place = inventory.placeable_count(group);
     if count_to_place == 0 {
         return None;
     }
@@ -184,7 +186,7 @@ pub(super) fn placement_wait(
 
     // Try the placement to learn why it fails.
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let ask = ask(inventory, name, count_to_place)?;
+    let ask = placement_request(inventory, name, count_to_place)?;
     let unplaced = inventory.place(&mut fleet, &ask).unplaced?;
     let detail = unplaced.to_string();
 
@@ -197,7 +199,7 @@ pub(super) fn placement_wait(
 
 /// Why the first missing replica of a process with volumes is not placed.
 fn replica_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<ProcessWait> {
-    if inventory.awaits_others() {
+    if inventory.awaits_other_processes() {
         return Some(ProcessWait::OtherProcesses);
     }
 
@@ -206,7 +208,7 @@ fn replica_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let mut chosen = Vec::new();
     for replica in inventory.vacancies(group).into_iter().take(PLAN_STEPS) {
         let replica_slot = inventory.replica_slot(name, replica)?;
-        match placer.take(inventory, &mut fleet, replica_slot, &chosen) {
+        match placer.place_replica(inventory, &mut fleet, replica_slot, &chosen) {
             Ok(node) => chosen.push((replica, node)),
             Err(error) => return Some(ProcessWait::RoomForReplica { replica, detail: error.to_string() }),
         }
@@ -216,7 +218,7 @@ fn replica_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
 
 /// What the next hand-over waits for.
 fn hand_over_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWait> {
-    let next = group.keep.iter().find(|replica| inventory.state.awaited(replica.id).next().is_some())?;
+    let next = group.staying.iter().find(|replica| inventory.state.awaited(replica.id).next().is_some())?;
     let (old, predecessor) =
         inventory.state.awaited(next.id).max_by_key(|(_, instance)| instance.is_live())?;
     if predecessor.is_live()
@@ -229,7 +231,7 @@ fn hand_over_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<Proces
 
 /// What a unique process waits for before it starts again.
 fn unique_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWait> {
-    if group.keep.len() as u32 >= group.desired {
+    if group.staying.len() as u32 >= group.desired {
         return None;
     }
 
@@ -246,7 +248,7 @@ fn unique_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWa
 /// Why an old instance has to move, or has not begun to.
 fn move_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<ProcessWait> {
     if group.live() <= group.desired
-        && let Some(id) = Moves::default().at_limit(inventory, group)
+        && let Some(id) = Moves::default().node_at_move_limit(inventory, group)
     {
         let node = &inventory.state.nodes[&id];
         return Some(ProcessWait::DrainTurn { node: node.name.clone(), parallel: node.drain_parallel });
@@ -289,7 +291,7 @@ fn ready_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> String {
     if !behind.is_empty() {
         return format!("is ready, but {}", behind.join(", "));
     }
-    match replica.stable.filter(|at| inventory.now < *at) {
+    match replica.stable_at.filter(|at| inventory.now < *at) {
         Some(at) => {
             let so_far = inventory.now.since(instance.since).roughly();
             format!("is ready, and must stay ready for {} ({so_far} so far)", at.since(instance.since))

@@ -29,7 +29,7 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
         .filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())))
         .collect();
     let shown = Content::of_app(state, id);
-    let keeping = keeping(&write, &envs);
+    let keeping = choose_keeping(&write, &envs);
 
     let allowed = check_volumes(state, &write.caller, &envs)
         .and_then(|()| check_size(state, &name, &envs))
@@ -45,7 +45,7 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     }))
 }
 
-fn keeping(write: &Write<ActRequest>, envs: &Environments) -> Keeping {
+fn choose_keeping(write: &Write<ActRequest>, envs: &Environments) -> Keeping {
     let ids = envs.iter().map(|(id, _)| KeptId::Env(*id)).collect();
     let choice = if write.body.purge { Choice::Purge } else { Choice::Keep };
     Keeping::new(&write.http, &write.state, ids, choice)
@@ -92,7 +92,7 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     let what_stays = format!("The app {app} stays, and the name {} can be used again.", record.name);
     let envs = vec![(id, record)];
     // `keeping` decides whether the environment is kept for a later undelete, or purged at once.
-    let keeping = keeping(&write, &envs);
+    let keeping = choose_keeping(&write, &envs);
 
     let checks = check_volumes(state, &write.caller, &envs)
         .and_then(|()| keeping.check(&write.http, state, &write.caller));
@@ -101,7 +101,8 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     keeping.explain(state, &label, &mut preview);
     let preview_or_refusal = checks.map(|()| preview);
 
-    // A refusal is reported only when a confirmation is asked for. So a purge needs one even for an idle environment.
+    // A refusal from the checks above is reported only if the action asks for a confirmation. So a purge asks for one
+    // even if the environment is idle, because otherwise its checks would have no effect.
     let is_harmless = state.is_preview(id) || (state.is_idle(id) && !keeping.purges());
     let confirm = if is_harmless { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, format!("envs delete {label}"), preview_or_refusal, move |confirmed| {

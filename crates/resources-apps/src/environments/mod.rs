@@ -144,6 +144,7 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     Ok(RollbackPlan {
         release,
         changes: manifest_diff::without_file_hashes(changes),
+        // These secrets have changed since that release, and the rollback leaves them as they are.
         changed_secrets: undo.kept.into_iter().collect(),
         warnings,
     })

@@ -37,7 +37,8 @@ pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Resu
         return Err(refused(Code::BuildFailed, NO_BUILDER));
     }
 
-    // The remaining steps contact the repository and its forge (such as GitHub), so they wait for the app's turn.
+    // The remaining steps contact the repository and its forge (such as GitHub). Such requests are limited per app and
+    // org, so wait for a permit.
     let _turn = http.git.turn(org, &label.app).await;
     let url = keys::parse_url(&settings.source.url)?;
     if let Some(token) = &body.token {

@@ -54,7 +54,7 @@ impl Followed {
         self.http.core.state().git.get(&self.env).cloned()
     }
 
-    fn pause(&self) -> Option<&'static str> {
+    fn pause_reason(&self) -> Option<&'static str> {
         let core = &self.http.core;
         core.state().git_pause(self.env, &core.cluster_id(), core.now())
     }
@@ -151,8 +151,8 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
 
     let paused = state.git_pause(env.id, &http.core.cluster_id(), http.core.now());
     let (observed, now) = http.core.observed();
-    let pull_request = None;
-    let newest_branch_push = connection.head(pull_request).map(|(number, _)| number);
+    let no_pull_request = None;
+    let newest_branch_push = connection.head(no_pull_request).map(|(number, _)| number);
     let serving = state.release_of(env.record.serving).map(|release| release.number);
 
     let mut pushes = Vec::new();

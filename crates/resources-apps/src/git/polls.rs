@@ -92,8 +92,9 @@ async fn poll_pull_requests(
 
     // A known pull request that is missing from the list is either closed or beyond the end of the list.
     let mut unlisted = Vec::new();
-    for &number in connection.heads.keys().flatten() {
-        let is_paused = followed.pause().is_some();
+    let known_pulls = connection.heads.keys().flatten();
+    for &number in known_pulls {
+        let is_paused = followed.pause_reason().is_some();
         let is_listed = open_pulls.iter().any(|open| open.number == number);
         if !is_paused && !is_listed {
             unlisted.push(number);
@@ -124,7 +125,9 @@ async fn poll_pull_requests(
 
         let pull = PullRequest { number: open.number, is_fork: open.own_branch.is_none() };
         let outcome = record_commit(followed, connection, commit, Some(pull)).await;
-        result = result.and(outcome);
+        if result.is_ok() {
+            result = outcome;
+        }
     }
     result
 }

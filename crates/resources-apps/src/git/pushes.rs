@@ -37,7 +37,7 @@ pub(super) async fn run(followed: &Followed) {
         for &number in connection.heads.values() {
             let push = &connection.pushes[&number];
             let Err(error) = advance(followed, number, push).await else { continue };
-            if !TRANSIENT_ERRORS.contains(&error.problem.code) && followed.pause().is_none() {
+            if !TRANSIENT_ERRORS.contains(&error.problem.code) && followed.pause_reason().is_none() {
                 fail(followed, number, push, error).await;
             }
         }
@@ -76,7 +76,7 @@ async fn advance(followed: &Followed, number: u64, push: &Push) -> Result<()> {
             followed.submit(Actor::System, end).await?;
             Ok(())
         }
-        PushState::Queued | PushState::Built if followed.pause().is_none() => {
+        PushState::Queued | PushState::Built if followed.pause_reason().is_none() => {
             let state = followed.http.core.state();
             let Some(actor) = state.push_actor(followed.env, push.kind()) else { return Ok(()) };
 
@@ -205,6 +205,8 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
     let CommitApply { mut request, mut notes, build_secrets } = apply;
 
     let state = http.core.state();
+
+    // A connection from version 1.0 acts on behalf of the user who made it. Newer ones have tokens of their own.
     let caller = match state.git.get(&followed.env).map(|connection| connection.identity) {
         Some(Identity::Maker) => Caller::on_behalf_of(&state, actor, env)?,
         _ => Caller::deploying_as(&state, actor)?,
@@ -226,6 +228,7 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         review.privileges.extend(review::closed_images(followed, &caller, &request.manifest).await);
     }
 
+    // A failed plan fails the push, unless privileges are missing. Then the push waits for their approval.
     let plan = match planned {
         Ok(plan) => plan,
         Err(error) if review.privileges.is_empty() => return Err(error),

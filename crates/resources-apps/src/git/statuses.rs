@@ -50,7 +50,10 @@ pub(super) async fn run(followed: &Followed) {
         let failure = post(followed, &connection, push).await.err();
         let attempts_made = failures + 1;
         let should_retry = failure.is_some() && attempts_made < ATTEMPTS_MAX;
+
+        // Record the failure for the status of the connection. A success clears an earlier one.
         followed.http.git.of(connection.since).note("The forge lacks a status or a comment", failure);
+
         if should_retry {
             failures += 1;
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -81,7 +81,7 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
 
 /// `POST …/backup-store`
 pub(crate) async fn set(write: Write<BackupStoreRequest>, org: OrgId) -> Result<Prepared> {
-    set_of(write, Some(org)).await
+    set_store(write, Some(org)).await
 }
 
 /// `POST /v1/backups/store`
@@ -93,12 +93,12 @@ pub(crate) async fn set_of_cluster(write: Write<BackupStoreRequest>, (): ()) -> 
             error.with_hint("start the servers without --backup-to and its key, then the same command")
         );
     }
-    set_of(write, None).await
+    set_store(write, None).await
 }
 
 /// `POST …/backup-store/replace`
 pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId) -> Result<GuardedAction> {
-    replace_of(write, Some(org)).await
+    replace_store(write, Some(org)).await
 }
 
 /// `POST /v1/backups/store/replace`
@@ -106,7 +106,7 @@ pub(crate) async fn replace_of_cluster(
     write: Write<BackupStoreReplaceRequest>,
     (): (),
 ) -> Result<GuardedAction> {
-    replace_of(write, None).await
+    replace_store(write, None).await
 }
 
 /// The command that sets a store.
@@ -116,7 +116,7 @@ const fn set_command(org: Option<OrgId>) -> &'static str {
 
 /// Sets or changes the backup store of an org, or of the cluster if `org` is `None`. Refuses a change that would make
 /// existing backups unreadable.
-async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
+async fn set_store(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
     let http = &write.http;
     let mut request = write.body;
 
@@ -133,8 +133,8 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
 
     let node = request.node.as_ref().map(|text| lookup::node_named(&state, text)).transpose()?;
     let should_check = !request.skip_check;
-    let mut new = merged(old.as_ref(), request, node)?;
-    let risks = old.as_ref().map(|old| risks(&state, org, old, &new)).unwrap_or_default();
+    let mut new = merge_request(old.as_ref(), request, node)?;
+    let risks = old.as_ref().map(|old| risks_of_change(&state, org, old, &new)).unwrap_or_default();
     if !risks.is_empty() {
         let detail = format!("the store is in use, and {}", risks.join("; "));
         return Err(refused(Code::Conflict, detail).with_hint(format!("{} --replace", set_command(org))));
@@ -159,7 +159,7 @@ fn generate_password(core: &Core, org: Option<OrgId>) -> String {
 
 /// Changes a backup store that is in use, once the user has confirmed the consequences for the existing backups.
 /// Without `org` it is the cluster's store.
-async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
+async fn replace_store(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
     let http = &write.http;
     let state = &write.state;
     let request = write.body.store;
@@ -168,7 +168,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
     };
     let node = request.node.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
     let should_check = !request.skip_check;
-    let mut new = merged(Some(&old), request, node)?;
+    let mut new = merge_request(Some(&old), request, node)?;
 
     let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
     let mut will = vec![
@@ -186,7 +186,7 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
         will.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
     }
 
-    let irreversible = risks(state, org, &old, &new);
+    let irreversible = risks_of_change(state, org, &old, &new);
     let mut overrides = Vec::new();
     if !irreversible.is_empty() {
         overrides.push(Override {
@@ -249,7 +249,7 @@ fn backups_in(state: &State, org: Option<OrgId>, url: &str) -> usize {
 }
 
 /// What a change of the store would cost.
-fn risks(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<String> {
+fn risks_of_change(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<String> {
     // The cluster's store has backups of the log from the start.
     let has_backups = org.is_none()
         || volumes_of(state, org).any(|volume| !volume.report.backups.is_empty() || volume.source.is_some());
@@ -281,7 +281,7 @@ fn endpoint(variables: &BTreeMap<String, String>) -> Option<&String> {
 
 /// Merges a request into the settings of the old store, if there is one. Errors never quote a value, because it may be
 /// a secret.
-fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
+fn merge_request(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
     let url = match (request.url, old) {
         (Some(url), _) => url.trim_end_matches('/').to_owned(),
         (None, Some(old)) => old.url.clone(),

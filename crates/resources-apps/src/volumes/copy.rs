@@ -54,7 +54,7 @@ pub(crate) async fn out(
         return copy.forward_to_agent(&http, by, &parts);
     }
     let permit = http.streams.take(&http.core.state(), &caller)?;
-    let pieces = copy.begin(&http, parts).await?;
+    let pieces = copy.request_from_agent(&http, parts).await?;
     Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
 }
 
@@ -75,9 +75,9 @@ pub(crate) async fn into(
     }
 
     let _permit = http.streams.take(&http.core.state(), &caller)?;
-    let request_id = copy.ask.ask;
+    let CopyAsk { ask: request_id, .. } = copy.ask;
     let (input, _withdraw_on_drop) = http.log_relay.offer_input(request_id, copy.node);
-    let answer = copy.begin(&http, parts).await?;
+    let answer = copy.request_from_agent(&http, parts).await?;
 
     // Only the agent's last frame says how the copy went. So this future stays pending after the upload has ended.
     let upload = async {
@@ -138,7 +138,7 @@ impl Copy {
     ) -> Result<Self> {
         let state = http.core.state();
         let named = VolumeRef::find(&state, caller, path)?;
-        let (volume, source) = source(&state, named.id, &query, direction)?;
+        let (volume, source) = find_source(&state, named.id, &query, direction)?;
         let record = &state.volumes.all[&volume];
 
         // A deleted volume stays on its node for a while, so that it can be brought back. Until then it must not be
@@ -166,7 +166,7 @@ impl Copy {
     }
 
     /// Sends the ask to the agent, and waits until it begins to answer.
-    async fn begin(&self, http: &Http, parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
+    async fn request_from_agent(&self, http: &Http, parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
         let (begun, begins) = oneshot::channel();
         let (pieces, answer) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
         let _withdraw = http.log_relay.register_as(self.ask.ask, self.node, begun, pieces);
@@ -201,7 +201,7 @@ impl Copy {
 }
 
 /// The volume whose agent makes a copy, and the snapshot or backup that it reads.
-fn source(
+fn find_source(
     state: &State,
     id: VolumeId,
     query: &CopyQuery,

@@ -1,6 +1,6 @@
 //! Applies that would put an app on an empty volume or database, and leave its data behind.
 
-use crate::deploy_command::existing_id;
+use crate::deploy_command::existing_env_id;
 use holdfast_api::{ApplyRequest, Code, EmptyStart};
 use holdfast_domain::{State, volumes::LeftBehind};
 use holdfast_server_http::{Result, refused};
@@ -8,7 +8,7 @@ use holdfast_types::OrgId;
 
 /// The empty starts that a request has not agreed to.
 pub(crate) fn find(state: &State, org: OrgId, request: &ApplyRequest) -> Vec<EmptyStart> {
-    let Some(env) = existing_id(state, org, request) else { return Vec::new() };
+    let Some(env) = existing_env_id(state, org, request) else { return Vec::new() };
 
     let mut found = Vec::new();
     for LeftBehind { empty, used, can_rename } in state.left_behind(env, &request.manifest) {

@@ -151,7 +151,7 @@ pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<Vo
     let Page { rows: volumes, next } = page(keyed, &read.query.page(), Order::Ascending);
 
     let source = Rows::new(&read.state, &observed, now);
-    let rows = volumes.into_iter().filter_map(|(id, volume)| source.short(id, volume)).collect();
+    let rows = volumes.into_iter().filter_map(|(id, volume)| source.summary_row(id, volume)).collect();
     Ok(Page { rows, next })
 }
 

@@ -1,6 +1,6 @@
 //! What is wrong with a volume, and what to do about it.
 
-use super::to_api::{Rows, handle, node_name};
+use super::to_api::{Rows, name_or_id, node_name};
 use holdfast_api::VolumeProblem;
 use holdfast_domain::{
     Alert,
@@ -44,10 +44,10 @@ impl Rows<'_> {
         let give_up = Advice::DeleteVolume { volume: id };
         Some(match &volume.report.condition {
             Condition::Creating | Condition::Ready => return None,
-            Condition::Damaged(why) => self.to_be_restored(format!("it is damaged: {why}"), id, volume),
+            Condition::Damaged(why) => self.with_recovery_advice(format!("it is damaged: {why}"), id, volume),
             Condition::Deleted => {
                 let what = format!("it is gone from node {}", node_name(self.state, volume.node));
-                self.to_be_restored(what, id, volume)
+                self.with_recovery_advice(what, id, volume)
             }
             Condition::Failed(why) if volume.origin == Origin::Empty => {
                 VolumeProblem::new(format!("it cannot be created: {why}"), self.fix_on_node(volume))
@@ -60,7 +60,7 @@ impl Rows<'_> {
             }
             // The backup itself is damaged, so trying it again would not help.
             Condition::Failed(why) if !volume.report.damage.is_empty() => {
-                self.to_be_restored(format!("it cannot be restored: {why}"), id, volume)
+                self.with_recovery_advice(format!("it cannot be restored: {why}"), id, volume)
             }
             Condition::Failed(why) => {
                 let hint = format!("its agent tries again; to give up: {give_up}");
@@ -70,7 +70,7 @@ impl Rows<'_> {
     }
 
     /// The problem of a volume whose data is of no use.
-    fn to_be_restored(&self, what: String, id: VolumeId, volume: &Volume) -> VolumeProblem {
+    fn with_recovery_advice(&self, what: String, id: VolumeId, volume: &Volume) -> VolumeProblem {
         let advice = match self.awaited_by(volume) {
             None => self.state.recovery_advice(id, volume, self.rooms()),
             Some((old_id, old)) if self.state.needs_recovery(old) => {
@@ -118,7 +118,7 @@ impl Rows<'_> {
 
     /// Why it is nearly full, and what to do. A server without the node's lease goes by the alert.
     fn nearly_full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
-        let grow = format!("holdfast volumes grow {} --size SIZE", handle(id, volume));
+        let grow = format!("holdfast volumes grow {} --size SIZE", name_or_id(id, volume));
         let limit = VOLUME_NEARLY_FULL_PERCENT;
         let is_full = match self.usage(id, volume) {
             Some(usage) if usage.inode_percent() >= limit && usage.percent() < limit => {
@@ -134,7 +134,7 @@ impl Rows<'_> {
 
     /// Lists what is wrong with the backups of a volume, with their verification, and with a database's WAL archive.
     fn backup_problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
-        let name = handle(id, volume);
+        let name = name_or_id(id, volume);
         let report = &volume.report;
         let mut problems = Vec::new();
 

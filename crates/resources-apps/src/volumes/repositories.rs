@@ -37,7 +37,7 @@ pub(super) async fn access(
     volume: &Volume,
 ) -> Result<RepositoryAccess> {
     let (url, variables) = store.for_node(volume.node);
-    let name = current_repository(store, &lent(state, volume.org), id);
+    let name = current_repository(store, &password_loan_counts(state, volume.org), id);
     let repository = format!("{url}/{name}");
     let password = derive(&store.password, name).await?;
     let source_passwords = source_passwords(state, store, volume).await?;
@@ -85,7 +85,7 @@ fn current_repository(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: Vol
 
 /// For each volume of an org, how often another node was given one of its passwords for a restore. No count ever falls,
 /// since a volume takes over the count of the restores that are forgotten.
-fn lent(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
+fn password_loan_counts(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
     let lenders =
         state.volumes.all.iter().filter(|(_, volume)| volume.org == org && volume.forgotten_loans > 0);
     let mut counts: BTreeMap<VolumeId, u32> =
@@ -168,7 +168,7 @@ fn cache_password(key: [u8; 32], password: String) {
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
     // A volume's repository gets a new password whenever another node was given the old one for a restore. Find the
     // volumes that have no backup under their current password yet.
-    let loan_counts = lent(state, org);
+    let loan_counts = password_loan_counts(state, org);
     let mut with_former_password = Vec::new();
     let mut nodes = BTreeSet::<NodeId>::new();
     for (id, volume) in state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone())
@@ -184,7 +184,7 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
     }
 
     let mut problems = Vec::new();
-    if let Some(labels) = listed(with_former_password.into_iter()) {
+    if let Some(labels) = join_with_limit(with_former_password.into_iter()) {
         let what =
             format!("the newest backup of {labels} opens with a former password, which other nodes may have");
         problems.push(VolumeProblem::new(what, "holdfast volumes backup NAME, once its node is online"));
@@ -193,7 +193,7 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
     // Nodes without a key of their own share their access to the store, which matters only if there are several nodes.
     let without_own_key = nodes.into_iter().filter(|node| store.key_of(*node).is_none());
     if state.nodes.len() > 1
-        && let Some(names) = listed(without_own_key.map(|node| node_name(state, node)))
+        && let Some(names) = join_with_limit(without_own_key.map(|node| node_name(state, node)))
     {
         let cause = if store.is_s3() { "the store's access key" } else { "the store's directory" };
         let hint = if store.is_s3() {
@@ -209,7 +209,7 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
 }
 
 /// The first names, and the number of the others; `None` if there are none.
-pub(super) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn join_with_limit(mut names: impl Iterator<Item = String>) -> Option<String> {
     let first: Vec<String> = names.by_ref().take(LISTED_NAMES_MAX).collect();
     match names.count() {
         0 if first.is_empty() => None,

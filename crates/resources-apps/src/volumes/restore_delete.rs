@@ -4,7 +4,7 @@
 
 use super::{
     VolumeName, VolumeRef, backup_store, rooms,
-    to_api::{handle, node_name},
+    to_api::{name_or_id, node_name},
 };
 use crate::keeping::{Choice, Keeping, after_retention};
 use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
@@ -42,7 +42,7 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
         write.caller.must_reach(state, Some(RoleScope::Cluster))?;
     }
 
-    let from = source(request, write.http.core.cluster_id())?;
+    let from = requested_source(request, write.http.core.cluster_id())?;
     let to = request.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
     let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };
     let rooms = rooms(&write.http);
@@ -62,7 +62,7 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
 }
 
 /// Determines what a request wants to restore from, and refuses options that contradict each other.
-fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
+fn requested_source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
     let names_own_backup = request.backup.is_some() && request.repository.is_none();
     if request.replay_wal && !names_own_backup {
         let detail = "replay_wal needs a backup that the cluster knows";
@@ -99,7 +99,8 @@ fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
 /// Describes the source of a restored volume, to complete the sentence "… and fills it from".
 fn describe_origin(planned: &Restoration) -> String {
     let new = &planned.new;
-    match (&new.origin, &planned.copy) {
+    let backup_description = &planned.copy;
+    match (&new.origin, backup_description) {
         (Origin::Empty, _) => "nothing".to_owned(),
         (Origin::Copy { volume } | Origin::Upgrade { volume }, _) => volume.to_string(),
         (Origin::Snapshot { volume, number }, _) => {
@@ -139,7 +140,7 @@ fn remarks(planned: &Restoration) -> Vec<String> {
 
 /// Describes a restore for the user who has to confirm it.
 fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) -> ActionPreview {
-    let Restoration { new, loss, abandons, content, .. } = planned;
+    let Restoration { new, loss, abandons: failed_restore, content, .. } = planned;
     let name = replica_name(&new.name, new.replica);
     let node = node_name(state, new.node);
     let mut shown = ActionPreview {
@@ -166,7 +167,7 @@ fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) ->
     if let Some(backup) = &new.source {
         shown.will.push(format!("{node} reads the backup from {}.", backup.repository));
     }
-    if let Some(id) = abandons {
+    if let Some(id) = failed_restore {
         shown.will.push(format!("The failed restore {id} is deleted."));
     }
 
@@ -361,7 +362,7 @@ fn preview_deletion(state: &State, id: VolumeId, volume: &Volume, loss: Loss) ->
         will: vec![format!("This deletes the volume {name} ({}) from {node}{when}.", volume.size)],
         touches: vec![format!("Only the volume {} ({id}) is affected.", volume.label)],
         facts: json!({
-            "volume": handle(id, volume),
+            "volume": name_or_id(id, volume),
             "snapshots": volume.report.snapshots.len(),
             "backups": volume.report.backups.len(),
             "last_proven": proven.map(|backup| format!("{:.8} of {}", backup.id, backup.at)),

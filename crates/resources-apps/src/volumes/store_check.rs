@@ -2,7 +2,7 @@
 
 use super::{
     backup_store::{self, invalid},
-    repositories::listed,
+    repositories::join_with_limit,
 };
 use holdfast_api::{ApplyRequest, VolumeProblem};
 use holdfast_domain::{State, volumes::Volume};
@@ -94,22 +94,23 @@ pub(super) async fn run(
     // Look for backups that this cluster has no record of. If time runs out, go on with those that were read so far.
     let state = http.core.state();
     let mut foreign = ForeignBackups::default();
-    if let Ok(Err(error)) = timeout_at(deadline, foreign.read(&state, &volume_store)).await {
+    let read_in_time = timeout_at(deadline, foreign.read(&state, &volume_store)).await;
+    if let Ok(Err(error)) = read_in_time {
         return Err(invalid("url", error.to_string()));
     }
 
     // A password that opens none of those backups is probably mistyped. The exception is a rotation: a new password for
     // the same store, which already holds this cluster's own backups.
     let is_new_password = old.is_none_or(|old| old.password != new.password);
-    let must_open_foreign = is_new_url || (is_new_password && !foreign.has_own);
-    let opens_none = foreign.closed > 0 && foreign.opened.is_empty();
+    let must_open_foreign = is_new_url || (is_new_password && !foreign.has_own_backups);
+    let opens_none = foreign.wrong_password_count > 0 && foreign.opened.is_empty();
     if must_open_foreign && opens_none {
         return Err(wrong_password(&new.url, org));
     }
 
     let foreign_names =
         foreign.opened.iter().map(|repository| format!("{} ({})", repository.label, repository.url));
-    if let Some(names) = listed(foreign_names) {
+    if let Some(names) = join_with_limit(foreign_names) {
         warnings.push(format!(
             "the store has backups of volumes that this cluster has no record of: {names}. A deploy starts empty, and \
              does not restore them; see holdfast volumes store list"
@@ -120,7 +121,7 @@ pub(super) async fn run(
     // volumes that exist now are left out. That lets a user dismiss the warning about them by setting the store again.
     new.found.clear();
     for ForeignRepository { label, url, size } in foreign.opened.into_iter().rev() {
-        let volume_exists = named(&state, &label).is_some();
+        let volume_exists = volume_with_label(&state, &label).is_some();
         if !volume_exists {
             new.found.insert(label, (url, size));
         }
@@ -152,9 +153,9 @@ struct ForeignBackups {
     /// Those that the password opens and that have backups, newest first.
     opened: Vec<ForeignRepository>,
     /// The number of those that have another password.
-    closed: usize,
+    wrong_password_count: usize,
     /// The store also has repositories that the log knows.
-    has_own: bool,
+    has_own_backups: bool,
 }
 
 struct ForeignRepository {
@@ -168,7 +169,7 @@ struct ForeignRepository {
 impl ForeignBackups {
     async fn read(&mut self, state: &State, store: &Store) -> std::result::Result<(), catalog::CatalogError> {
         let mut repositories = catalog::repositories(store).await?;
-        self.has_own = repositories.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
+        self.has_own_backups = repositories.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
         repositories.retain(|(name, _)| state.volumes.get(name.volume).is_none());
         repositories.reverse();
         repositories.truncate(OPENED_REPOSITORIES);
@@ -184,7 +185,7 @@ impl ForeignBackups {
                         });
                     }
                 }
-                Err(holdfast_restic::Error::WrongPassword { .. }) => self.closed += 1,
+                Err(holdfast_restic::Error::WrongPassword { .. }) => self.wrong_password_count += 1,
                 _ => {}
             }
         }
@@ -261,7 +262,7 @@ pub fn is_on_local_disk(mounts: &str, path: &Path) -> bool {
 }
 
 /// The volume that has this `ORG/APP/ENV/NAME` now.
-fn named<'a>(state: &'a State, label: &str) -> Option<&'a Volume> {
+fn volume_with_label<'a>(state: &'a State, label: &str) -> Option<&'a Volume> {
     let (org_name, label_in_org) = label.split_once('/')?;
     let mut volumes = state.volumes.all.values().map(|volume| &**volume);
     volumes.find(|volume| {
@@ -290,7 +291,7 @@ pub fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String 
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
     let mut problems = Vec::new();
     for (label, repository) in &store.found {
-        let Some(volume) = named(state, label) else { continue };
+        let Some(volume) = volume_with_label(state, label) else { continue };
         if volume.org == org && volume.origin == Origin::Empty {
             problems.push(VolumeProblem {
                 what: format!(
@@ -324,7 +325,7 @@ pub(crate) async fn of_apply(http: &Http, state: &State, org: OrgId, request: &A
         let name_without_replica = name.split('.').next();
         let is_declared =
             manifest.volumes.iter().any(|volume| name_without_replica == Some(volume.name.as_str()));
-        if is_declared && named(state, label).is_none() {
+        if is_declared && volume_with_label(state, label).is_none() {
             let command = restore_command(label, repository);
             warnings.push(format!(
                 "volume {name} starts empty, and the store has earlier backups of it; afterwards run {command}"

@@ -39,12 +39,12 @@ pub(crate) fn node_name(state: &State, id: NodeId) -> String {
 }
 
 /// How a command names it: by its id unless it has its name.
-pub(crate) fn handle(id: VolumeId, volume: &Volume) -> String {
+pub(crate) fn name_or_id(id: VolumeId, volume: &Volume) -> String {
     if volume.is_current() { volume.short_name() } else { id.to_string() }
 }
 
 /// `last proven copy: 6 h old, restored in 41 s`
-fn proven(volume: &Volume, now: Timestamp) -> String {
+fn describe_proven_copy(volume: &Volume, now: Timestamp) -> String {
     let copy = volume.last_proven().and_then(|backup| proven_copy(backup, now));
     copy.map_or_else(|| "no proven copy".to_owned(), |copy| format!("last proven copy: {copy}"))
 }
@@ -79,7 +79,7 @@ impl<'a> Rows<'a> {
     /// The volumes of an environment that are still on their nodes.
     pub fn of_env(&self, env: EnvId) -> Vec<VolumeRow> {
         let kept = self.state.volumes.of_env(env).filter(|(_, volume)| !volume.is_gone_or_kept());
-        let mut rows: Vec<_> = kept.filter_map(|(id, volume)| self.short(id, volume)).collect();
+        let mut rows: Vec<_> = kept.filter_map(|(id, volume)| self.summary_row(id, volume)).collect();
         rows.sort_by(|one, other| one.name.cmp(&other.name));
         rows
     }
@@ -96,7 +96,7 @@ impl<'a> Rows<'a> {
 
     /// Describes a volume with all its backups and recovery points.
     pub(super) fn full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
-        let mut row = self.short(id, volume)?;
+        let mut row = self.summary_row(id, volume)?;
         row.backups.clone_from(&volume.report.backups);
         row.earlier_backups =
             self.state.earlier_backups(id).into_iter().map(|(_, backup)| backup.clone()).collect();
@@ -110,7 +110,7 @@ impl<'a> Rows<'a> {
     }
 
     /// Describes a volume for a list. Of its backups, only the newest one and the newest proven one are included.
-    pub(super) fn short(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
+    pub(super) fn summary_row(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
         let state = self.state;
         let report = &volume.report;
         let (app, env) = app_and_env(volume)?;
@@ -167,7 +167,7 @@ impl<'a> Rows<'a> {
             handover: report.handover,
             tasks: volume.tasks.clone(),
             results: report.results.clone(),
-            proven: proven(volume, self.now),
+            proven: describe_proven_copy(volume, self.now),
             problems: self.problems(id, volume),
             database: self.database(id, volume, &history),
         })

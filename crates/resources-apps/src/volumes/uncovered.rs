@@ -1,7 +1,7 @@
 //! Processes that keep their data beside the volume that was meant for it: PostgreSQL 18 with a volume for 17, or an app
 //! that is not told of the new path of its volume.
 
-use crate::{deploy_command::existing_id, manifest_diff};
+use crate::{deploy_command::existing_env_id, manifest_diff};
 use holdfast_api::{ApplyRequest, Code, UncoveredPath, shell::quoted};
 use holdfast_domain::State;
 use holdfast_server_http::{Result, refused};
@@ -17,7 +17,7 @@ use std::path::Path;
 /// Paths that the request allows to be ephemeral are left out.
 pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Vec<UncoveredPath> {
     let manifest = &request.manifest;
-    let env = existing_id(state, org, request);
+    let env = existing_env_id(state, org, request);
     let current = env.and_then(|env| manifest_diff::target(state, state.envs.get(&env)?));
     let renamed_state = match env {
         Some(env) => state.with_renames(env, manifest),
@@ -28,12 +28,12 @@ pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &
     for process in manifest.processes.keys() {
         // A path that is uncovered in the current release was accepted before.
         let accepted = match current {
-            Some(release) => beside_volumes(&release.manifest, &release.images, process),
+            Some(release) => paths_outside_volumes(&release.manifest, &release.images, process),
             None => Vec::new(),
         };
         let has_data = env.is_some_and(|env| writes_existing_volume(&renamed_state, env, manifest, process));
 
-        for path in beside_volumes(manifest, images, process) {
+        for path in paths_outside_volumes(manifest, images, process) {
             if !accepted.contains(&path) && !request.allow_ephemeral.contains(path) {
                 let process = process.clone();
                 uncovered.push(UncoveredPath { process, path: path.to_owned(), moved_to: None, has_data });
@@ -121,7 +121,7 @@ pub(crate) fn check(state: &State, org: OrgId, request: &ApplyRequest, images: &
 }
 
 /// The uncovered paths of a process that writes to a volume. A process without one only gets a warning.
-fn beside_volumes<'a>(manifest: &Manifest, images: &'a Pins, process: &Name) -> Vec<&'a str> {
+fn paths_outside_volumes<'a>(manifest: &Manifest, images: &'a Pins, process: &Name) -> Vec<&'a str> {
     if written_volumes(manifest, process).is_empty() {
         return Vec::new();
     }

@@ -1,6 +1,6 @@
 //! What applying a manifest, or an act on a node, means for volumes.
 
-use super::to_api::{handle, node_name};
+use super::to_api::{name_or_id, node_name};
 use crate::manifest_diff;
 use holdfast_domain::{Actor, State, plan::Observed, state::Release, volumes::VolumeNames};
 use holdfast_server_core::LISTED_NAMES_MAX;
@@ -21,10 +21,16 @@ pub(crate) fn of_apply(
     manifest: &Manifest,
     images: &Pins,
 ) -> Vec<String> {
-    let Some(env) = id else { return after_renames(state, observed, None, manifest, images) };
+    let Some(env) = id else { return warnings_after_renames(state, observed, None, manifest, images) };
 
     let mut warnings = renames(state, env, manifest, &state.volume_names_for(env, manifest));
-    warnings.extend(after_renames(&state.with_renames(env, manifest), observed, id, manifest, images));
+    warnings.extend(warnings_after_renames(
+        &state.with_renames(env, manifest),
+        observed,
+        id,
+        manifest,
+        images,
+    ));
     warnings
 }
 
@@ -34,14 +40,14 @@ pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> 
     let Release { env, manifest, images, volume_names, .. } = &**release;
 
     let mut warnings = renames(state, *env, manifest, volume_names);
-    warnings.extend(after_renames(&state.with_names_of(id), observed, Some(*env), manifest, images));
+    warnings.extend(warnings_after_renames(&state.with_names_of(id), observed, Some(*env), manifest, images));
     warnings
 }
 
 /// Lists the warnings about the volumes of a manifest, except for warnings about renames.
 ///
 /// The manifest's renames must already have been applied to `state`.
-fn after_renames(
+fn warnings_after_renames(
     state: &State,
     observed: &Observed,
     env_id: Option<EnvId>,
@@ -93,7 +99,7 @@ fn after_renames(
     }
     if creates_volumes {
         // A volume on a node that the cluster has no record of may hold the data that the user expects.
-        warnings.extend(unknown(state, observed));
+        warnings.extend(of_unknown_volumes(state, observed));
     }
     if let Some(release) = current {
         warnings.extend(detach_warnings(release, manifest));
@@ -318,7 +324,7 @@ pub fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Option<St
 }
 
 /// The warnings of [`unknown_on`] for the first nodes that have such volumes.
-pub fn unknown(state: &State, observed: &Observed) -> Vec<String> {
+pub fn of_unknown_volumes(state: &State, observed: &Observed) -> Vec<String> {
     let texts = state.nodes.keys().filter_map(|node| unknown_on(state, observed, *node));
     texts.take(LISTED_NAMES_MAX).collect()
 }
@@ -332,7 +338,7 @@ pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
              restore {} --to NODE",
             volume.label,
             node_name(state, node),
-            handle(id, volume)
+            name_or_id(id, volume)
         )
     })
 }

@@ -52,7 +52,7 @@ pub fn known(core: &Core) -> Apart {
         }
     }
 
-    Apart { rows, silent, unheard, unknown_volumes: warnings::unknown(&state, &observed) }
+    Apart { rows, silent, unheard, unknown_volumes: warnings::of_unknown_volumes(&state, &observed) }
 }
 
 /// The first of them, for the status of the cluster.

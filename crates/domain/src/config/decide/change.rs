@@ -42,7 +42,7 @@ pub(super) fn draft(
     require_writer(state, &state.config.policy(namespace), namespace, "draft changes", context)?;
     check_text("the title of a change", title)?;
 
-    let count = state.config.open_of(namespace).count() as u64;
+    let count = state.config.open_changes_of(namespace).count() as u64;
     at_most(format!("open changes of {}", record.path), count + 1, CONFIG_OPEN_CHANGES as u64)?;
 
     let edits = prepare_edits(state, namespace, record, edits)?;
@@ -151,7 +151,8 @@ impl ChangeContext<'_> {
         if let Some(title) = title {
             check_text("the title of a change", title)?;
         }
-        let revisions_with_this_edit = u64::from(self.change.steps) + 1;
+        let earlier_revisions = u64::from(self.change.steps);
+        let revisions_with_this_edit = earlier_revisions + 1;
         at_most("edits of one change", revisions_with_this_edit, u64::from(CONFIG_CHANGE_REVISIONS_MAX))?;
         let keys_max = limits::CONFIG_KEYS_PER_WRITE_MAX as u64;
         at_most("keys removed from one change", dropped.len() as u64, keys_max)?;
@@ -168,7 +169,8 @@ impl ChangeContext<'_> {
         at_most("keys of one change", (untouched.len() + edits.len()) as u64, keys_max)?;
         let bytes: u64 = untouched.iter().copied().chain(&edits).map(VersionedEdit::size).sum();
         at_most("bytes of the values of one change", bytes, limits::CONFIG_CHANGE_BYTES as u64)?;
-        check_org_room(self.state, self.namespace, bytes.saturating_sub(self.change.bytes))?;
+        let added_bytes = bytes.saturating_sub(self.change.bytes);
+        check_org_room(self.state, self.namespace, added_bytes)?;
 
         let mut rebased = Vec::new();
         if rebase {

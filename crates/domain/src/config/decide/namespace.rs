@@ -45,8 +45,8 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
         return Err(ConfigRefusal::PathTaken(path.clone()).into());
     }
 
-    // By default a namespace inherits from the one at its parent path, so `a/b` inherits from `a`. That one must exist
-    // even if another parent is named.
+    // By default a namespace inherits from the path in front of its last segment, so `a/b` inherits from `a`. That
+    // namespace must exist even if another parent is named.
     let default_parent = default_parent(state, org, path)?;
     let parent = match inherits {
         Inherits::Front => default_parent,
@@ -197,8 +197,9 @@ pub(super) fn delete(
         return Err(ConfigRefusal::NamedByDeleted { path, label: state.env_label(env), env }.into());
     }
 
-    let has_open_changes = state.config.open_of(namespace).next().is_some();
-    let loses_data = record.values > 0 || has_open_changes;
+    let has_open_changes = state.config.open_changes_of(namespace).next().is_some();
+    let has_values = record.values > 0;
+    let loses_data = has_values || has_open_changes;
     if loses_data && confirmed.is_none() {
         return Err(Rejection::Unconfirmed { what: format!("namespace {path}") });
     }

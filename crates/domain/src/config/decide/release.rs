@@ -37,7 +37,8 @@ pub(super) fn write(
 
     let policy = state.config.policy(namespace);
     require_writer(state, &policy, namespace, "write values", context)?;
-    if !policy.direct {
+    let allows_direct_writes = policy.direct;
+    if !allows_direct_writes {
         return Err(ConfigRefusal::ReviewOnly { path: record.path.clone() }.into());
     }
 
@@ -47,13 +48,15 @@ pub(super) fn write(
         return Ok(done(Vec::new(), "nothing to change"));
     }
 
-    // Other changes under review that touch the same keys lose their approvals.
+    // Check that the edits can be released. Changes under review that touch the same keys are reopened, which takes
+    // away their approvals.
     let borrowed_edits: Vec<&VersionedEdit> = edits.iter().collect();
     let proposing_change = None;
     let reopened_events = prepare_release(state, namespace, &borrowed_edits, proposing_change)?;
 
     let by = author_of(state, context.actor);
-    let rollout_started = rollout_event(record, namespace, by, stages.unwrap_or(&policy.stages));
+    let stages = stages.unwrap_or(&policy.stages);
+    let rollout_started = rollout_event(record, namespace, by, stages);
     if rollout_started.is_some() {
         // During a rollout the old values are kept too, so the org needs room for the full size of the new ones.
         check_org_room(state, record, edits.iter().map(VersionedEdit::size).sum())?;
@@ -295,7 +298,8 @@ fn check_limits(
 
     // The limits on values and bytes apply only to growth, so that a namespace above its limit can still shrink.
     if values > record.values {
-        at_most(format!("values of {}", record.path), u64::from(values), u64::from(policy.entries))?;
+        let values_max = u64::from(policy.entries);
+        at_most(format!("values of {}", record.path), u64::from(values), values_max)?;
     }
     at_most(
         format!("current and deleted keys of {}", record.path),

@@ -145,12 +145,13 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, 
 fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
     let ActiveRollout { namespace, record, rollout } = active;
     let release = record.release + 1;
-    let keys = rollout.before.keys().cloned().collect();
+    let previous_entries = &rollout.before;
+    let keys = previous_entries.keys().cloned().collect();
     let mut events =
         vec![event(ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() })];
 
     // Changes under review that touch the restored keys become drafts again.
-    let restored_keys: Vec<&ConfigKey> = rollout.before.keys().collect();
+    let restored_keys: Vec<&ConfigKey> = previous_entries.keys().collect();
     let proposing_change = None;
     events.extend(reopen_changes(state, namespace, release, &restored_keys, proposing_change));
 
@@ -160,8 +161,8 @@ fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, n
         "release {aborted}, which it waited for, was aborted: publish the change or schedule it again"
     )
     .into();
-    for (id, change) in state.config.open_of(namespace) {
-        let touches_restored_keys = change.edits.keys().any(|key| rollout.before.contains_key(key));
+    for (id, change) in state.config.open_changes_of(namespace) {
+        let touches_restored_keys = change.edits.keys().any(|key| previous_entries.contains_key(key));
         let waits_for_rollout = state.config.blocking_rollout(change, now).is_some();
         if waits_for_rollout && !touches_restored_keys {
             events.push(event(ConfigEvent::Suspended { change: id, namespace, why: reason.clone() }));

@@ -73,8 +73,10 @@ pub(super) fn set(
 
     let inherited_schema =
         record.parent.and_then(|parent| state.config.schema(parent)).map(|(_, schema)| schema);
+    let effective_schema = own_schema.as_ref().or(inherited_schema);
+
     let mut confirmed = None;
-    if let Some(schema) = own_schema.as_ref().or(inherited_schema) {
+    if let Some(schema) = effective_schema {
         if let Some((shown, confirmation)) = forced {
             confirmation.check()?;
             Content::of_schema(state, namespace, schema).unchanged_since(shown)?;
@@ -82,7 +84,7 @@ pub(super) fn set(
         } else {
             let violations = find_violations(&state.config, namespace, schema);
             if !violations.is_empty() {
-                return Err(ConfigRefusal::Breaks { violations: listed(&violations) }.into());
+                return Err(ConfigRefusal::Breaks { violations: describe_violations(&violations) }.into());
             }
         }
     }
@@ -94,7 +96,7 @@ pub(super) fn set(
     Ok(one_event(ConfigEvent::SchemaSet { namespace, schema: text.cloned(), confirmed }, summary))
 }
 
-fn listed(violations: &[SchemaViolation]) -> String {
+fn describe_violations(violations: &[SchemaViolation]) -> String {
     let texts: Vec<String> =
         violations.iter().map(|each| format!("{}: {}", each.location, each.why)).collect();
     texts.join("; ")
@@ -116,8 +118,8 @@ fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> 
         // Inherited values are checked for the topmost namespace only, because its descendants inherit the same ones.
         let inherited = if id == namespace { Some(config.inherited(id)) } else { None };
         let inherited_values = inherited.into_iter().flatten().map(|(_ancestor, key, value)| (key, value));
-        for (key, value) in record.held().chain(inherited_values) {
-            steps_taken += schema.work(key, value);
+        for (key, value) in record.readable_values().chain(inherited_values) {
+            steps_taken += schema.validation_steps(key, value);
             if steps_taken > CONFIG_SCHEMA_TOTAL_STEPS {
                 return cut_short(violations, " because it would take too long");
             }
@@ -126,7 +128,7 @@ fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> 
             }
 
             values_checked += 1;
-            if let Some(violation) = schema.against(key, value) {
+            if let Some(violation) = schema.find_violation(key, value) {
                 violations.push(SchemaViolation::new(&record.path, key, violation.why));
             }
         }
@@ -188,7 +190,7 @@ pub(super) fn allows_move(state: &State, after: &Config, namespace: NamespaceId)
     check_required(state, after, namespace, None)?;
     check_new_schema(state, after, namespace)?;
 
-    let views_before = state.config.seen_by_all(namespace);
+    let views_before = state.config.views_of_all_readers(namespace);
     let mut newly_visible = Vec::new();
     for (from, key, value) in after.inherited(namespace) {
         if !views_before.iter().any(|view| view.reads(from, key)) {
@@ -210,7 +212,7 @@ fn check_new_schema(state: &State, after: &Config, namespace: NamespaceId) -> Re
         return Ok(());
     }
     let path = find_namespace(state, owner)?.path.clone();
-    Err(ConfigRefusal::BreaksBelow { path, violations: listed(&violations) }.into())
+    Err(ConfigRefusal::BreaksBelow { path, violations: describe_violations(&violations) }.into())
 }
 
 /// Checks edits against the schemas of a namespace and of its descendants.
@@ -265,7 +267,11 @@ fn values_made_visible<'c>(
         Put::Inherit => {
             let parent = config.namespaces.get(&namespace).and_then(|record| record.parent);
             let Some(parent) = parent else { return Vec::new() };
-            config.seen_by_all(parent).iter().filter_map(|view| view.effective(key)?.1.value()).collect()
+            config
+                .views_of_all_readers(parent)
+                .iter()
+                .filter_map(|view| view.effective(key)?.1.value())
+                .collect()
         }
     };
     values.dedup();
@@ -307,14 +313,16 @@ fn check_required(
 }
 
 /// The validation steps of one command. They are bounded, because they block other decisions.
-struct Steps(u64);
+struct StepBudget {
+    spent: u64,
+}
 
-impl Steps {
-    fn take(&mut self, more: u64) -> Result<(), Rejection> {
-        self.0 = self.0.saturating_add(more);
+impl StepBudget {
+    fn spend(&mut self, more: u64) -> Result<(), Rejection> {
+        self.spent = self.spent.saturating_add(more);
         let what = "schema validation steps for this namespace and its children; write fewer or shorter \
                     values at once, or move fewer namespaces";
-        at_most(what, self.0, CONFIG_SCHEMA_TOTAL_STEPS)
+        at_most(what, self.spent, CONFIG_SCHEMA_TOTAL_STEPS)
     }
 }
 
@@ -325,12 +333,12 @@ fn check_values(
     values: &[(&ConfigKey, &Arc<Value>)],
 ) -> Result<(), Rejection> {
     // Validating and compiling block other decisions, so both have a budget.
-    let mut steps = Steps(0);
+    let mut step_budget = StepBudget { spent: 0 };
     let mut bytes_to_compile = 0;
 
     for (id, path, schema) in affected_schemas(config, namespace) {
-        steps.take(INHERITANCE_CHECK_STEPS * values.len() as u64)?;
-        let views = config.seen_by_all(id);
+        step_budget.spend(INHERITANCE_CHECK_STEPS * values.len() as u64)?;
+        let views = config.views_of_all_readers(id);
 
         let mut violations = Vec::new();
         for &(key, value) in values {
@@ -340,19 +348,19 @@ fn check_values(
                 continue;
             }
 
-            bytes_to_compile += schema.unread();
+            bytes_to_compile += schema.uncompiled_bytes();
             if bytes_to_compile > CONFIG_SCHEMA_COMPILE_BYTES {
                 return Err(ConfigRefusal::Unread.into());
             }
-            steps.take(schema.work(key, value))?;
-            if let Some(violation) = schema.against(key, value) {
+            step_budget.spend(schema.validation_steps(key, value))?;
+            if let Some(violation) = schema.find_violation(key, value) {
                 violations.push(violation.to_string());
             }
         }
 
         if !violations.is_empty() {
             let path = path.clone();
-            let violations = joined(violations);
+            let violations = join_with_limit(violations);
             return Err(ConfigRefusal::Violates { path, violations }.into());
         }
     }
@@ -360,7 +368,7 @@ fn check_values(
 }
 
 /// As many of them as one answer lists, and how many more there are.
-fn joined(mut violations: Vec<String>) -> String {
+fn join_with_limit(mut violations: Vec<String>) -> String {
     let more = violations.len().saturating_sub(CONFIG_VIOLATIONS);
     violations.truncate(CONFIG_VIOLATIONS);
     let mut text = violations.join("; ");

@@ -100,7 +100,7 @@ impl Namespace {
     }
 
     /// The namespace's values, and the previous ones that some clients still read.
-    pub fn held(&self) -> impl Iterator<Item = (&ConfigKey, &Arc<Value>)> {
+    pub fn readable_values(&self) -> impl Iterator<Item = (&ConfigKey, &Arc<Value>)> {
         let older = self.rollout.iter().flat_map(|rollout| &rollout.before);
         let older = older.filter_map(|(key, entry)| Some((key, entry.as_ref()?)));
         self.entries.iter().chain(older).filter_map(|(key, entry)| Some((key, entry.value()?)))
@@ -225,7 +225,7 @@ impl Config {
     }
 
     /// The changes of a namespace that are neither published nor withdrawn, oldest first.
-    pub fn open_of(&self, id: NamespaceId) -> impl Iterator<Item = (ChangeId, &Arc<Change>)> {
+    pub fn open_changes_of(&self, id: NamespaceId) -> impl Iterator<Item = (ChangeId, &Arc<Change>)> {
         let range = (id, ChangeId::from_u128(0))..=(id, ChangeId::from_u128(u128::MAX));
         self.open.range(range).filter_map(|(_, change)| Some((*change, self.changes.get(change)?)))
     }
@@ -374,7 +374,7 @@ impl Config {
     }
 
     fn remove_namespace(&mut self, id: NamespaceId) {
-        let open: Vec<ChangeId> = self.open_of(id).map(|(change, _)| change).collect();
+        let open: Vec<ChangeId> = self.open_changes_of(id).map(|(change, _)| change).collect();
         for change in open {
             self.close(change);
         }
@@ -554,6 +554,8 @@ impl Change {
             ConfigEvent::Edited { by, title, edits, dropped, rebased, .. } => {
                 self.set_stage(Stage::Draft);
                 self.steps += 1;
+
+                // An edit clears the notes on why the change was reopened or its schedule suspended.
                 self.moved = None;
                 self.suspended = None;
                 Arc::make_mut(&mut self.writers).insert(*by);
@@ -587,6 +589,7 @@ impl Change {
                     self.suspended = Some(format!("release {release} moved what it was based on").into());
                 }
                 self.set_stage(Stage::Draft);
+                // Remember which release has overtaken the change, by writing some of the same keys.
                 self.moved = Some(*release);
             }
             ConfigEvent::Commented { .. } => self.comments += 1,

@@ -187,16 +187,17 @@ impl Config {
     }
 
     /// The same for readers without any current rollout, and for readers with all of them.
-    pub fn seen_by_all(&self, id: NamespaceId) -> [ReaderView<'_>; 2] {
+    pub fn views_of_all_readers(&self, id: NamespaceId) -> [ReaderView<'_>; 2] {
         [Reader::Anonymous, Reader::Newest].map(|reader| self.seen(id, reader))
     }
 
     /// The inherited values that any client of a namespace reads, each with the namespace that sets it.
     pub fn inherited(&self, id: NamespaceId) -> impl Iterator<Item = (NamespaceId, &ConfigKey, &Arc<Value>)> {
-        let seen = self.seen_by_all(id);
+        let seen = self.views_of_all_readers(id);
         let above = self.chain(id).skip(1);
-        let values =
-            above.flat_map(|(above, record)| record.held().map(move |(key, value)| (above, key, value)));
+        let values = above.flat_map(|(above, record)| {
+            record.readable_values().map(move |(key, value)| (above, key, value))
+        });
         values.filter(move |(above, key, _)| seen.iter().any(|seen| seen.reads(*above, key)))
     }
 
@@ -216,7 +217,7 @@ impl Config {
 
     /// Whether a key has a value for all readers, now and after the rollout.
     pub fn exists_for_all_readers(&self, id: NamespaceId, key: &ConfigKey) -> bool {
-        self.seen_by_all(id).iter().all(|seen| seen.effective(key).is_some())
+        self.views_of_all_readers(id).iter().all(|seen| seen.effective(key).is_some())
     }
 
     /// [`ReaderView::effective_after`] for all clients.

@@ -65,7 +65,7 @@ pub fn reached_in(stages: &Stages, namespace: NamespaceId, release: u32, client:
 
 impl Rollout {
     /// The stage that it is in.
-    pub fn now(&self) -> Option<&RolloutStage> {
+    pub fn current_stage(&self) -> Option<&RolloutStage> {
         self.stages.as_slice().get(usize::from(self.stage))
     }
 
@@ -74,12 +74,12 @@ impl Rollout {
         match reader {
             Reader::Newest => true,
             Reader::Anonymous => false,
-            Reader::Client(client) => self.reached(namespace, client).is_some(),
+            Reader::Client(client) => self.reached_at(namespace, client).is_some(),
         }
     }
 
     /// When a client got it; none if it has not.
-    pub fn reached(&self, namespace: NamespaceId, client: &str) -> Option<Timestamp> {
+    pub fn reached_at(&self, namespace: NamespaceId, client: &str) -> Option<Timestamp> {
         let stage = reached_in(&self.stages, namespace, self.release, client)?;
         self.entered.get(usize::from(stage)).copied()
     }
@@ -104,9 +104,10 @@ impl Config {
         record.sequence = envelope.sequence;
 
         if let ConfigEvent::RolloutStarted { by, release, stages, .. } = event {
+            let previous_release = (record.release, record.released);
             let rollout = Rollout {
                 release: *release,
-                older: (record.release, record.released),
+                older: previous_release,
                 stages: stages.clone(),
                 stage: 0,
                 since: envelope.at,
@@ -164,7 +165,7 @@ impl Config {
         record.release = release;
         record.released = envelope.id;
 
-        for (key, before) in &ended.before {
+        for (key, previous_entry) in &ended.before {
             let Some(current) = record.entries.get(key) else { continue };
             if let Some(value) = current.value() {
                 record.values -= 1;
@@ -172,7 +173,7 @@ impl Config {
             }
 
             // A key that had no entry before the rollout inherits its value again.
-            let held = match before {
+            let held = match previous_entry {
                 Some(entry) => entry.held.clone(),
                 None => EntryContent::Inherited,
             };

@@ -24,16 +24,16 @@ fn validates_each_key_independently() {
     )
     .expect("a schema");
     let key = |text: &str| text.parse::<ConfigKey>().expect("a key");
-    assert_eq!(schema.against(&key("port"), &value(ValueKind::Number, "80")), None);
-    assert_eq!(schema.against(&key("host"), &value(ValueKind::Text, "abc")), None);
-    assert_eq!(schema.against(&key("other"), &value(ValueKind::Secret, "abc")), None);
+    assert_eq!(schema.find_violation(&key("port"), &value(ValueKind::Number, "80")), None);
+    assert_eq!(schema.find_violation(&key("host"), &value(ValueKind::Text, "abc")), None);
+    assert_eq!(schema.find_violation(&key("other"), &value(ValueKind::Secret, "abc")), None);
     for (bad, kind, text) in [
         ("port", ValueKind::Number, "80000"),
         ("port", ValueKind::String, "80"),
         ("host", ValueKind::String, "A"),
         ("other", ValueKind::String, "a"),
     ] {
-        assert!(schema.against(&key(bad), &value(kind, text)).is_some(), "{bad}");
+        assert!(schema.find_violation(&key(bad), &value(kind, text)).is_some(), "{bad}");
     }
     assert_eq!(schema.required(), &BTreeSet::from([key("host")]));
 }
@@ -50,9 +50,9 @@ fn root_ref_resolves_to_its_definition() {
     .expect("a schema");
     let key = |text: &str| text.parse::<ConfigKey>().expect("a key");
     assert_eq!(schema.required(), &BTreeSet::from([key("a"), key("b")]));
-    assert_eq!(schema.against(&key("a"), &value(ValueKind::Number, "80")), None);
+    assert_eq!(schema.find_violation(&key("a"), &value(ValueKind::Number, "80")), None);
     for bad in ["a", "other"] {
-        assert!(schema.against(&key(bad), &value(ValueKind::String, "x")).is_some(), "{bad}");
+        assert!(schema.find_violation(&key(bad), &value(ValueKind::String, "x")).is_some(), "{bad}");
     }
 }
 

@@ -37,7 +37,7 @@ impl Rules {
     /// Why a value is invalid, if it is.
     pub fn violation(&self, key: &ConfigKey, body: &ValueBody) -> Option<String> {
         let value = Value::new(kind(body), &Side::from(body).bytes(), "", &[]).ok()?;
-        let violation = self.schema.against(key, &value)?;
+        let violation = self.schema.find_violation(key, &value)?;
         Some(format!("it violates the schema of {}: {}", self.of, violation.why))
     }
 
