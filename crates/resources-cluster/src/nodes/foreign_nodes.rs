@@ -56,7 +56,7 @@ pub fn list(core: &Core) -> ForeignNodes {
         rows,
         silent_agents,
         unreported_nodes,
-        unknown_volumes: warnings::unknown(&state, &observed),
+        unknown_volumes: warnings::of_unknown_volumes(&state, &observed),
     }
 }
 
