@@ -96,14 +96,16 @@ impl MicroVms {
 
     /// The status of a guest; `None` for a container. QEMU can write to its directory, so the file is not trusted.
     fn status(&self, id: InstanceId) -> Option<Status> {
-        let dir = self.in_memory(id, machine::SHIM_DIR);
         if let Ok(container) = self.containers.get(id) {
-            let has_guest = *container.has_guest.get_or_init(|| dir.try_exists().unwrap_or(true));
+            let has_guest = *container
+                .has_guest
+                .get_or_init(|| self.in_memory(id, machine::SHIM_DIR).try_exists().unwrap_or(true));
             if !has_guest {
                 return None;
             }
         }
 
+        let dir = self.in_memory(id, machine::SHIM_DIR);
         if dir.exists() { Some(read_status(&dir).unwrap_or_default()) } else { None }
     }
 
