@@ -224,7 +224,10 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     };
 
     tokio::select! {
-        (code, (), _) = futures_util::future::join3(exit, output, errors) => Ok(Frame::Exit(code?.0 as u8)),
+        (exit_code, (), _) = futures_util::future::join3(exit, output, errors) => {
+            let exit_code = exit_code?;
+            Ok(Frame::Exit(exit_code.0 as u8))
+        }
         never = feed => never,
     }
 }
@@ -285,8 +288,9 @@ async fn forward(
     port: u16,
     (sender, receiver): (&Sender, &mut Receiver),
 ) -> io::Result<Frame> {
-    let connected = timeout(CONNECT_TIMEOUT.into(), connect(shared, grant, spec, port)).await;
-    let mut stream = match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+    let in_time = timeout(CONNECT_TIMEOUT.into(), connect(shared, grant, spec, port)).await;
+    let connected = in_time.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let mut stream = match connected {
         Ok(stream) => stream,
         Err(_) if !shared.runtime.has_processes(grant.instance) => return Ok(not_running(grant)),
         Err(error) => return Err(port_error(grant, port, &error)),
@@ -305,12 +309,14 @@ async fn forward(
         Ok(())
     };
     let input = async {
-        // A failed write is no error: the app has closed the connection, and its output must still be delivered.
         loop {
             let Some(frame) = receiver.next().await else {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted));
             };
+            // Any other frame ends the client's input.
             let Frame::Data(bytes) = frame else { break };
+
+            // A failed write is no error: the app has closed the connection, and its output must still be delivered.
             if to_app.write_all(&bytes).await.is_err() {
                 break;
             }

@@ -91,7 +91,7 @@ pub(crate) fn render(
         from the configured range.";
     page.gauge("addresses_sound", help, u8::from(gauges.addresses_valid));
 
-    counters(&mut page, counts);
+    add_counters(&mut page, counts);
     page.counter("pulls_total", "Image pulls attempted.", gauges.pulls.started);
     page.counter("pull_failures_total", "Image pulls that failed.", gauges.pulls.failed);
 
@@ -114,20 +114,20 @@ pub(crate) fn render(
     let help = "Seconds since the last control plane response, or since startup if there was none.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
 
-    host(&mut page, gauges.host);
+    add_host(&mut page, gauges.host);
     let instances: &[RunningInstance] = match audience {
         Audience::Operator => &gauges.usage,
         Audience::Anyone => &[],
     };
-    usage(&mut page, instances);
-    sleep(&mut page, &gauges.sleep, audience);
-    volumes(&mut page, &gauges);
-    logs(&mut page, deliveries);
+    add_usage(&mut page, instances);
+    add_sleep(&mut page, &gauges.sleep, audience);
+    add_volumes(&mut page, &gauges);
+    add_logs(&mut page, deliveries);
     page.into_text()
 }
 
 /// What the agent has counted since its start.
-fn counters(page: &mut Page, counts: &Counts) {
+fn add_counters(page: &mut Page, counts: &Counts) {
     page.counter("starts_total", "Instances started.", counts.starts.load(Relaxed));
     page.counter("start_failures_total", "Starts that failed.", counts.start_failures.load(Relaxed));
     page.counter("crashes_total", "Instances that exited unexpectedly.", counts.crashes.load(Relaxed));
@@ -150,7 +150,7 @@ fn counters(page: &mut Page, counts: &Counts) {
 }
 
 /// What all programs of the host use, once it is measured.
-fn host(page: &mut Page, usage: Option<HostUsage>) {
+fn add_host(page: &mut Page, usage: Option<HostUsage>) {
     let help = "Memory of the host that is not available.";
     optional_gauge(page, "host_memory_used_bytes", help, usage.map(|host| host.memory_bytes as f64));
     let help = "All memory of the host.";
@@ -169,7 +169,7 @@ fn optional_gauge(page: &mut Page, name: &str, help: &str, value: Option<f64>) {
 }
 
 /// The metrics of each running instance. Prometheus itself sets the label `instance`.
-fn usage(page: &mut Page, instances: &[RunningInstance]) {
+fn add_usage(page: &mut Page, instances: &[RunningInstance]) {
     let help = "Memory of an instance, without inactive cache.";
     per_instance(page, instances, "instance_memory_bytes", help, |usage| usage.memory_bytes as f64);
     let help = "Its memory limit.";
@@ -203,7 +203,7 @@ fn per_instance(
     }
 }
 
-fn sleep(page: &mut Page, SleepGauges { counts, pool, is_asleep }: &SleepGauges, audience: Audience) {
+fn add_sleep(page: &mut Page, SleepGauges { counts, pool, is_asleep }: &SleepGauges, audience: Audience) {
     page.gauge(
         "environments_asleep",
         "Environments that are asleep.",
@@ -236,7 +236,7 @@ fn sleep(page: &mut Page, SleepGauges { counts, pool, is_asleep }: &SleepGauges,
 }
 
 /// The metrics of volumes. Servers have those of each single one.
-fn volumes(page: &mut Page, gauges: &Gauges) {
+fn add_volumes(page: &mut Page, gauges: &Gauges) {
     let counts = ["creating", "failed", "ready", "damaged"].map(|label| {
         let count = gauges.volumes.iter().filter(|condition| condition_label(condition) == label).count();
         (label, count)
@@ -261,7 +261,7 @@ fn condition_label(condition: &Condition) -> &'static str {
 }
 
 /// The metrics of log deliveries.
-fn logs(page: &mut Page, deliveries: &[Arc<Delivery>]) {
+fn add_logs(page: &mut Page, deliveries: &[Arc<Delivery>]) {
     let lines = deliveries.iter().map(|delivery| (delivery.to.address(), delivery.lines.load(Relaxed)));
     page.by("log_lines_delivered_total", "counter", "Log lines delivered to a receiver.", "to", lines);
 

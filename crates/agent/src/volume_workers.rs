@@ -105,10 +105,12 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
             jobs.stop().await;
         }
 
-        // After a failure, wait for the retry time, unless a new plan has arrived. Without `jobs`, the step only
-        // records damage and unmounts an unused volume.
+        // After a failure, the next attempt is due at the retry time, or as soon as a new plan arrives.
         let is_due = plans.borrow_and_update().has_changed() || Instant::now() >= retry_at;
-        let jobs = if is_planned && is_due { Some(&mut running_jobs) } else { None };
+
+        // Only a full step gets the jobs. Without them, a step just records damage and unmounts an unused volume.
+        let is_full_step = is_planned && is_due;
+        let jobs = if is_full_step { Some(&mut running_jobs) } else { None };
         match step(&volume, volumes, jobs).await {
             Ok(()) if is_due => backoff.reset(),
             Ok(()) => {}
@@ -141,7 +143,10 @@ async fn step(
     let damage = volume.state.borrow().damage.clone();
     if let Some(why) = damage {
         // A full disk must not keep a damaged volume from being deleted.
-        if let Err(error) = volume.on_thread(move |volume| volume.operate(|life| life.damaged(&why))).await {
+        if let Err(error) = volume
+            .run_blocking(move |volume| volume.with_lifecycle(|lifecycle| lifecycle.record_damage(&why)))
+            .await
+        {
             tracing::debug!(volume = %volume.id, %error, "cannot record volume damage; retrying");
         }
     }
@@ -150,7 +155,7 @@ async fn step(
         Some(jobs) => advance(volume, volumes, jobs).await,
         None => Ok(()),
     };
-    let unmounted = volume.on_thread(Volume::unmount_if_unused).await;
+    let unmounted = volume.run_blocking(Volume::unmount_if_unused).await;
     advanced?;
     Ok(unmounted?)
 }
@@ -164,18 +169,18 @@ async fn advance(volume: &Arc<Volume>, volumes: &Volumes, jobs: &mut Option<Jobs
         volume_jobs::forget(volume).await;
     }
 
-    let next = volume.on_thread(move |volume| advance_lifecycle(volume, desired)).await?;
+    let next = volume.run_blocking(move |volume| advance_lifecycle(volume, desired)).await?;
     if next != Next::Restore {
         return Ok(());
     }
 
     match Box::pin(restore(volume, volumes)).await {
         Some(Ok(())) => {
-            volume.on_thread(move |volume| advance_lifecycle(volume, desired)).await?;
+            volume.run_blocking(move |volume| advance_lifecycle(volume, desired)).await?;
         }
         Some(Err(error)) => {
             let error = StepError::Restore(error.text());
-            volume.on_thread(|volume| volume.operate(|life| life.failed(error))).await?;
+            volume.run_blocking(|volume| volume.with_lifecycle(|lifecycle| lifecycle.failed(error))).await?;
         }
         None => {}
     }
@@ -185,13 +190,13 @@ async fn advance(volume: &Arc<Volume>, volumes: &Volumes, jobs: &mut Option<Jobs
 /// Does the next step of the lifecycle. `desired` is what the plan said when the worker decided about the jobs. Blocks.
 fn advance_lifecycle(volume: &Volume, desired: DesiredVolume) -> Result<Next, StepError> {
     let is_deleted = desired == DesiredVolume::Deleted;
-    volume.operate(|life| {
+    volume.with_lifecycle(|lifecycle| {
         // The plan may have changed since: then the jobs still run.
-        let is_early = life.plan.desired == DesiredVolume::Deleted && !is_deleted;
+        let is_early = lifecycle.plan.desired == DesiredVolume::Deleted && !is_deleted;
         // Finding the load reads the directories of all instances, and only these two steps depend on it.
-        let needs_load = is_deleted || volume.record().report.size < life.plan.size;
+        let needs_load = is_deleted || volume.record().report.size < lifecycle.plan.size;
         let load = if needs_load && !is_early { volume.load() } else { Load::InUse };
-        life.advance(load)
+        lifecycle.advance(load)
     })
 }
 

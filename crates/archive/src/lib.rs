@@ -45,7 +45,7 @@ fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
 }
 
 /// The names in a path, whose `/` is the directory that it is used in.
-fn names(path: &Path) -> io::Result<Vec<&OsStr>> {
+fn path_components(path: &Path) -> io::Result<Vec<&OsStr>> {
     let names = path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(Ok(name)),
         Component::ParentDir => Some(Err(io::Error::other("a path must not contain `..`"))),
@@ -84,7 +84,7 @@ fn descend(top: &File, names: &[&OsStr]) -> io::Result<File> {
 /// # Errors
 /// Something cannot be read or changes meanwhile, or `to` fails.
 pub fn pack(top: &File, path: &Path, to: &mut dyn Write) -> io::Result<()> {
-    let names = names(path).map_err(at(path))?;
+    let names = path_components(path).map_err(at(path))?;
     let (name, above) = match names.split_last() {
         Some((name, above)) => (*name, above),
         None => (OsStr::new("."), &[][..]),
@@ -171,7 +171,7 @@ impl<W: Write> Packing<W> {
             return Ok(Some(file));
         }
         if !before.is_file() {
-            return Err(changed());
+            return Err(changed_error());
         }
 
         // A file with several names is stored under the first one, and the others link to that.
@@ -188,7 +188,7 @@ impl<W: Write> Packing<W> {
         self.archive.append_file(path, &mut file)?;
         let after = file.metadata()?;
         if after.modified()? != before.modified()? || after.len() != before.len() {
-            return Err(changed());
+            return Err(changed_error());
         }
         Ok(None)
     }
@@ -206,7 +206,7 @@ impl<W: Write> Packing<W> {
     }
 }
 
-fn changed() -> io::Error {
+fn changed_error() -> io::Error {
     io::Error::other("it changed while it was read")
 }
 
@@ -216,7 +216,7 @@ fn changed() -> io::Error {
 /// # Errors
 /// The archive is cut or damaged, has a device or a pipe, leads through a link, or something cannot be written.
 pub fn unpack(from: &mut dyn Read, top: &File, path: &Path, owners: Owners) -> io::Result<()> {
-    let dir = make_dirs(top, &names(path).map_err(at(path))?, owners).map_err(at(path))?;
+    let dir = make_dirs(top, &path_components(path).map_err(at(path))?, owners).map_err(at(path))?;
     let allowed = Cell::new(0);
     let mut archive = tar::Archive::new(Strict { from, allowed: &allowed });
     let mut entries = archive.entries()?;
@@ -226,7 +226,7 @@ pub fn unpack(from: &mut dyn Read, top: &File, path: &Path, owners: Owners) -> i
         let Some(mut entry) = entries.next().transpose()? else { return Ok(()) };
         allowed.set(u64::MAX);
         let path = entry.path()?.into_owned();
-        put(&mut entry, &dir, &path, owners).map_err(at(&path))?;
+        unpack_entry(&mut entry, &dir, &path, owners).map_err(at(&path))?;
     }
 }
 
@@ -295,9 +295,9 @@ fn make_dirs(top: &File, names: &[&OsStr], owners: Owners) -> io::Result<File> {
 }
 
 /// Unpacks one entry to `path` in `top`.
-fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners) -> io::Result<()> {
+fn unpack_entry(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners) -> io::Result<()> {
     let header = entry.header().clone();
-    let names = names(path)?;
+    let names = path_components(path)?;
     let Some((name, parents)) = names.split_last() else { return Ok(()) };
     if header.entry_type().is_pax_global_extensions() {
         return Ok(());
@@ -316,6 +316,7 @@ fn put(entry: &mut Entry<'_, impl Read>, top: &File, path: &Path, owners: Owners
     // Files and links are created under the name `PARTIAL`, and `replace` then renames them.
     match header.entry_type() {
         EntryType::Directory => {
+            // The directory's owner always gets full access, so that its content can be unpacked.
             let new_dir = make_dirs(&dir, &[name], owners)?;
             set_owner_and_mode(&new_dir, owner, mode | 0o700)
         }
@@ -345,7 +346,7 @@ fn set_owner_and_mode(file: &File, owner: Owner, mode: u32) -> io::Result<()> {
 
 /// Makes [`PARTIAL`] in `dir` a hard link to the file at `target` in `top`.
 fn link_partial(top: &File, target: &Path, dir: &File) -> io::Result<()> {
-    let names = names(target)?;
+    let names = path_components(target)?;
     let (target_name, above) = names.split_last().ok_or(io::ErrorKind::NotFound)?;
     let target_dir = descend(top, above)?;
     Ok(fs::linkat(target_dir, *target_name, dir, PARTIAL, AtFlags::empty())?)

@@ -355,7 +355,7 @@ impl Reply {
     ///
     /// # Errors
     /// The [`Failure`] or [`Unrunnable`] that it holds.
-    pub fn done(self) -> io::Result<()> {
+    pub fn into_result(self) -> io::Result<()> {
         match self {
             Self::Done => Ok(()),
             Self::Failed(Failure { cause, text }) => Err(io::Error::other(cause.with(shorten(&text)))),
@@ -479,7 +479,7 @@ mod tests {
             survivors: vec![long.clone(); 1000],
             ..Sample::default()
         };
-        let error = Reply::Failed(Cause::Other.with(&long)).done().expect_err("it has failed");
+        let error = Reply::Failed(Cause::Other.with(&long)).into_result().expect_err("it has failed");
         assert_eq!(error.to_string(), "é".repeat(TEXT_CHARS));
         let status = Status { is_started: true, failure: Some(Cause::Panic.with(long)), sample };
         let Status { failure, sample, .. } =

@@ -88,7 +88,7 @@ pub fn run() -> ! {
 
 fn supervise() -> io::Result<Infallible> {
     let signals = block(1..=libc::SIGRTMAX())?;
-    let Machine { qemu, volumes, app, is_attached } = serde_json::from_slice(&take(MACHINE)?)?;
+    let Machine { qemu, volumes, app, is_attached } = serde_json::from_slice(&read_and_remove(MACHINE)?)?;
     let terminal = make_raw()?;
     let listener = context("listening for the guest", TcpListener::bind(protocol::HOST))?;
 
@@ -97,7 +97,7 @@ fn supervise() -> io::Result<Infallible> {
     thread::spawn(move || end(Err(watch_qemu(child, console))));
     thread::spawn(limit_boot_time);
     let command = Command { has_input: is_attached, terminal, ..Command::default() };
-    thread::spawn(move || end(attend(listener, volumes, app, command)));
+    thread::spawn(move || end(run_app(listener, volumes, app, command)));
 
     loop {
         // SAFETY: the set is initialized, and no details are asked for.
@@ -153,7 +153,7 @@ fn block(signals: impl IntoIterator<Item = i32>) -> io::Result<libc::sigset_t> {
 }
 
 /// Reads and removes a file that holds secrets.
-fn take(name: &str) -> io::Result<Vec<u8>> {
+fn read_and_remove(name: &str) -> io::Result<Vec<u8>> {
     let path = Path::new(DIR).join(name);
     let bytes = context(name, fs::read(&path))?;
     fs::remove_file(path).map(|()| bytes)
@@ -214,7 +214,13 @@ fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure
     let mut line = Vec::new();
     let mut last_line = String::new();
     let mut panic = None;
-    while console.by_ref().take(LINE_BYTES).read_until(b'\n', &mut line).is_ok_and(|length| length > 0) {
+    loop {
+        let read = console.by_ref().take(LINE_BYTES).read_until(b'\n', &mut line);
+        let has_line = read.is_ok_and(|length| length > 0);
+        if !has_line {
+            break;
+        }
+
         let text = String::from_utf8_lossy(&line).trim().to_owned();
         if let Some((_, why)) = text.split_once("Kernel panic - not syncing: ") {
             // If the kernel panics because init has exited, init has printed the real reason on the previous line.
@@ -241,7 +247,7 @@ fn watch_qemu(mut qemu: std::process::Child, console: io::PipeReader) -> Failure
 }
 
 /// Sends the app's files to the guest, starts the app, and relays its input and output until it exits.
-fn attend(
+fn run_app(
     listener: TcpListener,
     volumes: BTreeMap<String, PathBuf>,
     app: Box<App>,
@@ -260,8 +266,8 @@ fn attend(
         end(Err(failure))
     });
 
-    put(protocol::FILES.into(), |to| {
-        let archive = take(FILES)?;
+    send_archive(protocol::FILES.into(), |to| {
+        let archive = read_and_remove(FILES)?;
         to.write_all(&archive)
     })?;
     if Path::new(CONFIG).exists() {
@@ -277,7 +283,7 @@ fn attend(
     let mut replies = BufReader::new(stream.try_clone()?);
     match protocol::relay(&mut replies, &mut stdout, &mut stderr)? {
         Reply::Failed(failure) => return Err(failure),
-        reply => reply.done()?,
+        reply => reply.into_result()?,
     }
     STARTED.get_or_init(|| stream);
     update(|status| status.is_started = true);
@@ -286,6 +292,7 @@ fn attend(
         resize()?;
     }
     if has_input {
+        // The app's own program has an empty name, unlike the commands that run beside it.
         let mut input = open(&Request::Input(String::new()))?;
         thread::spawn(move || {
             io::copy(&mut io::stdin(), &mut input).and_then(|_| input.shutdown(Shutdown::Write))
@@ -297,7 +304,7 @@ fn attend(
         match protocol::relay(&mut replies, &mut stdout, &mut stderr)? {
             Reply::Sample(sample) => last_sample = Some(sample),
             Reply::Exited(code) => return Ok(Exit { code, last: last_sample }),
-            other => other.done()?,
+            other => other.into_result()?,
         }
     }
 }
@@ -330,12 +337,12 @@ fn answer(mut stream: &TcpStream) -> io::Result<Reply> {
 }
 
 /// Sends the archive that `pack` writes.
-fn put(to: PathBuf, pack: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+fn send_archive(to: PathBuf, pack: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
     let stream = open(&Request::Put(to))?;
     let mut writer = BufWriter::new(&stream);
     pack(&mut writer).and_then(|()| writer.flush())?;
     stream.shutdown(Shutdown::Write)?;
-    answer(&stream)?.done()
+    answer(&stream)?.into_result()
 }
 
 /// Stores and answers samples, and tells QEMU of images that have grown.
@@ -424,14 +431,14 @@ fn send_config(sent: &mut BTreeMap<String, String>) -> io::Result<()> {
         }
 
         let dir_in_guest = Path::new(protocol::CONFIG).join(&target);
-        put(dir_in_guest, |to| archive::pack(&File::open(CONFIG)?, target.as_ref(), to))?;
+        send_archive(dir_in_guest, |to| archive::pack(&File::open(CONFIG)?, target.as_ref(), to))?;
         // The agent removes a version only after it has left it, so this one was whole.
         if fs::read_link(Path::new(CONFIG).join(&name))? != Path::new(&target) {
             return Err(io::ErrorKind::Interrupted.into());
         }
 
         let stream = open(&Request::Link { name: name.clone(), target: target.clone() })?;
-        answer(&stream)?.done()?;
+        answer(&stream)?.into_result()?;
         sent.insert(name, target);
     }
     Ok(())

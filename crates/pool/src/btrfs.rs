@@ -112,7 +112,7 @@ pub(crate) fn is_cleaning(root: &File) -> io::Result<bool> {
 }
 
 /// The directory in sysfs with the counters of allocated bytes.
-pub(crate) fn counters(root: &File) -> io::Result<PathBuf> {
+pub(crate) fn sysfs_dir(root: &File) -> io::Result<PathBuf> {
     let mut info = [0; 1024];
     // SAFETY: the kernel reads and writes one `btrfs_ioctl_fs_info_args`.
     unsafe { sys::ioctl(root, FS_INFO, &mut info) }?;

@@ -83,22 +83,25 @@ impl Superblock {
         }
 
         let has_magic = bytes[0x38..0x3A] == [0x53, 0xEF];
-        let has_4k_blocks = word(&bytes, 0x18) == 2;
+        let block_size_exponent = u32_at(&bytes, 0x18); // A block has 1024 << exponent bytes.
+        let has_4k_blocks = block_size_exponent == 2;
         if !has_magic || !has_4k_blocks {
             return Err(Error::Damaged("it has no ext4 superblock with blocks of 4 KiB".to_owned()));
         }
 
-        let inodes = word(&bytes, 0x00);
-        let inodes_free = word(&bytes, 0x10);
+        let inodes = u32_at(&bytes, 0x00);
+        let inodes_free = u32_at(&bytes, 0x10);
         let has_error_state = bytes[0x3A] & 2 != 0;
-        let error_count = word(&bytes, 0x194);
-        let has_journal_to_replay = word(&bytes, 0x60) & 4 != 0;
-        let has_orphan_list = word(&bytes, 0xE8) != 0;
-        let has_orphan_file_entries = word(&bytes, 0x64) & 0x1_0000 != 0;
+        let error_count = u32_at(&bytes, 0x194);
+        let has_journal_to_replay = u32_at(&bytes, 0x60) & 4 != 0;
+        let has_orphan_list = u32_at(&bytes, 0xE8) != 0;
+        let has_orphan_file_entries = u32_at(&bytes, 0x64) & 0x1_0000 != 0;
+
+        // The counts of blocks are stored as a low and a high half.
         Ok(Self {
-            size: blocks_to_bytes(word(&bytes, 0x04), word(&bytes, 0x150)),
-            free: blocks_to_bytes(word(&bytes, 0x0C), word(&bytes, 0x158)),
-            overhead: blocks_to_bytes(word(&bytes, 0x248), 0),
+            size: blocks_to_bytes(u32_at(&bytes, 0x04), u32_at(&bytes, 0x150)),
+            free: blocks_to_bytes(u32_at(&bytes, 0x0C), u32_at(&bytes, 0x158)),
+            overhead: blocks_to_bytes(u32_at(&bytes, 0x248), 0),
             inodes_used: inodes.saturating_sub(inodes_free),
             inodes_free,
             has_errors: has_error_state || error_count != 0,
@@ -131,7 +134,7 @@ impl Superblock {
 }
 
 /// Reads a 32-bit field of a superblock.
-fn word(superblock: &[u8], offset: usize) -> u32 {
+fn u32_at(superblock: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(field(superblock, offset))
 }
 

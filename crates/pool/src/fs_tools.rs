@@ -75,15 +75,15 @@ pub(crate) fn run(
     let path = find(program)?;
     let output = output_file().context("collect the output of", &path)?;
     let input = match image {
-        Some(image) => share(image, &path)?,
+        Some(image) => duplicate_as_stdio(image, &path)?,
         None => Stdio::null(),
     };
     let mut child = Command::new(&path)
         .args(arguments)
         .env("LC_ALL", "C")
         .stdin(input)
-        .stdout(share(&output, &path)?)
-        .stderr(share(&output, &path)?)
+        .stdout(duplicate_as_stdio(&output, &path)?)
+        .stderr(duplicate_as_stdio(&output, &path)?)
         .spawn()
         .context("run", &path)?;
 
@@ -103,7 +103,7 @@ pub(crate) fn run(
 }
 
 /// Duplicates a file as a standard stream of `program`.
-fn share(file: &File, program: &Path) -> Result<Stdio, Error> {
+fn duplicate_as_stdio(file: &File, program: &Path) -> Result<Stdio, Error> {
     file.try_clone().map(Stdio::from).context("run", program)
 }
 

@@ -27,7 +27,7 @@ impl Pool {
         let image = image.into();
         let _lock = self.lock(image);
         let path = self.image_path(image);
-        self.root_with(Entry::Ready(image))?;
+        self.root_containing(Entry::Ready(image))?;
         if let Image::Volume(id) = image {
             self.merge_wal(id)?;
         }
@@ -41,7 +41,7 @@ impl Pool {
     pub fn trust(&self, id: holdfast_types::VolumeId) -> Result<(), Error> {
         let lock = self.lock(id.into());
         let path = self.image_path(id);
-        self.root_with(Entry::Ready(id.into()))?;
+        self.root_containing(Entry::Ready(id.into()))?;
         let file = sys::open(&path)?;
         fchown(&file, Some(0), None).and_then(|()| file.sync_all()).context("unmark", &path)?;
         drop(lock);

@@ -152,7 +152,7 @@ impl Entry {
 
 impl Layout {
     /// The directory, or the nearest one above it that exists.
-    pub(crate) fn nearest(&self) -> &Path {
+    pub(crate) fn nearest_existing_dir(&self) -> &Path {
         self.0.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("/"))
     }
 

@@ -13,7 +13,7 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn forget_measurement(&mut self) {
         self.measured = None;
         self.is_shrunk = false;
     }

@@ -66,7 +66,7 @@ impl Pool {
     /// [`Error::NoRoom`], among others. After any error or crash the volume is whole, and can be used where it is.
     pub fn arrange(&self, id: VolumeId, storage: Storage) -> Result<(), Error> {
         let _lock = self.lock(id.into());
-        self.root_with(Entry::Ready(id.into()))?;
+        self.root_containing(Entry::Ready(id.into()))?;
         if self.is_arranged(id, storage) {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl Pool {
         let pooled = self.image_path(id);
         self.make_plain(id.into(), sys::length(&pooled)?, |file, _| copy_image(&pooled, file))?;
         fs::remove_file(&pooled).context("remove", &pooled)?;
-        self.ledger.lock().forget();
+        self.ledger.lock().forget_measurement();
         Ok(())
     }
 
@@ -121,7 +121,9 @@ impl Pool {
             let copied = files.copy_all(&mount_point.join(DATA), size);
             let unmounted = sys::unmount(&mount_point);
             let detached = LoopDevice::wait_detached(path, "the new image of the WAL");
-            unmounted.and(detached).and(copied)
+            unmounted?;
+            detached?;
+            copied
         })?;
 
         match files_in_volume {
@@ -170,7 +172,7 @@ impl Pool {
         self.hold_back(id, 0)?;
         let pause = live.copy_to(&data.join(WAL_DIR), size).and_then(|mut copy| {
             copy.add_complete(&data)?;
-            self.frozen(image, &sys::open(&wal)?, || copy.add_needed(&data).and_then(|()| action()))
+            self.while_frozen(image, &sys::open(&wal)?, || copy.add_needed(&data).and_then(|()| action()))
         });
 
         // The copy is removed and the room held back again after a failure too.
@@ -188,8 +190,8 @@ impl Pool {
         self.remove(&root, new)?;
         btrfs::create_subvolume(&root, &new.to_string()).context("create", &self.layout.subvolume(new))?;
         let file = create(&self.layout.image(new))?;
-        let pause = match self.attached(id.into())? {
-            Some(dir) => self.frozen(id.into(), &dir, || copy_image(&plain, &file))?,
+        let pause = match self.mounted_dir(id.into())? {
+            Some(dir) => self.while_frozen(id.into(), &dir, || copy_image(&plain, &file))?,
             None => {
                 copy_image(&plain, &file)?;
                 Duration::ZERO

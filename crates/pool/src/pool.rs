@@ -87,7 +87,7 @@ impl Pool {
             return Some(format!("{} is missing; run `modprobe loop`", loop_device::CONTROL));
         }
         // ZFS accepts `fallocate`, and reserves nothing.
-        if rustix::fs::statfs(self.layout.nearest()).is_ok_and(|host| host.f_type == ZFS) {
+        if rustix::fs::statfs(self.layout.nearest_existing_dir()).is_ok_and(|host| host.f_type == ZFS) {
             return Some(cannot_reserve(&self.layout.0));
         }
 
@@ -116,7 +116,7 @@ impl Pool {
     }
 
     /// The top directory of the pool, if it has this entry.
-    pub(crate) fn root_with(&self, entry: Entry) -> Result<File, Error> {
+    pub(crate) fn root_containing(&self, entry: Entry) -> Result<File, Error> {
         match self.root()? {
             Some(root) if self.has(entry)? => Ok(root),
             _ => Err(Error::NotFound(entry.describe())),
@@ -137,7 +137,7 @@ impl Pool {
                 self.layout.remove_new_files()?;
                 return Ok(None);
             }
-            ledger.forget();
+            ledger.forget_measurement();
             mount(&self.layout)?;
         }
         let root = sys::open(&target)?;
@@ -154,7 +154,8 @@ impl Pool {
         // damaged volume must not make the others unusable.
         for image in self.layout.mount_points()? {
             let path = self.layout.mount_point(image);
-            let recovered = sys::mounted(&path).and_then(|dir| match (image, dir) {
+            let recovered = sys::mounted(&path).and_then(|mounted_dir| match (image, mounted_dir) {
+                // This mount is left over from an image of the WAL that no longer exists.
                 (Image::Wal(_), _) if !self.is_plain(image) => sys::unmount(&path),
                 (Image::Volume(_) | Image::Wal(_), Some(dir)) => ext4::thaw(&dir).context("thaw", &path),
                 _ => sys::unmount(&path),
@@ -180,8 +181,9 @@ impl Pool {
         }
 
         // Sync everything, because the previous process may have created or renamed an image without doing so.
-        let durable = btrfs::commit(root).context("sync", &self.layout.root());
-        if let Err(error) = durable.and_then(|()| sys::sync(&self.layout.0)) {
+        let committed = btrfs::commit(root).context("sync", &self.layout.root());
+        let pool_dir = &self.layout.0;
+        if let Err(error) = committed.and_then(|()| sys::sync(pool_dir)) {
             tracing::error!(%error, "cannot sync the pool of volumes");
         }
         Ok(())
@@ -246,7 +248,7 @@ impl Pool {
     /// Gives the pool's room back to the host if nothing is in it or on its way.
     pub(crate) fn remove_file_if_empty(&self) -> Result<(), Error> {
         let mut ledger = self.ledger.lock();
-        ledger.forget();
+        ledger.forget_measurement();
         let file = self.layout.file();
         let target = self.layout.root();
         let Some(root) = sys::mounted(&target)? else { return Ok(()) };

@@ -53,7 +53,7 @@ impl Drop for Reservation<'_> {
         let mut ledger = self.0.ledger.lock();
         ledger.reservations -= 1;
         ledger.reserved -= self.1;
-        ledger.forget();
+        ledger.forget_measurement();
     }
 }
 
@@ -148,12 +148,12 @@ impl Pool {
             in_place += if_exists(bytes).context("measure", &image)?.unwrap_or(0);
         }
 
-        ledger.forget();
+        ledger.forget_measurement();
         let budget = self.budget(ledger, Some(root))?;
         let last_chunk = btrfs::last_chunk(root).context("inspect", &path)?;
         let Some(size) = budget.smaller(length, last_chunk, in_place) else { return Ok(false) };
         let shrunk = btrfs::shrink(root, size.min(budget.capacity)).context("shrink", &path);
-        ledger.forget();
+        ledger.forget_measurement();
         shrunk?;
 
         // What was written during a move needs room again.
@@ -178,12 +178,12 @@ impl Pool {
         // Cap an absurd request just above the limit. It is still refused, but the sums below cannot overflow.
         let wanted = bytes.min(budget.limit + 1);
         if has_earlier_measurement && budget.size_for(wanted) > budget.capacity {
-            ledger.forget();
+            ledger.forget_measurement();
             budget = self.budget(&mut ledger, root.as_ref())?;
         }
 
-        // btrfs frees deleted subvolumes in the background, and no measurement is stored until it has finished. If space
-        // is short, wait for that and measure again.
+        // btrfs frees deleted subvolumes in the background. `budget` stores no measurement meanwhile, so a missing one
+        // means that btrfs is still cleaning. If space is short, wait until it has finished and measure again.
         let is_cleaning = ledger.measured.is_none();
         if let Some(root) = &root
             && is_cleaning
@@ -214,10 +214,11 @@ impl Pool {
             other => other?,
         }
 
+        // Attach again, because the pool may have been created just now.
         let root = self.attach(&mut ledger)?.ok_or(io::ErrorKind::NotFound).context("open", &path)?;
 
         // Make btrfs allocate small chunks. This fails harmlessly on kernels before 5.19, which lack the setting.
-        let _ = btrfs::counters(&root)
+        let _ = btrfs::sysfs_dir(&root)
             .and_then(|dir| fs::write(dir.join("chunk_size"), limits::POOL_CHUNK.bytes().to_string()));
 
         ledger.reservations += 1;
@@ -227,7 +228,7 @@ impl Pool {
 
     /// Calculates how much space the pool needs, has, and may grow to. `root` is `None` if the pool does not exist yet.
     fn budget(&self, ledger: &mut Ledger, root: Option<&File>) -> Result<Budget, Error> {
-        let dir = self.layout.nearest();
+        let dir = self.layout.nearest_existing_dir();
         let host = rustix::fs::statvfs(dir).context("inspect", dir)?;
         let free = host.f_bavail * host.f_frsize;
         let total = host.f_blocks * host.f_frsize;
@@ -268,7 +269,7 @@ impl Pool {
         for path in self.layout.writable_images()? {
             unwritten += if_exists(unwritten_bytes(&path)).context("measure", &path)?.unwrap_or(0);
         }
-        let counters = btrfs::counters(root).context("inspect", &self.layout.root())?;
+        let counters = btrfs::sysfs_dir(root).context("inspect", &self.layout.root())?;
         let allocated = sys::read_number(&counters.join("bytes_reserved"))?
             + sys::read_number(&counters.join("bytes_used"))?;
         // btrfs's own reserve grows with its trees.

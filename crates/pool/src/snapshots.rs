@@ -41,7 +41,7 @@ impl Pool {
     /// system has met errors.
     pub fn snapshot(&self, id: VolumeId, which: Snapshot) -> Result<SnapshotStats, Error> {
         let _lock = self.lock(id.into());
-        let root = self.root_with(Entry::Ready(id.into()))?;
+        let root = self.root_containing(Entry::Ready(id.into()))?;
         let entry = Entry::Snapshot(id, which);
         match which {
             Snapshot::Numbered(_) => self.refuse_existing(entry)?,
@@ -55,7 +55,7 @@ impl Pool {
     pub fn mount_copy(&self, id: VolumeId) -> Result<Option<PathBuf>, Error> {
         let copy = Image::Copy(id);
         let _locks = (self.lock(id.into()), self.lock(copy));
-        let root = self.root_with(Entry::Ready(id.into()))?;
+        let root = self.root_containing(Entry::Ready(id.into()))?;
         self.delete_entries(copy, |entry| entry == Entry::Ready(copy))?;
         // Writable for the replay of its journal, which the pool's slack covers.
         self.take(&root, id, Entry::Ready(copy), Access::Writable)?;
@@ -66,7 +66,7 @@ impl Pool {
     pub fn copy_aside(&self, source: VolumeId, id: VolumeId) -> Result<(), Error> {
         let aside = Image::Aside(id);
         let _locks = (self.lock(source.into()), self.lock(aside));
-        self.root_with(Entry::Ready(source.into()))?;
+        self.root_containing(Entry::Ready(source.into()))?;
         self.delete_entries(aside, |entry| entry == Entry::Ready(aside))?;
         let (_room, root) = self.reserve(sys::length(&self.image_path(source))?)?;
         self.take(&root, source, Entry::Ready(aside), Access::Writable).map(drop)
@@ -77,7 +77,7 @@ impl Pool {
         let copy = Image::Copy(id);
         let source = Entry::Snapshot(id, Snapshot::Numbered(number));
         let _locks = (self.lock(id.into()), self.lock(copy));
-        let root = self.root_with(source)?;
+        let root = self.root_containing(source)?;
         self.delete_entries(copy, |entry| entry == Entry::Ready(copy))?;
         let source = sys::open(&self.layout.subvolume(source))?;
         btrfs::snapshot(&source, &root, &copy.to_string(), Access::Writable)
@@ -127,12 +127,12 @@ impl Pool {
         let _lock = self.lock(id.into());
         let Some(root) = self.root()? else { return Ok(()) };
         self.remove(&root, Entry::Snapshot(id, which))?;
-        self.ledger.lock().forget();
+        self.ledger.lock().forget_measurement();
         Ok(())
     }
 
     /// Runs `action` while the volume that is mounted at `dir` is frozen, and returns how long that was.
-    pub(crate) fn frozen(
+    pub(crate) fn while_frozen(
         &self,
         image: Image,
         dir: &File,
@@ -170,9 +170,9 @@ impl Pool {
         let path = self.layout.subvolume(entry);
         let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
         let create = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
-        let Some(dir) = self.attached(id.into())? else {
+        let Some(dir) = self.mounted_dir(id.into())? else {
             // A volume that is not attached has no writers to pause.
-            let (_room, reserved) = self.reserve_snapshot(id)?;
+            let (_reservation, reserved) = self.reserve_snapshot(id)?;
             create()?;
             return Ok(SnapshotStats { pause: Duration::ZERO, reserved });
         };
@@ -182,21 +182,22 @@ impl Pool {
             return Err(Error::Damaged(text));
         }
         rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
-        let (room, reserved) = self.reserve_snapshot(id)?;
-        if entry == Entry::Snapshot(id, Snapshot::Backup)
-            && let Err(error) = ext4::trim(&dir)
-        {
+        let (reservation, reserved) = self.reserve_snapshot(id)?;
+
+        // Before a backup, discard the free blocks, so that deleted data is not uploaded.
+        let is_for_backup = entry == Entry::Snapshot(id, Snapshot::Backup);
+        if is_for_backup && let Err(error) = ext4::trim(&dir) {
             tracing::warn!(%error, volume = %id, "cannot trim; the backup may include deleted data");
         }
 
         // Flush once more right before the freeze, so that writers are paused for as short a time as possible.
         rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
         let pause = if has_wal {
-            self.with_wal(id, || self.frozen(id.into(), &dir, create).map(drop))?
+            self.with_wal(id, || self.while_frozen(id.into(), &dir, create).map(drop))?
         } else {
-            self.frozen(id.into(), &dir, create)?
+            self.while_frozen(id.into(), &dir, create)?
         };
-        drop(room);
+        drop(reservation);
 
         // The snapshot also holds the data that was written since the reservation. Reserving zero bytes grows the pool
         // to cover that data.

@@ -45,7 +45,7 @@ impl Pool {
         let entry = Entry::Ready(id.into());
         let source = Entry::Snapshot(source, Snapshot::Numbered(number));
         self.refuse_existing(entry)?;
-        self.root_with(source)?;
+        self.root_containing(source)?;
         let (_room, root) = self.reserve(length(&self.layout.image(source))?)?;
         btrfs::snapshot(
             &sys::open(&self.layout.subvolume(source))?,
@@ -94,7 +94,7 @@ impl Pool {
         let aside = Image::Aside(id);
         let _locks = (self.lock(id.into()), self.lock(aside));
         self.refuse_existing(Entry::Ready(id.into()))?;
-        let root = self.root_with(Entry::Ready(aside))?;
+        let root = self.root_containing(Entry::Ready(aside))?;
         self.detach(aside)?;
         sys::sync(&self.image_path(aside))?;
         self.rename(&root, Entry::Ready(aside), Entry::Ready(id.into()))
@@ -120,8 +120,8 @@ impl Pool {
 
     /// Mounts one image, for the holder of its lock. The lock of a volume is also that of its WAL.
     pub(crate) fn mount_locked(&self, image: Image) -> Result<PathBuf, Error> {
-        self.root_with(Entry::Ready(image))?;
-        if self.attached(image)?.is_none() {
+        self.root_containing(Entry::Ready(image))?;
+        if self.mounted_dir(image)?.is_none() {
             let path = self.image_path(image);
             ext4::check(&path, Depth::BeforeMount)?;
             self.mount_device(image, &LoopDevice::attach_image(&path)?)?;
@@ -166,7 +166,7 @@ impl Pool {
 
     /// Why a mounted volume must not be used any more. It does not wait for other calls on the volume.
     pub fn errors(&self, id: VolumeId) -> Result<Option<Fault>, Error> {
-        let root = self.root_with(Entry::Ready(id.into()))?;
+        let root = self.root_containing(Entry::Ready(id.into()))?;
         let flags = rustix::fs::fstatvfs(&root).context("inspect", &self.layout.root())?.f_flag;
         if flags.contains(StatVfsMountFlags::RDONLY) {
             let text =
@@ -186,7 +186,7 @@ impl Pool {
     /// How full a volume is. Unmounted after a crash, it is the usage of some earlier time. It does not wait for
     /// other calls on the volume.
     pub fn usage(&self, id: VolumeId) -> Result<Usage, Error> {
-        self.root_with(Entry::Ready(id.into()))?;
+        self.root_containing(Entry::Ready(id.into()))?;
         let image = self.image_path(id);
         let path = self.layout.mount_point(id.into());
         let stored = Superblock::read(&image)?.usage(length(&image)?);
@@ -216,7 +216,7 @@ impl Pool {
         let image = image.into();
         let _lock = self.lock(image);
         // This fails if the image does not exist.
-        self.root_with(Entry::Ready(image))?;
+        self.root_containing(Entry::Ready(image))?;
 
         let path = self.image_path(image);
         let size = size.bytes();
@@ -235,12 +235,13 @@ impl Pool {
             self.extend_pooled(&path, size)?;
         }
 
-        // A guest grows its own file system when it sees the larger disk.
+        // A guest grows its own file system when it sees the larger disk. And a file system that fills the new size
+        // already has nothing to gain.
         if is_guest_written || ext4::fills(present_size, size) {
             return Ok(());
         }
 
-        let Some(dir) = self.attached(image)? else { return self.grow_unmounted(&path, size) };
+        let Some(dir) = self.mounted_dir(image)? else { return self.grow_unmounted(&path, size) };
         if let Some(device) = LoopDevice::find(&path)? {
             device.update_size()?;
         }
@@ -250,7 +251,7 @@ impl Pool {
         }
 
         // Freeze and thaw the volume to flush its superblock, from which `usage` reads the new size.
-        self.frozen(image, &dir, || Ok(()))?;
+        self.while_frozen(image, &dir, || Ok(()))?;
         Ok(())
     }
 
@@ -269,7 +270,7 @@ impl Pool {
     pub fn check(&self, image: impl Into<Image>) -> Result<(), Error> {
         let image = image.into();
         let _lock = self.lock(image);
-        self.root_with(Entry::Ready(image))?;
+        self.root_containing(Entry::Ready(image))?;
         LoopDevice::wait_detached(&self.image_path(image), &Entry::Ready(image).describe())?;
         ext4::check(&self.image_path(image), Depth::Full)
     }
@@ -307,7 +308,7 @@ impl Pool {
 
     /// The top directory of an image, if it is attached. If only another mount namespace has it, the same device is
     /// mounted here too: that is one file system, whereas a second device would destroy it.
-    pub(crate) fn attached(&self, image: Image) -> Result<Option<File>, Error> {
+    pub(crate) fn mounted_dir(&self, image: Image) -> Result<Option<File>, Error> {
         let path = self.layout.mount_point(image);
         if let Some(dir) = sys::mounted(&path)? {
             return Ok(Some(dir));

@@ -45,9 +45,9 @@ impl Repository {
         let stored_packs = self.objects.list(Kind::Pack)?;
         let has_all_packs = index.packs.iter().chain(&sent.packs).all(|pack| stored_packs.contains_key(pack));
         if !has_all_packs {
-            return Err(self.objects.locked("another program has removed data during the backup"));
+            return Err(self.objects.locked_error("another program has removed data during the backup"));
         }
-        lock.0.confirm()?;
+        lock.holder.check_still_held()?;
 
         // The backup's id is the hash of its snapshot file, so it is filled in after that file is written.
         let backup = Backup {

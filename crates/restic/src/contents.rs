@@ -45,14 +45,14 @@ impl Repository {
     /// # Errors
     /// The store fails.
     pub fn contents(&self) -> Result<Contents> {
-        let snapshots = self.snapshots("")?;
+        let snapshots = self.snapshots_with_prefix("")?;
         let damaged = snapshots.iter().filter(|(_, file)| file.is_none()).count();
 
         let proofs = self.read_proofs(snapshots.iter().map(|(id, _)| *id).collect())?;
         let failed = proofs.iter().filter(|(_, proof)| proof.is_none()).map(|(id, _)| id.clone()).collect();
 
         // The newest backup tells which volume and cluster the repository belongs to.
-        let backup_files = self.ours(snapshots);
+        let backup_files = self.backups_among(snapshots);
         let newest_file = backup_files.last().map(|(_, file)| file);
         let label = newest_file.and_then(|file| file.tag("label")).unwrap_or_default().to_owned();
         let cluster = newest_file.and_then(|file| file.tag("cluster")).unwrap_or_default().to_owned();

@@ -124,11 +124,11 @@ pub(crate) struct Index {
     /// The blobs of the packs by id, each with its pack's index in `packs`.
     pub(crate) blobs: Vec<(Blob, usize)>,
     /// Packs of the wrong size.
-    pub(crate) cut: Vec<Pack>,
+    pub(crate) wrong_size_packs: Vec<Pack>,
     /// Packs that no index file names, with their sizes.
-    unnamed: Vec<(Id, u64)>,
+    unindexed_packs: Vec<(Id, u64)>,
     /// Index files that cannot be read.
-    pub(crate) unreadable: Vec<Id>,
+    pub(crate) unreadable_files: Vec<Id>,
     /// Whether the index names exactly the packs that there are.
     pub(crate) is_exact: bool,
 }
@@ -156,7 +156,7 @@ impl Repository {
         let mut indexed_ids = BTreeSet::new();
         for (id, file) in files {
             let Some(IndexFile { packs }) = file else {
-                index.unreadable.push(id);
+                index.unreadable_files.push(id);
                 continue;
             };
             for pack in packs {
@@ -170,27 +170,30 @@ impl Repository {
                         index.blobs.extend(pack.blobs.into_iter().map(|blob| (blob, number)));
                         index.packs.push(pack.id);
                     }
-                    Some(_) => index.cut.push(pack),
+                    Some(_) => index.wrong_size_packs.push(pack),
                     None => {}
                 }
             }
         }
 
         index.blobs.sort_unstable_by_key(|(blob, _)| (blob.id, blob.kind));
-        let names_stored_packs = indexed_ids.iter().eq(stored_packs.keys());
-        index.is_exact = names_stored_packs && index.cut.is_empty() && index.unreadable.is_empty();
-        let unnamed = stored_packs.iter().filter(|(id, _)| !indexed_ids.contains(*id));
-        index.unnamed = unnamed.map(|(id, listed)| (*id, listed.size)).collect();
+        let lists_exactly_the_stored_packs = indexed_ids.iter().eq(stored_packs.keys());
+        index.is_exact = lists_exactly_the_stored_packs
+            && index.wrong_size_packs.is_empty()
+            && index.unreadable_files.is_empty();
+        let unindexed = stored_packs.iter().filter(|(id, _)| !indexed_ids.contains(*id));
+        index.unindexed_packs = unindexed.map(|(id, listed)| (*id, listed.size)).collect();
         Ok(index)
     }
 
     /// Reads the index, and adds the blobs of lost index files from the headers of their packs. Writes nothing.
     pub(crate) fn complete_index(&self) -> Result<Index> {
         let mut index = self.index()?;
-        let packs = parallel(&index.unnamed, |(): &mut (), (id, size)| match self.read_header(*id, *size) {
-            Err(error) if error.is_damage() => Ok(Vec::new()),
-            read => read.map(Vec::from_iter),
-        })?;
+        let packs =
+            parallel(&index.unindexed_packs, |(): &mut (), (id, size)| match self.read_header(*id, *size) {
+                Err(error) if error.is_damage() => Ok(Vec::new()),
+                read => read.map(Vec::from_iter),
+            })?;
 
         let mut recovered = Vec::new();
         for pack in packs {

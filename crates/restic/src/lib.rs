@@ -107,7 +107,8 @@ fn parallel<I: Sync, S: Default, T: Send>(
             match work(&mut state, item) {
                 Ok(more) => results.extend(more),
                 Err(error) => {
-                    let _only_the_first_counts = failure.set(error);
+                    // Only the first error is kept.
+                    let _ = failure.set(error);
                 }
             }
         }

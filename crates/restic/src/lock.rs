@@ -102,14 +102,18 @@ pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -
             stale.push(id);
         } else if lock.exclusive || mode == Mode::Exclusive {
             let LockFile { time, hostname, pid, .. } = lock;
-            return Err(objects.locked(format!("process {pid} on host {hostname:?} locked it at {time}")));
+            return Err(
+                objects.locked_error(format!("process {pid} on host {hostname:?} locked it at {time}"))
+            );
         }
     }
     Ok(stale)
 }
 
 /// A lock, until it is dropped.
-pub(crate) struct Lock(pub(crate) Arc<Holder>);
+pub(crate) struct Lock {
+    pub(crate) holder: Arc<Holder>,
+}
 
 /// What keeps a lock, for threads that may outlive it.
 pub(crate) struct Holder {
@@ -126,7 +130,7 @@ impl Lock {
         let holder = Holder { objects: objects.clone(), key: key.clone(), mode, file: Mutex::new(None) };
         let file = holder.write()?;
         *guard(&holder.file) = Some(file);
-        let lock = Self(Arc::new(holder));
+        let lock = Self { holder: Arc::new(holder) };
         // restic itself stops at stale locks until they are removed.
         for stale in check(objects, key, mode, Some(file.0))? {
             if !objects.try_remove(Kind::Lock, &stale)? {
@@ -168,11 +172,11 @@ impl Holder {
     }
 
     fn lost(&self) -> Error {
-        self.objects.locked("our lock has expired or was removed")
+        self.objects.locked_error("our lock has expired or was removed")
     }
 
     /// Renews the lock when that is due. Fails if it is lost, or the work is cancelled.
-    pub(crate) fn keep(&self) -> Result<()> {
+    pub(crate) fn renew_if_due(&self) -> Result<()> {
         if self.objects.cancel.is_cancelled() {
             return Err(Error::Cancelled);
         }
@@ -190,9 +194,9 @@ impl Holder {
         Ok(())
     }
 
-    /// Renews the lock as [`Self::keep`] does, and asks the store whether it is still there.
-    pub(crate) fn confirm(&self) -> Result<()> {
-        self.keep()?;
+    /// Renews the lock as [`Self::renew_if_due`] does, and asks the store whether it is still there.
+    pub(crate) fn check_still_held(&self) -> Result<()> {
+        self.renew_if_due()?;
         let (id, _) = guard(&self.file).ok_or_else(|| self.lost())?;
         self.objects.size(Kind::Lock, &id)?.map(drop).ok_or_else(|| self.lost())
     }
@@ -200,8 +204,8 @@ impl Holder {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if let Some((id, _)) = guard(&self.0.file).take() {
-            self.0.remove(&id);
+        if let Some((id, _)) = guard(&self.holder.file).take() {
+            self.holder.remove(&id);
         }
     }
 }

@@ -31,7 +31,7 @@ impl Repository {
     pub fn prune(&self, forget: &[String]) -> Result<()> {
         let lock = Lock::take(&self.objects, &self.key, Mode::Exclusive)?;
         for id in forget.iter().filter_map(|id| id.parse::<Id>().ok()) {
-            lock.0.keep()?;
+            lock.holder.renew_if_due()?;
             if !self.objects.try_remove(Kind::Snapshot, &id)? {
                 return Ok(());
             }
@@ -62,7 +62,7 @@ impl Repository {
     /// The repository is locked, or the store fails.
     pub fn repair(&self) -> Result<usize> {
         let lock = Lock::take(&self.objects, &self.key, Mode::Exclusive)?;
-        let snapshots = self.snapshots("")?;
+        let snapshots = self.snapshots_with_prefix("")?;
         let unreadable: Vec<_> = snapshots.iter().filter(|(_, file)| file.is_none()).collect();
         for (id, _) in &unreadable {
             self.set_aside(Kind::Snapshot, id)?;
@@ -70,18 +70,21 @@ impl Repository {
 
         // Count the truncated packs and unreadable index files now, because `exact_index` below sets them aside.
         let old_index = self.index()?;
-        let set_aside_count = unreadable.len() + old_index.cut.len() + old_index.unreadable.len();
+        let set_aside_count =
+            unreadable.len() + old_index.wrong_size_packs.len() + old_index.unreadable_files.len();
         drop(old_index);
 
         // A pack is intact if its hash equals its id.
         let index = self.exact_index(&lock)?;
         let packs: Vec<_> = index.packs.iter().enumerate().collect();
-        let damaged = parallel(&packs, |(): &mut (), (number, id)| {
-            lock.0.keep()?;
-            if hash(&self.objects.get_unchecked(Kind::Pack, id)?) == **id {
+        let damaged = parallel(&packs, |(): &mut (), (pack_number, id)| {
+            lock.holder.renew_if_due()?;
+            let content = self.objects.get_unchecked(Kind::Pack, id)?;
+            let is_intact = hash(&content) == **id;
+            if is_intact {
                 return Ok(Vec::new());
             }
-            let blobs = index.blobs.iter().filter(|(_, pack)| pack == number).map(|(blob, _)| *blob);
+            let blobs = index.blobs.iter().filter(|(_, number)| number == pack_number).map(|(blob, _)| *blob);
             Ok(vec![Pack { id: **id, blobs: blobs.collect() }])
         })?;
         if !damaged.is_empty() {
@@ -96,7 +99,7 @@ impl Repository {
         if index.is_exact {
             return Ok(index);
         }
-        self.reindex(lock, &index.cut, &index.unreadable)?;
+        self.reindex(lock, &index.wrong_size_packs, &index.unreadable_files)?;
         drop(index);
         self.index()
     }

@@ -115,7 +115,7 @@ impl Objects {
         Error::Damaged { url: self.url.clone(), why: why.into() }
     }
 
-    pub(crate) fn locked(&self, why: impl Into<String>) -> Error {
+    pub(crate) fn locked_error(&self, why: impl Into<String>) -> Error {
         Error::Locked { url: self.url.clone(), why: why.into() }
     }
 

@@ -60,7 +60,7 @@ impl<'a> Packer<'a> {
 
     /// Adds blobs of less than 4 GiB. A pack must have one kind: call [`Self::flush`] before another.
     pub(crate) fn add<'b>(&self, kind: BlobType, blobs: impl Iterator<Item = (Id, &'b [u8])>) -> Result<()> {
-        self.lock.0.keep()?;
+        self.lock.holder.renew_if_due()?;
         let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL).expect("the level is valid");
         for (id, plain) in blobs.filter(|(id, _)| guard(&self.seen).insert((kind, *id))) {
             let packed = compressor.compress(plain).expect("compression in memory does not fail");
@@ -135,7 +135,7 @@ impl<'a> Packer<'a> {
         while let Some(wait) = allowed.checked_duration_since(Instant::now()) {
             let wait = wait.min(REPOSITORY_LOCK_RENEW.into());
             self.repository.objects.wait(async move { tokio::time::sleep(wait).await })?;
-            self.lock.0.keep()?;
+            self.lock.holder.renew_if_due()?;
         }
         self.repository.objects.put(kind, &id, bytes)
     }

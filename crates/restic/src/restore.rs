@@ -31,7 +31,7 @@ const GAP: u64 = 1 << 20;
 struct BlobUse<'a> {
     blob: &'a Blob,
     pack: usize,
-    at: u64,
+    image_offset: u64,
 }
 
 impl Repository {
@@ -50,7 +50,7 @@ impl Repository {
             lock::check(&self.objects, &self.key, Mode::Shared, None)?;
             let after = self.index_files()?;
             if before.iter().any(|id| !after.contains(id)) {
-                return Err(self.objects.locked("it was pruned during the restore"));
+                return Err(self.objects.locked_error("it was pruned during the restore"));
             }
         }
         restored
@@ -65,14 +65,14 @@ impl Repository {
         let snapshot = self.snapshot_of(backup)?;
         let index = self.complete_index()?;
         let size = backup.size.bytes();
-        let mut uses = self.uses(&index, &snapshot.tree, size)?;
+        let mut uses = self.blob_uses(&index, &snapshot.tree, size)?;
 
         // Sort the blobs by their position in the store, so that one request can fetch a run of neighbors.
-        uses.sort_unstable_by_key(|blob_use| (blob_use.pack, blob_use.blob.offset, blob_use.at));
+        uses.sort_unstable_by_key(|blob_use| (blob_use.pack, blob_use.blob.offset, blob_use.image_offset));
         let file = create(path, size).map_err(Error::image(path))?;
 
         let runs = runs(&uses);
-        let total_bytes = runs.iter().map(|run| span(run)).map(|span| span.end - span.start).sum();
+        let total_bytes = runs.iter().map(|run| span(run)).map(|range| range.end - range.start).sum();
         let done_bytes = AtomicU64::new(0);
         let mut chunks = parallel(&runs, |(): &mut (), run| {
             let pack = &index.packs[run[0].pack];
@@ -114,8 +114,8 @@ impl Repository {
                 continue;
             }
             for blob_use in uses_of_blob {
-                image.write_all_at(&plain, blob_use.at).map_err(Error::image(path))?;
-                written.push((blob_use.at, blob.id));
+                image.write_all_at(&plain, blob_use.image_offset).map_err(Error::image(path))?;
+                written.push((blob_use.image_offset, blob.id));
             }
         }
 
@@ -130,7 +130,7 @@ impl Repository {
     }
 
     /// Lists all blobs of the image in a tree, each with its offset in the image.
-    fn uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<BlobUse<'a>>> {
+    fn blob_uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<BlobUse<'a>>> {
         let mut uses = Vec::new();
         let mut offset = 0;
         for id in &self.chunk_ids(index, tree)? {
@@ -138,7 +138,7 @@ impl Repository {
             if blob.plain_length().max(blob.length.into()) > VOLUME_BACKUP_PACK as u64 {
                 return Err(self.bad_blob(&index.packs[*pack], blob));
             }
-            uses.push(BlobUse { blob, pack: *pack, at: offset });
+            uses.push(BlobUse { blob, pack: *pack, image_offset: offset });
             offset += blob.plain_length();
         }
         if offset != size {

@@ -23,7 +23,7 @@ pub(crate) fn with<T>(
     lock: Option<&Lock>,
     work: impl FnOnce(Repository<()>) -> RusticResult<T>,
 ) -> Result<T> {
-    let lock = lock.map(|lock| Arc::clone(&lock.0));
+    let lock = lock.map(|lock| Arc::clone(&lock.holder));
     let backend = Arc::new(Backend { objects: objects.clone(), lock, failure: OnceLock::new() });
     let backends = RepositoryBackends::new(Arc::clone(&backend) as _, None);
     let done = Repository::new(&RepositoryOptions::default().no_cache(true), &backends).and_then(work);
@@ -53,7 +53,7 @@ impl Backend {
     fn call<T>(&self, call: impl FnOnce(&Objects) -> Result<T>) -> RusticResult<T> {
         let allowed = match (self.failure.get(), &self.lock) {
             (Some(failure), _) => Err(failure.clone()),
-            (None, Some(lock)) => lock.keep(),
+            (None, Some(lock)) => lock.renew_if_due(),
             (None, None) => Ok(()),
         };
         allowed.and_then(|()| call(&self.objects)).map_err(|error| match error {

@@ -143,7 +143,11 @@ impl Repository {
     /// # Errors
     /// The store fails.
     pub fn list(&self) -> Result<Vec<Backup>> {
-        Ok(self.ours(self.snapshots("")?).into_iter().map(|(backup, _)| backup).collect())
+        Ok(self
+            .backups_among(self.snapshots_with_prefix("")?)
+            .into_iter()
+            .map(|(backup, _)| backup)
+            .collect())
     }
 
     /// Names backups that the repository may have. If it has one and the store does not list it, calls fail.
@@ -160,7 +164,7 @@ impl Repository {
     }
 
     pub(crate) fn snapshot_of(&self, backup: &Backup) -> Result<SnapshotFile> {
-        let Some((_, file)) = self.snapshots(&backup.id)?.pop() else {
+        let Some((_, file)) = self.snapshots_with_prefix(&backup.id)?.pop() else {
             return Err(Error::NoBackup { url: self.objects.url.clone(), id: backup.id.clone() });
         };
         file.ok_or_else(|| self.objects.damaged("the snapshot file cannot be read"))
@@ -176,14 +180,15 @@ impl Repository {
         let url = self.objects.url.clone();
         let is_latest = id == "latest";
         let prefix = if is_latest { "" } else { id };
-        let snapshots = self.snapshots(prefix)?;
+        let snapshots = self.snapshots_with_prefix(prefix)?;
         if let Some((id, _)) = snapshots.iter().find(|(_, file)| file.is_none()) {
             let why = format!("{} cannot be read; name another backup by its id", Kind::Snapshot.name(id));
             return Err(self.objects.damaged(why));
         }
 
         // An empty id is a prefix of every id, but names no backup.
-        let mut candidates = if id.is_empty() { Vec::new() } else { self.ours(snapshots) };
+        let mut candidates = if id.is_empty() { Vec::new() } else { self.backups_among(snapshots) };
+        // The candidates are sorted by age, so the last one is the newest.
         let Some((backup, file)) = candidates.pop() else {
             return Err(Error::NoBackup { url, id: id.into() });
         };
@@ -205,7 +210,7 @@ impl Repository {
     }
 
     /// The snapshot files whose ids have this prefix; `None` for a damaged one.
-    pub(crate) fn snapshots(&self, prefix: &str) -> Result<Vec<(Id, Option<SnapshotFile>)>> {
+    pub(crate) fn snapshots_with_prefix(&self, prefix: &str) -> Result<Vec<(Id, Option<SnapshotFile>)>> {
         let ids = self.objects.list(Kind::Snapshot)?.into_keys();
         let ids: Vec<Id> = ids.filter(|id| id.to_hex().as_str().starts_with(prefix)).collect();
         let snapshots = parallel(&ids, |(): &mut (), id| match self.read_file(Kind::Snapshot, id)? {
@@ -220,13 +225,16 @@ impl Repository {
 
     /// The number of the next backup.
     pub(crate) fn next_number(&self) -> Result<u64> {
-        let ours = self.ours(self.snapshots("")?);
+        let ours = self.backups_among(self.snapshots_with_prefix("")?);
         let last = ours.iter().filter_map(|(_, file)| file.number()).max();
         Ok(last.unwrap_or(0).saturating_add(1))
     }
 
     /// The backups among these snapshots, in the order in which they were made.
-    pub(crate) fn ours(&self, snapshots: Vec<(Id, Option<SnapshotFile>)>) -> Vec<(Backup, SnapshotFile)> {
+    pub(crate) fn backups_among(
+        &self,
+        snapshots: Vec<(Id, Option<SnapshotFile>)>,
+    ) -> Vec<(Backup, SnapshotFile)> {
         let mut ours = Vec::new();
         for (id, file) in snapshots {
             if let Some(file) = file

@@ -45,7 +45,7 @@ impl AgentState {
 
         loop {
             let opened = tokio::select! {
-                opened = self.link.stream(self.held()) => opened,
+                opened = self.link.stream(self.stored_version()) => opened,
                 () = self.reopen_stream.notified() => continue,
             };
             match opened {
@@ -80,7 +80,7 @@ impl AgentState {
                 Some(Ok(message)) => message,
                 Some(Err(error)) => {
                     self.link_failed("plan stream", &error);
-                    // A stream that was lost after it had opened shows that the server could be reached.
+                    // `Unknown` means that the stream had opened before it was lost, so the server could be reached.
                     let was_connected = matches!(error, ClientError::Unknown { .. });
                     if was_connected {
                         backoff.reset();
@@ -93,7 +93,8 @@ impl AgentState {
             match message {
                 NodeMessage::Plan(plan) => {
                     backoff.reset();
-                    if !self.accept(*plan).await {
+                    let must_request_again = !self.accept(*plan).await;
+                    if must_request_again {
                         return StreamEnd::Closed;
                     }
                 }
@@ -277,7 +278,7 @@ impl AgentState {
         Lease {
             role: NodeRole::Agent,
             generation: self.generation(),
-            held: Some(self.held()),
+            held: Some(self.stored_version()),
             pressure: *self.pressure.borrow(),
             running: self.running(),
             asleep: self.shared.sleepers.asleep(),
@@ -296,8 +297,13 @@ impl AgentState {
             images,
             volumes: Some(self.shared.volumes.measured()),
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
-            no_user_namespaces: self.user_namespaces.missing(),
-            builds: if self.user_namespaces.missing().is_none() { self.shared.builds.limits() } else { None },
+            no_user_namespaces: self.user_namespaces.why_missing(),
+            // A host without user namespaces cannot run builds.
+            builds: if self.user_namespaces.why_missing().is_none() {
+                self.shared.builds.limits()
+            } else {
+                None
+            },
             instance_sources_digest: None,
         }
     }

@@ -58,7 +58,7 @@ impl AgentState {
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
                 changed = silent_hosts.changed() => changed.expect("the sender lives in self"),
-                () = self.shared.changed.notified() => {}
+                () = self.shared.instances_changed.notified() => {}
                 () = sleep(pause) => {}
             }
         }
@@ -169,7 +169,7 @@ impl AgentState {
     pub(super) async fn watch_user_namespaces(self: Arc<Self>) {
         loop {
             sleep(Duration::from(AGENT_RECONCILE)).await;
-            if self.user_namespaces.missing().is_some() {
+            if self.user_namespaces.why_missing().is_some() {
                 let namespaces = Arc::clone(&self.user_namespaces);
                 blocking(move || namespaces.check()).await;
             }

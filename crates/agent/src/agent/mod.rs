@@ -180,6 +180,7 @@ impl Agent {
             databases::INSTANCE_SETUP,
         )?;
 
+        // Keep some disk space in reserve, so that the agent can write its records even when the disk is full.
         let reserve = Reserve::new(&config.data_dir);
         let disk = reserve.back(disk);
         let lock = lock_data_dir(disk.as_ref(), &config, &paths)?;
@@ -223,7 +224,7 @@ impl Agent {
                 config.registries.clone(),
                 link.copies(),
             ),
-            changed: Notify::new(),
+            instances_changed: Notify::new(),
             caps: Default::default(),
             runtime: runtimes.instances,
             network,
@@ -302,10 +303,12 @@ impl Agent {
         tasks.spawn(logs::rotate(Arc::clone(logs)).boxed());
         tasks.spawn(logs::compress_and_evict(Arc::clone(logs)).boxed());
         tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()).boxed());
-        let offsets = AgentPaths::new(&inner.config.data_dir).deliveries;
-        logs::forget_others(&offsets, &inner.config.logs_to);
+
+        // Send the logs to each external receiver. A directory of offsets records how much each receiver has got.
+        let offsets_dir = AgentPaths::new(&inner.config.data_dir).deliveries;
+        logs::forget_others(&offsets_dir, &inner.config.logs_to);
         for delivery in &inner.deliveries {
-            tasks.spawn(logs::deliver(Arc::clone(logs), offsets.clone(), Arc::clone(delivery)).boxed());
+            tasks.spawn(logs::deliver(Arc::clone(logs), offsets_dir.clone(), Arc::clone(delivery)).boxed());
         }
 
         // Write the DNS table before the resolver starts, so that it can answer its first query.
@@ -324,7 +327,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).follow_plans().boxed());
         tasks.spawn(Arc::clone(&inner).reconcile().boxed());
         tasks.spawn(Arc::clone(&shared.sleepers).run().boxed());
-        tasks.spawn(Arc::clone(&inner).take_holds().boxed());
+        tasks.spawn(Arc::clone(&inner).answer_edge_holds().boxed());
         tasks.spawn(Arc::clone(&inner).report_sleep().boxed());
 
         let plans = inner.plan.subscribe();
@@ -514,7 +517,7 @@ impl AgentState {
             let is_running = status.lock().is_running;
             if is_running {
                 notes.extend(shared.runtime.limit_notes(id));
-                let unclean_stop = spec.and_then(|spec| shared.unclean_stops.of(spec));
+                let unclean_stop = spec.and_then(|spec| shared.unclean_stops.note_for(spec));
                 notes.extend(status.lock().notes(unclean_stop));
                 if let Some(error) = &dns.error {
                     notes.push(InstanceNote::info(error.clone()));
@@ -548,7 +551,7 @@ impl AgentState {
     }
 
     /// The name of the stored plan.
-    fn held(&self) -> PlanVersion {
+    fn stored_version(&self) -> PlanVersion {
         match self.plan.borrow().as_ref() {
             Some(plan) => plan.name(),
             None => PlanVersion { cluster: self.config.cluster.clone(), ..PlanVersion::default() },
@@ -602,7 +605,8 @@ impl AgentState {
         let mut supervisors: JoinSet<()> = JoinSet::new();
         let mut instance_of_task: HashMap<Id, InstanceId> = HashMap::new();
 
-        // If no instance runs, the host may have booted, and the stored plan may be out of date.
+        // If no instance runs, the host may have just booted. The stored plan may then be out of date, so wait for the
+        // current one.
         let mut listed = self.list_instances().await;
         let is_any_running = listed.values().any(|is_running| *is_running);
         if !is_any_running {

@@ -33,7 +33,7 @@ impl AgentState {
     }
 
     /// Answers edges, as soon as the pool knows what runs.
-    pub(super) async fn take_holds(self: Arc<Self>) {
+    pub(super) async fn answer_edge_holds(self: Arc<Self>) {
         self.is_reconciled.subscribe().wait_for(|done| *done).await.expect("the sender lives in self");
         listener::run(Arc::clone(&self.shared.sleepers), self.plan.subscribe()).await;
     }

@@ -21,6 +21,7 @@ use std::{
     collections::BTreeMap,
     error::Error,
     fs::{self, Metadata},
+    io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -34,6 +35,23 @@ const SIZE_MIN: ByteSize = ByteSize::from_mib(128);
 const IDLE_MAX: Duration = Duration::from_secs(14 * 86_400);
 /// All idle caches together take at most this fraction of the host's disk.
 const DISK_PARTS: u64 = 5;
+
+/// Why a build gets no cache disk.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CacheError {
+    /// The host's disk cannot be measured.
+    #[error("the free space of its host is not known")]
+    UnknownSpace,
+    /// The host has no room for even the smallest cache.
+    #[error("the disk of its host is nearly full")]
+    HostFull,
+    /// The cache's directory cannot be created, or its image cannot be marked for a guest.
+    #[error("{0}")]
+    Io(io::Error),
+    /// The image cannot be created, allocated or mounted.
+    #[error(transparent)]
+    Disk(#[from] holdfast_pool::Error),
+}
 
 /// The caches on one host.
 pub(super) struct Caches {
@@ -114,7 +132,7 @@ impl Caches {
         self: &Arc<Self>,
         spec: &InstanceSpec,
         limit: ByteSize,
-    ) -> Result<Cache, String> {
+    ) -> Result<Cache, CacheError> {
         let env = spec.env_id;
         let turn = {
             let mut turns = self.turns.lock();
@@ -129,7 +147,7 @@ impl Caches {
             Ok(source) => Ok(Cache { caches, env, source, turn }),
             Err(error) => {
                 discard(&caches.open_dir(env));
-                Err(error.to_string())
+                Err(error)
             }
         })
         .await
@@ -137,16 +155,20 @@ impl Caches {
 
     /// Prepares the cache disk for a build, with at most `limit` bytes. Returns the path of the disk image for a
     /// microVM, or its mount point for a container.
-    fn make_open(&self, spec: &InstanceSpec, limit: u64) -> Result<PathBuf, Box<dyn Error>> {
+    fn make_open(&self, spec: &InstanceSpec, limit: u64) -> Result<PathBuf, CacheError> {
         let dir = self.open_dir(spec.env_id);
         let image = dir.join("cache");
         let _room_lock = self.room.lock();
-        fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir)?;
+        fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir).map_err(CacheError::Io)?;
 
-        // Take over the disk of the environment's previous build, if there is one. Its space counts as available.
-        let old_disk = fs::rename(self.idle_image(spec.env_id), &image).and_then(|()| image.metadata()).ok();
-        let space = disk_pressure::space(&dir).ok_or("the free space of its host is not known")?;
-        let room = space.free.saturating_sub(space.low()) + old_disk.as_ref().map_or(0, allocated);
+        // Take over the disk of the environment's previous build, if there is one.
+        let has_old_disk = fs::rename(self.idle_image(spec.env_id), &image).is_ok();
+        let old_disk = if has_old_disk { image.metadata().ok() } else { None };
+
+        // The old disk's space counts as available, and the space that the host must keep free does not.
+        let space = disk_pressure::space(&dir).ok_or(CacheError::UnknownSpace)?;
+        let must_stay_free = space.low();
+        let room = space.free.saturating_sub(must_stay_free) + old_disk.as_ref().map_or(0, allocated);
 
         // The cache takes at most half of the room, because the built image needs space too.
         let size = limit.min(room / 2);
@@ -158,13 +180,14 @@ impl Caches {
         let has_usable_size = old_disk.is_some_and(|disk| (min_size..=max_size).contains(&disk.len()));
         let is_reusable = has_usable_size && holdfast_pool::is_marked(&image) == is_for_guest;
         if !is_reusable {
-            let _there_was_none = fs::remove_file(&image);
+            // The removal fails harmlessly if there is no old disk.
+            let _ = fs::remove_file(&image);
             if size < SIZE_MIN.bytes() {
-                return Err("the disk of its host is nearly full".into());
+                return Err(CacheError::HostFull);
             }
             let file = cache_disk::create(&image, size, &dir)?;
             if is_for_guest {
-                holdfast_pool::mark(&file)?;
+                holdfast_pool::mark(&file).map_err(CacheError::Io)?;
             }
         }
 

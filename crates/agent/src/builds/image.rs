@@ -1,26 +1,46 @@
 //! The root file system of builds: the builder's image, with this very program on top.
 
-use holdfast_agent_host::{blocking::blocking, cleanup::remove_tree, command};
-use holdfast_agent_images::{Access, ImageStore, UnpackedImage};
-use holdfast_oci::{Login, Platform, Registries, RegistryAccess, Trust};
+use holdfast_agent_host::{
+    blocking::blocking,
+    cleanup::remove_tree,
+    command::{self, ToolError},
+};
+use holdfast_agent_images::{Access, ImageError, ImageStore, UnpackedImage};
+use holdfast_oci::{Login, Platform, Registries, RegistryAccess, ResolveError, Trust};
 use holdfast_types::build::COMMAND;
 use std::{
-    error::Error,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 use tokio::sync::Mutex;
 
+/// Why the builder's image cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BuilderImageError {
+    /// The base image was not found in its registry.
+    #[error(transparent)]
+    Resolve(#[from] ResolveError),
+    /// The base image cannot be pulled.
+    #[error(transparent)]
+    Pull(#[from] ImageError),
+    /// The directory of the builder's own layer cannot be emptied or created.
+    #[error("{0}")]
+    Directory(io::Error),
+    /// The files cannot be copied into the builder's own layer.
+    #[error(transparent)]
+    Copy(#[from] ToolError),
+}
+
 /// The image, which an agent makes for its first build.
 pub(super) struct BuilderImage {
     dir: PathBuf,
-    made: Arc<Mutex<Option<Arc<UnpackedImage>>>>,
+    cached: Arc<Mutex<Option<Arc<UnpackedImage>>>>,
 }
 
 impl BuilderImage {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, made: Arc::default() }
+        Self { dir, cached: Arc::default() }
     }
 
     /// Returns the builder's image, and creates it on the first call. `source` is an image reference, or the absolute
@@ -30,22 +50,21 @@ impl BuilderImage {
         source: &str,
         registries: &Registries,
         images: &ImageStore,
-    ) -> Result<Arc<UnpackedImage>, String> {
-        let mut made = Arc::clone(&self.made).lock_owned().await;
-        if let Some(image) = &*made {
+    ) -> Result<Arc<UnpackedImage>, BuilderImageError> {
+        let mut cached_image = Arc::clone(&self.cached).lock_owned().await;
+        if let Some(image) = &*cached_image {
             return Ok(Arc::clone(image));
         }
 
         let root = self.dir.join("root");
         let mut image = UnpackedImage::of_directory(root.clone());
-        let local_root = source.starts_with('/').then(|| source.to_owned());
-        if local_root.is_none() {
+        let is_local_path = source.starts_with('/');
+        if !is_local_path {
             // Pull the base image, and put its layers below the builder's own layer.
             let access = RegistryAccess { registries, trust: Trust::Trusted, login: Login::Machine };
-            let resolved = holdfast_oci::resolve(source, None, &Platform::host(), access).await;
-            let pinned = resolved.map_err(|error| error.to_string())?.pinned;
-            let base = images.ensure_as(&pinned, Access::MACHINE, std::future::ready(None)).await;
-            let base = base.map_err(|error| error.to_string())?;
+            let resolved = holdfast_oci::resolve(source, None, &Platform::host(), access).await?;
+            let no_login = std::future::ready(None);
+            let base = images.ensure_as(&resolved.pinned, Access::MACHINE, no_login).await?;
             image.layers.splice(..0, base.layers.iter().cloned());
             image.pinned_layers.clone_from(&base.pinned_layers);
             image.config.env.clone_from(&base.config.env);
@@ -53,10 +72,11 @@ impl BuilderImage {
 
         // The lock moves into the blocking thread, because that thread keeps copying even if the build is cancelled.
         let dir = self.dir.clone();
+        let local_root = is_local_path.then(|| source.to_owned());
         blocking(move || {
-            make_layer(&dir, &root, local_root.as_deref()).map_err(|error| error.to_string())?;
+            make_layer(&dir, &root, local_root.as_deref())?;
             let image = Arc::new(image);
-            *made = Some(Arc::clone(&image));
+            *cached_image = Some(Arc::clone(&image));
             Ok(image)
         })
         .await
@@ -65,9 +85,9 @@ impl BuilderImage {
 
 /// The layers of a container must be on one file system, and must not change when a package is upgraded. So `root` gets
 /// hard links to the package's files and to this program, or copies of them.
-fn make_layer(dir: &Path, root: &Path, files: Option<&str>) -> Result<(), Box<dyn Error>> {
-    remove_tree(dir)?;
-    fs::create_dir_all(root)?;
+fn make_layer(dir: &Path, root: &Path, files: Option<&str>) -> Result<(), BuilderImageError> {
+    remove_tree(dir).map_err(BuilderImageError::Directory)?;
+    fs::create_dir_all(root).map_err(BuilderImageError::Directory)?;
 
     let root = root.to_string_lossy();
     if let Some(files) = files {
@@ -81,7 +101,7 @@ fn make_layer(dir: &Path, root: &Path, files: Option<&str>) -> Result<(), Box<dy
 }
 
 /// Runs `cp` with an option. It copies only if it cannot make hard links.
-fn link_or_copy(option: &str, from: &str, to: &str) -> Result<(), Box<dyn Error>> {
+fn link_or_copy(option: &str, from: &str, to: &str) -> Result<(), BuilderImageError> {
     if command::run_blocking("cp".as_ref(), &[option, "--link", from, to]).is_err() {
         command::run_blocking("cp".as_ref(), &[option, "--remove-destination", from, to])?;
     }

@@ -110,6 +110,6 @@ impl Builds {
     }
 }
 
-fn cannot_build(what: &str, error: &str) -> StartError {
+fn cannot_build(what: &str, error: &dyn std::fmt::Display) -> StartError {
     StartError::new(Reason::ImageInvalid, &format!("{what}: {error}"))
 }

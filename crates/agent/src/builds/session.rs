@@ -88,9 +88,9 @@ impl Session<'_> {
                 return Err("the build has begun".into());
             }
             AgentCall::Settings => return Ok(json!(self.settings)),
-            AgentCall::Server(call) => return repeated(|| client.build_call(id, &call)).await,
+            AgentCall::Server(call) => return with_retries(|| client.build_call(id, &call)).await,
             AgentCall::HasBlob(digest) => {
-                return repeated(|| client.has_built_blob(id, &digest)).await.map(Value::from);
+                return with_retries(|| client.has_built_blob(id, &digest)).await.map(Value::from);
             }
             AgentCall::Begin(request) => {
                 self.has_begun = true;
@@ -100,12 +100,12 @@ impl Session<'_> {
                 self.upload(&digest, size).await.map_err(|error| reason(&error))?
             }
             AgentCall::Manifest(digest, text) => {
-                repeated(|| client.push_built_image(id, &digest, &text)).await?
+                with_retries(|| client.push_built_image(id, &digest, &text)).await?
             }
             AgentCall::Built(images) => {
                 let request = self.request.take().ok_or("no commit is built")?;
                 let call = BuildCall::Built { request, images };
-                repeated(|| client.build_call(id, &call)).await?;
+                with_retries(|| client.build_call(id, &call)).await?;
             }
             AgentCall::Failed(why) => self.failure = Some(why),
         }
@@ -136,7 +136,9 @@ fn reason(error: &ClientError) -> String {
 }
 
 /// Repeats a call while servers restart or elect a leader. No call of a build has a second effect.
-async fn repeated<T, F: Future<Output = Result<T, ClientError>>>(call: impl Fn() -> F) -> Result<T, String> {
+async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
+    call: impl Fn() -> F,
+) -> Result<T, String> {
     const PASSING: [Code; 4] = [Code::Unavailable, Code::NoQuorum, Code::UnknownOutcome, Code::RateLimited];
     let deadline = Instant::now() + SERVER_WAIT;
     let mut backoff = Backoff::link();

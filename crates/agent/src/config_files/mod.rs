@@ -137,7 +137,8 @@ impl ConfigFiles {
         let mut specs: Vec<InstanceSpec> = planned.filter(|spec| !spec.config.is_empty()).cloned().collect();
         let mut state = self.state.lock().await;
         for spec in &specs {
-            drop(self.follow_set(&mut state, spec).await);
+            // The call itself starts the updates, so its result is not needed.
+            let _ = self.follow_set(&mut state, spec).await;
         }
 
         // Instances that have left the plan may still run. If they cannot be listed, it is not safe to remove anything.
@@ -232,7 +233,7 @@ async fn write_updates(
     is_written: watch::Sender<bool>,
 ) {
     let mut last_written = None;
-    // This guard withdraws the reported failure when it is dropped.
+    // While writes fail, this holds a guard. Dropping the guard withdraws the reported failure.
     let mut problem = None;
     loop {
         let new_version = config.wait_until(|snapshot: &holdfast_client::Snapshot| {
@@ -261,6 +262,7 @@ async fn write_updates(
                 problem.get_or_insert_with(|| ReportedProblem(config.clone()));
                 sleep(Duration::from(limits::CONFIG_RESPONSE_TIMEOUT)).await;
             }
+            // The blocking task has not run to its end.
             Err(_) => return,
         }
     }

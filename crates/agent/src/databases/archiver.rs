@@ -45,7 +45,7 @@ struct Archiver<'a> {
     client: Option<Client>,
     repository: Option<Repository>,
     /// The last chunk that went to that repository.
-    last: Option<ReadChunk>,
+    last_chunk: Option<ReadChunk>,
     measured: Option<Instant>,
     backlog: Backlog,
 }
@@ -73,8 +73,15 @@ pub(crate) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
 
     let last_error = Mutex::new(None);
     let backlog = Backlog::default();
-    let archiver =
-        Archiver { volume, cancel, client: None, repository: None, last: None, measured: None, backlog };
+    let archiver = Archiver {
+        volume,
+        cancel,
+        client: None,
+        repository: None,
+        last_chunk: None,
+        measured: None,
+        backlog,
+    };
     cancel
         .run_until_cancelled(async {
             tokio::join!(archiver.run(&last_error), report_lag(volume, &last_error))
@@ -144,7 +151,7 @@ async fn report_lag(volume: &Arc<Volume>, last_error: &Mutex<Option<String>>) {
         // adds an event to the cluster's log.
         let has_reported_error = reported_failure.as_deref().is_some_and(|text| text != SLOW_STORE);
         let failure = if is_behind && !has_reported_error {
-            last_error.lock().clone().or(Some(SLOW_STORE.to_owned()))
+            Some(last_error.lock().clone().unwrap_or_else(|| SLOW_STORE.to_owned()))
         } else if has_recovered {
             None
         } else {
@@ -185,7 +192,7 @@ impl Archiver<'_> {
     async fn wait_for_round(&mut self, due: Instant) {
         loop {
             let mut next_look = due;
-            if let (Some(client), Some(last)) = (&mut self.client, &self.last) {
+            if let (Some(client), Some(last)) = (&mut self.client, &self.last_chunk) {
                 // The next round reports a database that does not answer.
                 if let Ok(flushed) = client.flushed().await {
                     if flushed.0.saturating_sub(last.chunk.end.0) >= WAL_CHUNK_BYTES_MAX {
@@ -250,13 +257,13 @@ impl Archiver<'_> {
     }
 
     /// Uploads the WAL that the server had flushed when `sample` was taken. Begins or ends the series of archived WAL
-    /// if needed. `at` is a time shortly before the sample was taken.
+    /// if needed. `sampled_at` is a time shortly before the sample was taken.
     async fn archive(
         &mut self,
         client: &mut Client,
         series: Option<Series>,
         sample: &Sample,
-        at: Timestamp,
+        sampled_at: Timestamp,
     ) -> Result<(), Failed> {
         let volume = self.volume;
         // The clock counts whole milliseconds, so round up to get a time after all of the sampled WAL.
@@ -267,59 +274,63 @@ impl Archiver<'_> {
 
         let has_backup_policy = volume.plan.borrow().backup.is_some();
         let Some(series) = series else {
-            self.last = None;
-            return if has_backup_policy { self.begin(client, sample.timeline).await } else { Ok(()) };
+            self.last_chunk = None;
+            return if has_backup_policy { self.begin_series(client, sample.timeline).await } else { Ok(()) };
         };
         if !has_backup_policy {
-            return self.close(&series, None).await;
+            return self.close_series(&series, None).await;
         }
 
         // The series ends if the server no longer has the WAL that continues it.
         let has_other_history = sample.timeline != series.timeline || sample.flushed < series.end.lsn;
         if has_other_history {
-            return self.close(&series, Some(Loss::OtherHistory)).await;
+            return self.close_series(&series, Some(Loss::OtherHistory)).await;
         }
-        let Some(held_from) = sample.held_from else {
+        let Some(slot_start) = sample.slot_start else {
             let loss = if sample.has_slot { Loss::SlotInvalidated } else { Loss::SlotDropped };
-            return self.close(&series, Some(loss)).await;
+            return self.close_series(&series, Some(loss)).await;
         };
 
         // The series also ends if backups have moved to another repository.
-        let repository = self.open().await?;
-        if archive_state::for_backup(volume, repository.url()).await?.is_none() {
-            self.last = None;
+        let repository = self.take_repository().await?;
+        let series_in_repository = archive_state::for_backup(volume, repository.url()).await?;
+        if series_in_repository.is_none() {
+            self.last_chunk = None;
             return Ok(());
         }
 
-        // Continue after the last chunk of this series, or else from the oldest WAL that the slot holds.
-        self.last.take_if(|last| last.chunk.series != series.id);
-        let start = self.last.as_ref().map_or(held_from.segment_start(), |last| last.chunk.end);
+        // Forget the last uploaded chunk if it belongs to another series.
+        self.last_chunk.take_if(|last| last.chunk.series != series.id);
+
+        // Continue after the last chunk, or else from the oldest WAL that the replication slot holds.
+        let start = self.last_chunk.as_ref().map_or(slot_start.segment_start(), |last| last.chunk.end);
         let end = start.max(sample.flushed);
-        let waiting = WalChunk { series: series.id, start, end, written };
-        if let Err(error) = self.upload_all(client, &repository, series.timeline, waiting).await {
-            self.last = None;
+        let new_wal = WalChunk { series: series.id, start, end, written };
+        if let Err(error) = self.upload_all(client, &repository, series.timeline, new_wal).await {
+            self.last_chunk = None;
             return Err(error);
         }
 
         self.repository = Some(repository);
-        volume.jobs.database.send_modify(|usage| usage.archived = Some((series.id, WalEnd { lsn: end, at })));
+        let archive_end = WalEnd { lsn: end, at: sampled_at };
+        volume.jobs.database.send_modify(|usage| usage.archived = Some((series.id, archive_end)));
         Ok(())
     }
 
     /// Ends a series, and has the next one begun at once. `loss` is `None` if backups were turned off.
-    async fn close(&mut self, series: &Series, loss: Option<Loss>) -> Result<(), Failed> {
+    async fn close_series(&mut self, series: &Series, loss: Option<Loss>) -> Result<(), Failed> {
         let reported = self.volume.record().report.archive.failure.clone();
         let gap = loss.map(|loss| self.backlog.explain(loss, reported.as_deref()));
         archive_state::close(self.volume, series.id, series.end, gap).await?;
 
-        self.last = None;
+        self.last_chunk = None;
         self.backlog = Backlog::cleared();
         self.volume.jobs.upload_wanted.notify_one();
         Ok(())
     }
 
-    async fn begin(&mut self, client: &mut Client, timeline: u32) -> Result<(), Failed> {
-        let repository = self.open().await?;
+    async fn begin_series(&mut self, client: &mut Client, timeline: u32) -> Result<(), Failed> {
+        let repository = self.take_repository().await?;
         let last = self.volume.record().report.archive.ends.last_key_value().map_or(0, |(id, _)| *id);
         let id = SystemClock.now().as_ms().max(last + 1);
         let end = WalEnd { lsn: client.create_slot(id).await?.segment_start(), at: Timestamp::ZERO };
@@ -334,13 +345,13 @@ impl Archiver<'_> {
     }
 
     /// Takes the repository. After an error it is opened again, and gets the whole segment again, since it may be a new one.
-    async fn open(&mut self) -> Result<Repository, Failed> {
+    async fn take_repository(&mut self) -> Result<Repository, Failed> {
         if let Some(repository) =
             self.repository.take().filter(|repository| repository.is_current(self.volume))
         {
             return Ok(repository);
         }
-        self.last = None;
+        self.last_chunk = None;
 
         let opened = Repository::open_to_write(self.volume, WhenGone::Fail, self.cancel).await;
         if let Err(error) = &opened {
@@ -373,7 +384,7 @@ impl Archiver<'_> {
             if read.bytes.len() >= CHUNK_BYTES_MIN {
                 read.bytes = Arc::default();
             }
-            self.last = Some(read);
+            self.last_chunk = Some(read);
             start = end;
         }
         self.finish(client, range.series, upload).await
@@ -384,7 +395,7 @@ impl Archiver<'_> {
         let mut chunk = new;
         let mut bytes = Vec::new();
         let mut replaces = None;
-        if let Some(last) = self.last.take()
+        if let Some(last) = self.last_chunk.take()
             && !last.bytes.is_empty()
             && !new.start.0.is_multiple_of(WAL_CHUNK_BYTES_MAX)
         {

@@ -44,7 +44,7 @@ pub(super) struct Sample {
     pub(super) flushed: Lsn,
     pub(super) timeline: u32,
     /// From where the slot of the series holds WAL; `None` if the slot is lost or gone.
-    pub(super) held_from: Option<Lsn>,
+    pub(super) slot_start: Option<Lsn>,
     /// Whether the slot of the series exists, lost or not.
     pub(super) has_slot: bool,
     /// Whether there are slots of other series.
@@ -194,7 +194,7 @@ impl Client {
         Ok(Sample {
             flushed: Lsn(row.number(0)?),
             timeline: row.number(1)? as u32,
-            held_from: row.number(2).ok().map(Lsn),
+            slot_start: row.number(2).ok().map(Lsn),
             has_slot: row.number(6)? > 0,
             has_old_slots: row.number(3)? > 0,
             connections: (row.number(4)? as u32, row.number(5)? as u32),

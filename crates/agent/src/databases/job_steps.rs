@@ -3,7 +3,7 @@
 use super::tool::{Tool, adopt, find_target, with_wal};
 use crate::{
     volume_jobs::{
-        DatabaseSteps, Failed, Repository, fill,
+        DatabaseSteps, Failed, Repository, restore_to_image,
         snapshots_and_commands::{command, writer},
     },
     volumes::{Volume, archive_state},
@@ -35,8 +35,11 @@ impl DatabaseSteps for Postgres {
         backup: &Backup,
         cancel: &CancellationToken,
     ) -> Result<(), Failed> {
-        let tool = Tool { volume, like: volume, cancel };
-        let Some(base) = backup.wal else { return tool.replay("prove", repository, None).await };
+        let tool = Tool { volume, model_volume: volume, cancel };
+        let Some(base) = backup.wal else {
+            // This backup has no archived WAL to replay, so only the copy itself is checked.
+            return tool.replay("prove", repository, None).await;
+        };
 
         // Find out how far the archived WAL must reach.
         let record = volume.record();
@@ -66,9 +69,9 @@ impl DatabaseSteps for Postgres {
         };
 
         let checked = checked.await;
-        if let Err(Failed::Wal(intact, why)) = &checked {
-            // If the WAL breaks before its first commit after the backup, the last good commit is from before the backup.
-            let end = WalEnd { at: intact.at.max(last_earlier_commit.at), ..*intact };
+        if let Err(Failed::Wal(intact_end, why)) = &checked {
+            // The intact WAL may have no commit after the backup. Its end then has the time of the last earlier commit.
+            let end = WalEnd { at: intact_end.at.max(last_earlier_commit.at), ..*intact_end };
             let wal_break = WalBreak { series: base.series, end };
             volume.update(move |record| record.report.damage.add_break(wal_break)).await?;
             archive_state::close(volume, base.series, end, Some(why.clone())).await?;
@@ -85,8 +88,9 @@ impl DatabaseSteps for Postgres {
         cancel: &CancellationToken,
     ) -> Result<(), Failed> {
         let wal = find_target(repository, backup.wal, replay).await?;
-        fill(volume, repository, backup, holdfast_pool::Image::Aside(volume.id), "restoring").await?;
-        Tool { volume, like: volume, cancel }.replay("restore", repository, wal).await?;
+        restore_to_image(volume, repository, backup, holdfast_pool::Image::Aside(volume.id), "restoring")
+            .await?;
+        Tool { volume, model_volume: volume, cancel }.replay("restore", repository, wal).await?;
 
         // The old volume may go on archiving. A later restore must know where this history left that one.
         let replayed = wal.map(|(_, target)| WalEnd { lsn: target.cut, at: target.complete_at });

@@ -27,7 +27,9 @@ pub(crate) async fn copy(
     volume.set_activity(Some("copying the database".into()));
     let copied = async {
         copy_aside(volume, source).await?;
-        Tool { volume, like: source, cancel }.run("the cleaning of the copy", &["scrub"], None).await?;
+        Tool { volume, model_volume: source, cancel }
+            .run("the cleaning of the copy", &["scrub"], None)
+            .await?;
         adopt(volume).await
     };
     remove_if_failed(volume, copied.await).await
@@ -93,8 +95,8 @@ async fn upgrade_copy(
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     copy_aside(volume, source).await?;
-    Tool { volume, like: source, cancel }.run(name, &["pack", stage], None).await?;
-    Tool { volume, like: volume, cancel }.run(name, &["upgrade", stage], None).await
+    Tool { volume, model_volume: source, cancel }.run(name, &["pack", stage], None).await?;
+    Tool { volume, model_volume: volume, cancel }.run(name, &["upgrade", stage], None).await
 }
 
 /// Durably keeps all instances from a volume while `upgrade` is planned, or lets them have it again.
@@ -133,5 +135,5 @@ async fn copy_aside(volume: &Arc<Volume>, source: &Arc<Volume>) -> Result<(), Fa
     checkpoint(source).await;
     let _frozen = source.freeze_in_guest().await?;
     let source = source.id;
-    Ok(volume.on_thread(move |volume| volume.context.pool.copy_aside(source, volume.id)).await?)
+    Ok(volume.run_blocking(move |volume| volume.context.pool.copy_aside(source, volume.id)).await?)
 }

@@ -79,7 +79,7 @@ impl Preflight<'_> {
 
         // The trial runs in a separate task, so that its instance is removed even if this future is dropped.
         let cancel = CancellationToken::new();
-        let _ends_trial = cancel.clone().drop_guard();
+        let _cancel_on_drop = cancel.clone().drop_guard();
         let one_offs = one_offs.clone();
         let trial = tokio::spawn(async move {
             let stdin = None;

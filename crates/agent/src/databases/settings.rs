@@ -31,6 +31,7 @@ pub(super) fn configuration(database: &Database, memory: ByteSize) -> String {
     add_line(&mut text, "shared_buffers", &format!("{}MB", mib / 4));
     add_line(&mut text, "effective_cache_size", &format!("{}MB", mib * 3 / 4));
     add_line(&mut text, "maintenance_work_mem", &format!("{}MB", (mib / 16).min(MAINTENANCE_MEMORY_MAX_MIB)));
+    // This is 1/256 of the memory, written in kB.
     add_line(&mut text, "work_mem", &format!("{}kB", mib * 4));
 
     add_line(&mut text, "min_wal_size", "32MB");

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct Tool<'a> {
     pub(super) volume: &'a Arc<Volume>,
     /// The volume whose image and settings it runs with.
-    pub(super) like: &'a Volume,
+    pub(super) model_volume: &'a Volume,
     pub(super) cancel: &'a CancellationToken,
 }
 
@@ -64,7 +64,7 @@ impl Tool<'_> {
         arguments: &[&str],
         stdin: Option<OwnedFd>,
     ) -> Result<(), Failed> {
-        let Self { volume, like: model_volume, cancel } = self;
+        let Self { volume, model_volume, cancel } = self;
         let context = &volume.context;
         let aside = Image::Aside(volume.id);
         let server = model_volume.plan.borrow().database.clone().ok_or("the volume holds no database")?;
@@ -74,6 +74,8 @@ impl Tool<'_> {
         let is_guest = runtime == Runtime::Microvm
             || context.pool.is_marked(aside)
             || volume.plan.borrow().microvm.is_some();
+
+        // The instance only idles, and the script is executed inside it.
         let tool = volume.tool(aside, name, &["sleep", "infinity"]);
         let spec = InstanceSpec {
             image,
@@ -193,5 +195,5 @@ pub(super) async fn find_target(
 
 /// Makes the copy into the volume.
 pub(super) async fn adopt(volume: &Arc<Volume>) -> Result<(), Failed> {
-    Ok(volume.on_thread(|volume| volume.context.pool.create_from_aside(volume.id)).await?)
+    Ok(volume.run_blocking(|volume| volume.context.pool.create_from_aside(volume.id)).await?)
 }

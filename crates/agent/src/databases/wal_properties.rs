@@ -95,6 +95,7 @@ impl Archive {
 
         while from < archive.end() {
             let cut = cuts.next();
+            // Lengths are multiples of 8 bytes, like the records of the WAL.
             let length = cut.map_or(SEGMENT_BYTES, |cut| 8 * (u64::from(cut) + 1));
             let segment_end = from.segment_start().0 + SEGMENT_BYTES;
             let end = (from.0 + length).min(segment_end).min(archive.end().0);

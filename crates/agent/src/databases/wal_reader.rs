@@ -65,7 +65,7 @@ pub(super) struct WalReader<'a> {
     base: WalStart,
     chunks: Vec<WalChunk>,
     /// The last commit that was read; before the first one, the start of the WAL and the time zero.
-    good: WalEnd,
+    last_commit: WalEnd,
 }
 
 impl<'a> WalReader<'a> {
@@ -74,7 +74,7 @@ impl<'a> WalReader<'a> {
             repository,
             base,
             chunks: Vec::new(),
-            good: WalEnd { lsn: base.lsn, at: Timestamp::ZERO },
+            last_commit: WalEnd { lsn: base.lsn, at: Timestamp::ZERO },
         };
         reader.list().map(|()| reader)
     }
@@ -87,7 +87,7 @@ impl<'a> WalReader<'a> {
 
     /// The end of the WAL that was read and found intact.
     pub(super) const fn intact(&self) -> WalEnd {
-        self.good
+        self.last_commit
     }
 
     /// Finds the last commit that a restore is to have.
@@ -112,7 +112,7 @@ impl<'a> WalReader<'a> {
         match self.search(from, wanted, end, replay) {
             // Only a read from the start tells how much of the WAL is intact.
             Err(WalError::Broken(_)) if from > self.base.lsn => {
-                self.good = WalEnd { lsn: self.base.lsn, at: Timestamp::ZERO };
+                self.last_commit = WalEnd { lsn: self.base.lsn, at: Timestamp::ZERO };
                 self.search(self.base.lsn, wanted, end, replay)
             }
             found => found,
@@ -125,7 +125,7 @@ impl<'a> WalReader<'a> {
         let Replay { until, known: known_end, .. } = replay;
         let mut target = Target { cut: min_cut, ..Target::default() };
         let mut has_passed_until = false;
-        self.read(from, end, |_, _, records| {
+        self.read(from, end, |_segment_start, _bytes, records| {
             for record in records {
                 let is_required = record.end <= min_cut;
                 let is_too_late = match (record.commit, until) {
@@ -136,15 +136,18 @@ impl<'a> WalReader<'a> {
                     has_passed_until = true;
                     break;
                 }
+
+                // Beyond the required WAL, a replay may stop only at a commit.
                 if is_required || record.commit.is_some() {
                     target.cut = record.end.max(min_cut);
                     target.record = record.end;
                 }
             }
+            // Returning true asks for the next segment.
             !has_passed_until
         })?;
 
-        let last_commit_at = self.good.at;
+        let last_commit_at = self.last_commit.at;
         let complete_at = known_end.map_or(last_commit_at, |known_end| known_end.at.max(last_commit_at));
         let Some(until) = until else { return Ok(Target { complete_at, ..target }) };
 
@@ -183,31 +186,31 @@ impl<'a> WalReader<'a> {
         let mut parser = Records::default();
         for start in (from.0..end.0).step_by(SEGMENT_BYTES as usize).map(Lsn) {
             let length = SEGMENT_BYTES.min(end.0 - start.0) as usize;
-            let bytes = self.segment(start, length)?;
+            let bytes = self.fetch_segment(start, length)?;
             if !is_page_at(start, &bytes) {
-                return Err(WalError::Broken(self.good));
+                return Err(WalError::Broken(self.last_commit));
             }
             let mut records = Vec::new();
             parser.read(start, &bytes, |record| records.push(record));
             if let Some((lsn, at)) =
                 records.iter().rev().find_map(|record| Some((record.end, record.commit?)))
             {
-                self.good = WalEnd { lsn, at: Timestamp::from_ms(at / 1000).max(self.good.at) };
+                self.last_commit = WalEnd { lsn, at: Timestamp::from_ms(at / 1000).max(self.last_commit.at) };
             }
             if !visit(start, &bytes, &records) {
                 break;
             }
             if bytes.len() < length {
-                return Err(WalError::Broken(self.good));
+                return Err(WalError::Broken(self.last_commit));
             }
         }
         Ok(())
     }
 
     /// Fetches the first `length` bytes of the segment at `start`. Returns fewer if a chunk is missing or damaged.
-    fn segment(&mut self, start: Lsn, length: usize) -> Result<Vec<u8>, WalError> {
+    fn fetch_segment(&mut self, start: Lsn, length: usize) -> Result<Vec<u8>, WalError> {
         let mut bytes = Vec::with_capacity(length);
-        let mut listings = 1;
+        let mut listing_count = 1;
         while bytes.len() < length {
             let length_before = bytes.len();
             let chunks = self.chunks_from(Lsn(start.0 + length_before as u64), Lsn(start.0 + length as u64));
@@ -225,10 +228,10 @@ impl<'a> WalReader<'a> {
 
             // Without progress, list the chunks again: the archiver may have replaced the next one meanwhile.
             if bytes.len() == length_before {
-                if listings == LISTINGS_MAX {
+                if listing_count == LISTINGS_MAX {
                     break;
                 }
-                listings += 1;
+                listing_count += 1;
                 self.list()?;
             }
         }

@@ -54,14 +54,17 @@ impl Records {
         let mut offset = if is_first_page { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES };
 
         // Only the header tells whether this page continues a record, because a crash can leave one unfinished.
-        let flags = page.get(2)?;
-        let remaining_length = length_at(page, 16)?;
+        const FLAGS_OFFSET: usize = 2;
+        const REMAINING_LENGTH_OFFSET: usize = 16;
+        let flags = page.get(FLAGS_OFFSET)?;
+        let remaining_length = length_at(page, REMAINING_LENGTH_OFFSET)?;
         let is_continuation = flags & XLP_FIRST_IS_CONTRECORD != 0;
         let mut continued_length = is_continuation.then_some(remaining_length);
 
         loop {
             let length = match continued_length.take() {
                 Some(length) => length,
+                // A new record begins here.
                 None => {
                     self.head = Some(Vec::with_capacity(HEAD_BYTES));
                     // A length too small for a record means padding, which fills a segment after a WAL switch.

@@ -78,6 +78,8 @@ impl MemoryCaps {
             }
         }
         caps.planned.clone_from(&allowed);
+
+        // A cap that has changed no longer counts as applied.
         caps.applied.retain(|id, cap| allowed.get(id) == Some(cap));
 
         // Skip containers that are being created, because the runtime may still overwrite their limit.

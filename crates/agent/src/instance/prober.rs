@@ -7,11 +7,11 @@ use crate::{
     metrics::add_one,
     probe::{
         HealthTracker, PROBE_NOT_READY_REPORT_DELAY, ProbeEffect,
-        http::{self, Request},
+        http::{self, HttpProbeError, Request},
         protocol::{self, Protocol},
-        tls,
+        tls::{self, TlsError},
     },
-    runtime::{Exec, Exit, InstanceAddresses, Ports, Transport, timed_command},
+    runtime::{Exec, Exit, InstanceAddresses, PortError, Ports, Transport, timed_command},
 };
 use holdfast_agent_host::{command::detail, tenant::Tenant};
 use holdfast_types::{
@@ -49,6 +49,41 @@ const TRANSLATION_CHECK_INTERVAL_MAX: DurationMs = DurationMs::from_secs(30);
 /// Healthy instances are probed at the ticks of this period.
 const PROBE_TICK: DurationMs = DurationMs::from_ms(500);
 
+/// Why an instance does not count as healthy.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    /// The sockets of the instance cannot be listed.
+    #[error("its ports cannot be read: {error}")]
+    ListPorts { error: io::Error },
+    /// Others cannot connect to a port that must be open.
+    #[error(transparent)]
+    Port(#[from] PortError),
+    /// The firewall cannot make the app's IPv4 ports available on IPv6.
+    #[error("IPv6 cannot be translated for its IPv4-only ports: {error}; let the app listen on [::]")]
+    Translate { error: io::Error },
+    /// The probe names no port of the instance.
+    #[error("the probe has no port")]
+    NoPort,
+    /// The connection to the app has failed.
+    #[error("connect to {target}: {error}")]
+    Connect { target: SocketAddr, error: io::Error },
+    /// The app has not answered in time.
+    #[error("{target}: no answer within {limit:?}")]
+    TimedOut { target: SocketAddr, limit: Duration },
+    /// The TLS handshake has failed.
+    #[error("{target}: {error}")]
+    Tls { target: SocketAddr, error: TlsError },
+    /// The app has not answered the request with an expected status.
+    #[error(transparent)]
+    Http(#[from] HttpProbeError),
+    /// The secrets in the probe's command cannot be filled in.
+    #[error("{detail}")]
+    Secrets { detail: String },
+    /// The probe's command has failed. `detail` quotes its output, with the secrets redacted.
+    #[error("{detail}")]
+    Command { detail: String },
+}
+
 /// The ports of an instance that are translated to IPv4.
 struct Translated {
     /// None before the first decision.
@@ -60,9 +95,15 @@ struct Translated {
 }
 
 impl Translated {
-    fn now(ports: Option<BTreeSet<u16>>) -> Self {
+    /// The state before the first decision.
+    fn undecided() -> Self {
         let now = Instant::now();
-        Self { ports, since: now, checked: now }
+        Self { ports: None, since: now, checked: now }
+    }
+
+    /// The state right after the decision to translate `ports`.
+    fn decided(ports: BTreeSet<u16>) -> Self {
+        Self { ports: Some(ports), ..Self::undecided() }
     }
 
     /// When to look for IPv6 sockets next; never while no port is translated.
@@ -158,10 +199,16 @@ impl<'a> Prober<'a> {
         let mut backoff = Backoff::new(ROUTE_CHECK_INTERVAL, ROUTE_CHECK_INTERVAL_MAX);
         let mut is_first_check = true;
         loop {
-            let mut notes: Vec<InstanceNote> =
-                self.spec.routed.iter().filter_map(|(name, routed)| self.closed_port(name, routed)).collect();
+            let mut notes: Vec<InstanceNote> = self
+                .spec
+                .routed
+                .iter()
+                .filter_map(|(name, routed)| self.closed_port_note(name, routed))
+                .collect();
             for route in std::mem::take(&mut unproven) {
                 let UnprovenRoute { host, port, routed, protocol: needed } = route;
+
+                // At first, try only the most likely protocol, because the app may log each wrong guess.
                 let candidates = needed.candidates(port);
                 let to_try = if is_first_check { &candidates[..1] } else { candidates };
                 let spoken = self.protocol_of(port, routed, to_try).await;
@@ -173,11 +220,11 @@ impl<'a> Prober<'a> {
             }
 
             // Hide the notes of the first check, because the app may not have opened all of its ports yet.
-            let is_proven = notes.is_empty();
+            let are_all_proven = notes.is_empty();
             if !is_first_check {
                 self.status.lock().wrong_routes = notes;
             }
-            if is_proven {
+            if are_all_proven {
                 return;
             }
 
@@ -215,7 +262,7 @@ impl<'a> Prober<'a> {
     }
 
     /// The note for a TCP or UDP route to a port that is not open.
-    fn closed_port(&self, name: &Name, routed: &RoutedPort) -> Option<InstanceNote> {
+    fn closed_port_note(&self, name: &Name, routed: &RoutedPort) -> Option<InstanceNote> {
         let (mode, transport) = match routed {
             RoutedPort { udp: true, .. } => (RouteMode::Udp, Transport::Udp),
             RoutedPort { host: None, http: None, .. } => (RouteMode::Tcp, Transport::Tcp),
@@ -262,13 +309,14 @@ impl<'a> Prober<'a> {
         let mut stream = match tls::handshake(stream, &host).await {
             Ok(stream) => stream,
             // An app that refuses this client's handshake still speaks TLS.
-            Err(error) => return Some(matches!(error, tls::TlsError::Refused(_))),
+            Err(error) => return Some(matches!(error, TlsError::Refused(_))),
         };
 
-        // Browsers reuse a connection for the other names in its certificate. PostgreSQL's clients do not.
+        // Record the other names in the certificate, because browsers reuse a connection for those names. PostgreSQL's
+        // clients do not, so its certificates are skipped.
         if tried == Protocol::Tls {
-            let others = tls::certified_names(&stream).into_iter().filter(|name| name.as_str() != host);
-            self.status.lock().certified.extend(others);
+            let other_names = tls::certified_names(&stream).into_iter().filter(|name| name.as_str() != host);
+            self.status.lock().certified.extend(other_names);
         }
         let _ = stream.shutdown().await;
         Some(true)
@@ -279,7 +327,7 @@ impl<'a> Prober<'a> {
     /// Edges connect over IPv6, so this also sets up a translation for each port that the app opens only on IPv4.
     async fn probe(&self, since: &Since, report: impl Fn(Change)) -> Exit {
         let was_ready = *since == Since::Ready;
-        let mut translated = Translated::now(None);
+        let mut translated = Translated::undecided();
         if let Since::Wake { ports_before } = since {
             self.wake(ports_before.as_ref(), &mut translated).await;
         }
@@ -291,7 +339,7 @@ impl<'a> Prober<'a> {
 
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
         if matches!(since, Since::Wake { .. }) {
-            tracker.hurry();
+            tracker.probe_more_often();
         }
 
         let mut next_probe = Instant::now();
@@ -299,7 +347,7 @@ impl<'a> Prober<'a> {
         let mut last_good_address = None;
         loop {
             if has_all_ports {
-                self.check_translations_until(self.on_tick(next_probe), &mut translated).await;
+                self.check_translations_until(self.align_to_tick(next_probe), &mut translated).await;
             } else {
                 self.wait_for_probe(next_probe).await;
             }
@@ -309,7 +357,8 @@ impl<'a> Prober<'a> {
                 has_all_ports = false;
 
                 // The probe may call the app by name, over IPv6. Such a probe fails until the ports are translated.
-                if translated.ports.is_none() && self.has_opened_ports() {
+                let is_untranslated = translated.ports.is_none();
+                if is_untranslated && self.has_opened_ports() {
                     let _ = self.translate(&mut translated).await;
                 }
             } else if !has_all_ports {
@@ -327,12 +376,15 @@ impl<'a> Prober<'a> {
                     }
                 }
             }
-            if health.is_err() {
-                add_one(&self.shared.counts.probe_failures);
-            }
 
-            let health = health.map_err(|why| detail(&why));
-            match tracker.record(health, Instant::now()) {
+            let effect = match health {
+                Ok(()) => tracker.record_success(Instant::now()),
+                Err(why) => {
+                    add_one(&self.shared.counts.probe_failures);
+                    tracker.record_failure(detail(&why.to_string()), Instant::now())
+                }
+            };
+            match effect {
                 ProbeEffect::Same => {}
                 ProbeEffect::Report(change) => report(change),
                 ProbeEffect::Kill(exit) => return exit,
@@ -353,7 +405,7 @@ impl<'a> Prober<'a> {
         report(Change::Ready);
 
         // Readiness does not wait for a port that only a route names.
-        while has_all_ports == Ok(false) {
+        while matches!(has_all_ports, Ok(false)) {
             sleep(LATE_PORT_INTERVAL.into()).await;
             has_all_ports = self.translate(translated).await;
         }
@@ -370,7 +422,7 @@ impl<'a> Prober<'a> {
     /// Sleeps until `end`, and does the checks of translations that are due before.
     async fn check_translations_until(&self, end: Instant, translated: &mut Translated) {
         while let Some(next_check) = translated.next_check() {
-            let due = self.on_tick(next_check);
+            let due = self.align_to_tick(next_check);
             if due >= end {
                 break;
             }
@@ -397,13 +449,13 @@ impl<'a> Prober<'a> {
     fn is_probe_port_open(&self) -> bool {
         match self.probed_port() {
             Some((_, port)) => self.tcp_ports().is_ok_and(|ports| ports.address_of(port).is_ok()),
-            None => self.spec.health.is_some() || self.listens().is_ok(),
+            None => self.spec.health.is_some() || self.check_declared_ports().is_ok(),
         }
     }
 
     /// Moves a regular probe forward to a tick, so that one wake of the agent serves many instances. Later probes then
     /// keep their interval. Commands are not moved, because they cost too much to run many at once.
-    fn on_tick(&self, due: Instant) -> Instant {
+    fn align_to_tick(&self, due: Instant) -> Instant {
         let may_move = self.spec.health.as_ref().is_none_or(|health| {
             health.kind != HealthKind::Exec && health.interval.as_ms().is_multiple_of(PROBE_TICK.as_ms())
         });
@@ -423,13 +475,13 @@ impl<'a> Prober<'a> {
         Some((health, *port))
     }
 
-    fn tcp_ports(&self) -> Result<Ports, String> {
+    fn tcp_ports(&self) -> Result<Ports, ProbeError> {
         self.ports(Transport::Tcp)
     }
 
-    fn ports(&self, transport: Transport) -> Result<Ports, String> {
+    fn ports(&self, transport: Transport) -> Result<Ports, ProbeError> {
         let ports = self.shared.runtime.listening(self.id, self.own, transport);
-        ports.map_err(|error| format!("its ports cannot be read: {error}"))
+        ports.map_err(|error| ProbeError::ListPorts { error })
     }
 
     /// Whether the app listens on TCP, and on all declared ports.
@@ -441,12 +493,13 @@ impl<'a> Prober<'a> {
     }
 
     /// Checks that all declared ports are open.
-    fn listens(&self) -> Result<(), String> {
+    fn check_declared_ports(&self) -> Result<(), ProbeError> {
         // Listing UDP sockets costs more, and few apps have any.
-        self.listens_on(Transport::Tcp).or_else(|_| self.listens_on(Transport::TcpAndUdp))
+        self.check_declared_ports_on(Transport::Tcp)
+            .or_else(|_| self.check_declared_ports_on(Transport::TcpAndUdp))
     }
 
-    fn listens_on(&self, transport: Transport) -> Result<(), String> {
+    fn check_declared_ports_on(&self, transport: Transport) -> Result<(), ProbeError> {
         let ports = self.ports(transport)?;
         for port in self.spec.ports.values() {
             ports.address_of(*port)?;
@@ -456,7 +509,7 @@ impl<'a> Prober<'a> {
 
     /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether
     /// all declared and routed ports are open.
-    async fn translate(&self, translated: &mut Translated) -> Result<bool, String> {
+    async fn translate(&self, translated: &mut Translated) -> Result<bool, ProbeError> {
         let mut open = self.open_ports()?;
         let has_new_port = match &translated.ports {
             Some(current) => !open.ipv4_only.is_subset(current),
@@ -488,21 +541,21 @@ impl<'a> Prober<'a> {
         }
     }
 
-    async fn set_translated(&self, translated: &mut Translated, wanted: BTreeSet<u16>) -> Result<(), String> {
+    async fn set_translated(
+        &self,
+        translated: &mut Translated,
+        wanted: BTreeSet<u16>,
+    ) -> Result<(), ProbeError> {
         if translated.ports.as_ref() != Some(&wanted) {
             let done = self.shared.network.translate(self.id, self.spec.address, &wanted).await;
-            done.map_err(|error| {
-                format!(
-                    "IPv6 cannot be translated for its IPv4-only ports: {error}; let the app listen on [::]"
-                )
-            })?;
-            *translated = Translated::now(Some(wanted));
+            done.map_err(|error| ProbeError::Translate { error })?;
+            *translated = Translated::decided(wanted);
         }
         Ok(())
     }
 
     /// The ports that need a translation now, and whether all declared and routed ports are open.
-    fn open_ports(&self) -> Result<OpenPorts, String> {
+    fn open_ports(&self) -> Result<OpenPorts, ProbeError> {
         let routed = self.spec.routed.keys().filter_map(|name| self.port(name));
         let ports = self.ports(Transport::TcpAndUdp)?;
         let declared = self.spec.ports.values().copied().chain(routed);
@@ -526,13 +579,15 @@ impl<'a> Prober<'a> {
 
     /// Runs the probe once, with its timeout. `last_good_address` remembers where the app last answered, which saves
     /// listing its open ports for each probe.
-    async fn probe_once(&self, last_good_address: &mut Option<SocketAddr>) -> Result<(), String> {
-        let Some(health) = &self.spec.health else { return self.listens() };
+    async fn probe_once(&self, last_good_address: &mut Option<SocketAddr>) -> Result<(), ProbeError> {
+        let Some(health) = &self.spec.health else { return self.check_declared_ports() };
         if health.kind == HealthKind::Exec {
             return self.probe_command(health).await;
         }
 
-        let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
+        let Some((_, port)) = self.probed_port() else { return Err(ProbeError::NoPort) };
+
+        // A TCP probe always lists the open ports, because the list alone usually shows that the app is healthy.
         let target = match last_good_address.take() {
             Some(address) if health.kind != HealthKind::Tcp => address,
             _ => {
@@ -550,16 +605,16 @@ impl<'a> Prober<'a> {
         let limit = Duration::from(health.timeout);
         match timeout(limit, self.probe_port(health, target)).await {
             Ok(result) => result?,
-            Err(_) => return Err(format!("{target}: no answer within {limit:?}")),
+            Err(_) => return Err(ProbeError::TimedOut { target, limit }),
         }
         *last_good_address = Some(target);
         Ok(())
     }
 
-    async fn probe_command(&self, health: &Health) -> Result<(), String> {
+    async fn probe_command(&self, health: &Health) -> Result<(), ProbeError> {
         let Subsystems { secrets, runtime, .. } = self.shared;
-        let command =
-            secrets.expand(self.id, self.spec, &health.command).await.map_err(|error| error.detail)?;
+        let expanded = secrets.expand(self.id, self.spec, &health.command).await;
+        let command = expanded.map_err(|error| ProbeError::Secrets { detail: error.detail })?;
 
         let tenant = Tenant::of(self.spec);
         let probe = timed_command::run(
@@ -569,12 +624,15 @@ impl<'a> Prober<'a> {
         );
         match probe.await {
             Ok(()) => Ok(()),
-            Err(error) => Err(secrets.redact(self.id, self.spec, error.to_string()).await),
+            Err(error) => {
+                let detail = secrets.redact(self.id, self.spec, error.to_string()).await;
+                Err(ProbeError::Command { detail })
+            }
         }
     }
 
     /// Connects to `target` and runs the HTTP, TLS or TCP check that `health` describes.
-    async fn probe_port(&self, health: &Health, target: SocketAddr) -> Result<(), String> {
+    async fn probe_port(&self, health: &Health, target: SocketAddr) -> Result<(), ProbeError> {
         let routed = health.port.as_ref().and_then(|port| self.spec.routed.get(port));
         let stream = self.connect(target, routed).await?;
 
@@ -592,25 +650,30 @@ impl<'a> Prober<'a> {
         };
 
         match (health.kind, health.scheme) {
-            (HealthKind::Http, Scheme::Http) if is_http2 => http::get_http2(stream, request).await,
-            (HealthKind::Http, Scheme::Http) => http::get(stream, request).await,
+            (HealthKind::Http, Scheme::Http) if is_http2 => http::get_http2(stream, request).await?,
+            (HealthKind::Http, Scheme::Http) => http::get(stream, request).await?,
             (HealthKind::Http, Scheme::Https) => {
                 let stream = start_tls(stream, host, target).await?;
-                http::get(stream, request).await
+                http::get(stream, request).await?;
             }
             (HealthKind::Tls, _) => {
                 let mut stream = start_tls(stream, host, target).await?;
                 // Servers log an error if a TLS connection is not closed correctly.
                 let _ = stream.shutdown().await;
-                Ok(())
             }
-            (HealthKind::Tcp | HealthKind::Exec | HealthKind::None, _) => Ok(()),
+            // The connection above was the whole check.
+            (HealthKind::Tcp | HealthKind::Exec | HealthKind::None, _) => {}
         }
+        Ok(())
     }
 
     /// Connects from the instance's own address, and sends the PROXY header of its route like an edge.
-    async fn connect(&self, target: SocketAddr, routed: Option<&RoutedPort>) -> Result<TcpStream, String> {
-        self.try_connect(target, routed).await.map_err(|error| format!("connect to {target}: {error}"))
+    async fn connect(
+        &self,
+        target: SocketAddr,
+        routed: Option<&RoutedPort>,
+    ) -> Result<TcpStream, ProbeError> {
+        self.try_connect(target, routed).await.map_err(|error| ProbeError::Connect { target, error })
     }
 
     async fn try_connect(&self, target: SocketAddr, routed: Option<&RoutedPort>) -> io::Result<TcpStream> {
@@ -632,8 +695,8 @@ async fn start_tls(
     stream: TcpStream,
     host: &str,
     target: SocketAddr,
-) -> Result<tokio_rustls::client::TlsStream<TcpStream>, String> {
-    tls::handshake(stream, host).await.map_err(|why| format!("{target}: {}", why.text()))
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, ProbeError> {
+    tls::handshake(stream, host).await.map_err(|error| ProbeError::Tls { target, error })
 }
 
 /// A name that clients of a route to this port ask for.
@@ -648,8 +711,8 @@ mod tests {
 
     #[tokio::test]
     async fn translated_ports_are_checked_soon_and_for_ever() {
-        assert_eq!(Translated::now(Some(BTreeSet::new())).next_check(), None);
-        let mut translated = Translated::now(Some([5432].into()));
+        assert_eq!(Translated::decided(BTreeSet::new()).next_check(), None);
+        let mut translated = Translated::decided([5432].into());
         assert_eq!(translated.next_check(), Some(translated.since + Duration::from(SECOND_SOCKET_WAIT)));
         translated.checked += Duration::from_secs(86_400);
         let pause = Duration::from(TRANSLATION_CHECK_INTERVAL_MAX);

@@ -149,7 +149,7 @@ impl UncleanStops {
     }
 
     /// How the last instance of the same process stopped, if not cleanly.
-    pub(crate) fn of(&self, spec: &InstanceSpec) -> Option<String> {
+    pub(crate) fn note_for(&self, spec: &InstanceSpec) -> Option<String> {
         self.0.lock().get(&(spec.env_id, spec.process.clone())).cloned()
     }
 }
@@ -205,9 +205,9 @@ mod tests {
         let stops = UncleanStops::default();
         let spec = crate::fixtures::spec(1);
         stops.note(&spec, Some("was slow".into()));
-        assert_eq!(stops.of(&spec).as_deref(), Some("was slow"));
+        assert_eq!(stops.note_for(&spec).as_deref(), Some("was slow"));
         stops.note(&spec, None);
-        assert_eq!(stops.of(&spec), None);
+        assert_eq!(stops.note_for(&spec), None);
     }
 
     #[test]

@@ -46,13 +46,13 @@ pub(crate) struct Subsystems {
     pub(crate) unclean_stops: UncleanStops,
     pub(crate) dns: ResolverSupervisor,
     /// Notified when the state of an instance has changed.
-    pub(crate) changed: Notify,
+    pub(crate) instances_changed: Notify,
 }
 
 impl Subsystems {
     pub(super) fn report(&self, id: InstanceId, change: Change) {
         tracing::info!(instance = %id, ?change, "instance");
         self.journal.note(id, SystemClock.now(), change);
-        self.changed.notify_one();
+        self.instances_changed.notify_one();
     }
 }

@@ -106,7 +106,7 @@ impl Supervisor {
     ///
     /// Each step's future is boxed to keep this future small, because a host can have many sleeping instances.
     pub(crate) async fn run(mut self, presence: Presence) {
-        if self.is_once() {
+        if self.is_task_run() {
             Box::pin(self.run_once(presence)).await;
             return Box::pin(self.remove()).await;
         }
@@ -143,22 +143,27 @@ impl Supervisor {
             }
 
             let is_adopted = run.is_some();
-            let active = match run.take() {
-                Some(active) => active,
-                None if !self.wait_for_memory().await => continue,
-                None => match Box::pin(self.start(&spec)).await {
+            let active = if let Some(active) = run.take() {
+                active
+            } else {
+                let has_memory = self.wait_for_memory().await;
+                if !has_memory {
+                    continue;
+                }
+                match Box::pin(self.start(&spec)).await {
                     Started::Running(active) => *active,
                     Started::GoalChanged => continue,
                     Started::Failed => {
                         self.goal_changed().await;
                         continue;
                     }
-                },
+                }
             };
 
             self.mark_running(self.shared.runtime.start_notes(self.id));
             let began = Instant::now();
             match Box::pin(self.watch(&spec, &active, is_adopted)).await {
+                // The instance still runs. The next iteration decides whether the new goal stops it.
                 Watched::GoalChanged => run = Some(active),
                 Watched::Revoked(why) => {
                     Box::pin(self.stop(Some(active))).await;
@@ -200,7 +205,7 @@ impl Supervisor {
                     if lasted >= backoff_reset_after {
                         backoff.reset();
                     }
-                    self.pause(backoff.next_wait()).await;
+                    self.sleep_unless_goal_changes(backoff.next_wait()).await;
                 }
             }
         }
@@ -274,7 +279,7 @@ impl Supervisor {
         }
         self.shared.logs.ended(self.id, LogEnding::Failed(detail.clone()), SystemClock.now());
         self.shared.journal.note_crash(self.id, SystemClock.now(), reason, detail);
-        self.shared.changed.notify_one();
+        self.shared.instances_changed.notify_one();
         if let Some(crash) = self.last_report() {
             self.note_in_pool(&crash);
         }
@@ -320,6 +325,7 @@ impl Supervisor {
                 }
                 Err(error) => tracing::info!(instance = %self.id, %error, "ended before it was adopted"),
             },
+            // The instance has exited, and only its files are left.
             Presence::Remains => {}
         }
 
@@ -353,11 +359,11 @@ impl Supervisor {
             Goal::Run(spec) if exit.is_clean() => self.report_clean_exit(&spec),
             _ => self.report_crash(exit),
         }
-        self.pause(backoff.next_wait()).await;
+        self.sleep_unless_goal_changes(backoff.next_wait()).await;
     }
 
     /// Waits, but not longer than until the goal changes.
-    async fn pause(&self, wait: Duration) {
+    async fn sleep_unless_goal_changes(&self, wait: Duration) {
         let _ = tokio::time::timeout(wait, self.goal_changed()).await;
     }
 
@@ -413,7 +419,7 @@ impl Supervisor {
             add_one(&shared.counts.start_failures);
 
             // Never retry a task whose program may have started, because a task must not run twice.
-            if self.is_marked() {
+            if self.has_start_mark() {
                 self.end(RunEnd::new(Outcome::Unknown, format!("its start failed: {error}"))).await;
                 return Started::Failed;
             }
@@ -425,7 +431,7 @@ impl Supervisor {
                 return Started::Failed;
             }
             self.report(Change::Waiting { reason, detail });
-            self.pause(backoff.next_wait()).await;
+            self.sleep_unless_goal_changes(backoff.next_wait()).await;
         }
     }
 
@@ -449,7 +455,7 @@ impl Supervisor {
         if spec.builds_for().is_some() {
             let (image, cache) = shared.builds.prepare(spec, &shared.images).await?;
             shared.runtime.prepare(spec, &image).await?;
-            let volumes = shared.volumes.attach(self.id, spec, |_| {}).await?;
+            let volumes = shared.volumes.attach(self.id, spec, |_why_waiting| {}).await?;
             return Ok(Prepared { image, layers: Layers::new(), secrets: None, volumes, cache: Some(cache) });
         }
 
@@ -458,7 +464,8 @@ impl Supervisor {
         let pull_and_prepare = async {
             let pulled = images.ensure_as(&spec.image, ImageAccess::of(spec), login).await;
             let image = pulled.inspect_err(|_| add_one(&shared.counts.image_failures))?;
-            shared.runtime.prepare(spec, &image).await.map(|()| image)
+            shared.runtime.prepare(spec, &image).await?;
+            Ok::<_, StartError>(image)
         };
         let image = pull_and_prepare.await.inspect_err(|error| {
             if error.reason == Reason::DiskFull {
@@ -511,6 +518,7 @@ impl Supervisor {
                     shared.discard(self.id).await;
                     return Err(error);
                 }
+                // The goal has changed during the wait.
                 None => {
                     shared.discard(self.id).await;
                     return Ok(None);
@@ -524,14 +532,16 @@ impl Supervisor {
             }
         }
 
-        // If a volume is still missing, its files must get a new owner, which is allowed only after a snapshot.
+        // A volume is still left out if its files need a new owner. The owner may change only after a snapshot, so take
+        // one and create the container once more.
         if !created.is_complete {
             shared.discard(self.id).await;
             prepared.volumes.snapshot_for_new_owner().await?;
             self.create(spec, &mut prepared).await?;
         }
 
-        if !self.wait_for_dependencies().await {
+        let has_goal_changed = !self.wait_for_dependencies().await;
+        if has_goal_changed {
             shared.discard(self.id).await;
             return Ok(None);
         }
@@ -589,10 +599,13 @@ impl Supervisor {
     /// Probes the instance until it ends or the goal changes.
     async fn watch(&self, spec: &InstanceSpec, run: &Run, is_adopted: bool) -> Watched {
         let volumes = &run.volumes;
-        let since = match self.last_report() {
-            _ if self.is_waking() => Since::Wake { ports_before: self.ports_before_sleep() },
-            Some(Change::Ready) if is_adopted => Since::Ready,
-            _ => Since::Start,
+        let last_report = self.last_report();
+        let since = if self.is_waking() {
+            Since::Wake { ports_before: self.ports_before_sleep() }
+        } else if is_adopted && last_report == Some(Change::Ready) {
+            Since::Ready
+        } else {
+            Since::Start
         };
         let Self { shared, status, id, .. } = self;
         let prober = Prober::of(shared, *id, spec, status);
@@ -613,11 +626,11 @@ impl Supervisor {
             self.report(change);
         });
         let revoked = OptionFuture::from(volumes.as_ref().map(Attachment::revoked));
-        let exit = tokio::select! {
+        let probe_failure = tokio::select! {
             () = shared.runtime.wait(*id) => return self.exit().await,
             () = self.goal_changed() => return Watched::GoalChanged,
             Some(why) = revoked => return Watched::Revoked(why),
-            exit = probe_loop => exit,
+            failure = probe_loop => failure,
             never = self.time_out_waking() => never,
         };
 
@@ -625,7 +638,7 @@ impl Supervisor {
         shared.runtime.kill(*id).await;
         match self.exit().await {
             hung @ Watched::Ended(Exit { reason: Reason::GuestHung | Reason::GuestPanicked, .. }) => hung,
-            _ => Watched::Ended(exit),
+            _ => Watched::Ended(probe_failure),
         }
     }
 

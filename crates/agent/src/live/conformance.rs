@@ -349,7 +349,7 @@ async fn ports_are_listed_and_reached_from_inside(fixture: Fixture) {
     let own = InstanceAddresses { ipv6: Ipv6Addr::LOCALHOST, ipv4: None };
     let ports = || runtime.listening(id, own, Transport::Tcp).expect("it runs");
     wait_until("it listens", || ports().address_of(80).is_ok()).await;
-    assert!(ports().address_of(81).is_err_and(|why| why.contains("only on localhost")));
+    assert!(ports().address_of(81).is_err_and(|why| why.to_string().contains("only on localhost")));
     let mut stream = runtime.connect(id, (Ipv4Addr::LOCALHOST, 81).into()).await.expect("connected");
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.expect("sent");
     let mut response = String::new();

@@ -34,6 +34,64 @@ pub(crate) struct Request<'a> {
     pub(crate) is_proxied: bool,
 }
 
+/// Why an HTTP probe of `path` has failed. Each message says how to fix the problem, if that is known.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HttpProbeError {
+    /// The path cannot be written into a request.
+    #[error("{path:?} is not a path")]
+    InvalidPath { path: String },
+    /// The request could not be built or sent, or the connection broke.
+    #[error("GET {path}: {detail}")]
+    Request { path: String, detail: String },
+    /// The exchange in HTTP/2 has failed.
+    #[error("GET {path} in HTTP/2: {detail}; {NOT_HTTP2}")]
+    Http2Request { path: String, detail: String },
+    /// The app keeps sending interim answers.
+    #[error("GET {path}: no final status after {INTERIM_ANSWERS_MAX} interim answers")]
+    NoFinalStatus { path: String },
+    /// The app has answered in TLS, or has said that it needs TLS.
+    #[error("GET {path}: the port speaks TLS; {HTTPS}")]
+    SpeaksTls { path: String },
+    /// The app has answered a request in HTTP/1 with a frame of HTTP/2.
+    #[error("GET {path}: the port speaks HTTP/2; {HTTP2}")]
+    SpeaksHttp2 { path: String },
+    /// A gRPC server has answered with an unexpected status.
+    #[error("GET {path}: status {code}; {GRPC}")]
+    SpeaksGrpc { path: String, code: u16 },
+    /// The app has sent nothing after it got a PROXY header.
+    #[error("GET {path}: closed without an answer; {PROXIED}")]
+    ClosedAfterProxyHeader { path: String },
+    /// The app has sent nothing, and it got no PROXY header.
+    #[error("GET {path}: closed without an answer; {UNPROXIED}")]
+    ClosedWithoutProxyHeader { path: String },
+    /// The app has answered in an unknown protocol.
+    #[error("GET {path}: not an HTTP answer: {first_line:?}")]
+    NotHttp { path: String, first_line: String },
+    /// The status is unexpected, and the body does not explain it.
+    #[error("GET {path}: status {code}; {advice}")]
+    Status { path: String, code: u16, advice: Advice },
+    /// The status is unexpected, and the first line of the body may explain it.
+    #[error("GET {path}: status {code} ({first_line}); {advice}")]
+    ExplainedStatus { path: String, code: u16, first_line: String, advice: Advice },
+}
+
+/// The likely reason for an unexpected status.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Advice {
+    /// The port is for TLS.
+    #[error("{HTTPS}")]
+    UseHttps,
+    /// The app may not understand the PROXY header.
+    #[error("{PROXIED}")]
+    TurnOffProxyHeader,
+    /// The app may not know the name in the `Host` header.
+    #[error("the request had the host {host}; if the app accepts only its own names, set health.host")]
+    SetHost { host: String },
+    /// No reason is known, so the message only names the statuses that would have passed.
+    #[error("expected {expected}")]
+    ExpectedStatus { expected: StatusCodes },
+}
+
 /// How long to wait for the rest of an unexpected answer, which may explain it.
 const REASON_WAIT: Duration = Duration::from_millis(100);
 /// The maximum length of quotes from an answer.
@@ -44,15 +102,15 @@ const INTERIM_ANSWERS_MAX: usize = 100;
 /// Sends a health probe's request over `stream`, and checks the status of the response. The caller sets the timeout.
 ///
 /// # Errors
-/// A message that describes the problem and how to fix it.
-pub(crate) async fn get<S>(mut stream: S, request: Request<'_>) -> Result<(), String>
+/// See [`HttpProbeError`].
+pub(crate) async fn get<S>(mut stream: S, request: Request<'_>) -> Result<(), HttpProbeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let path = request.path;
     let has_space_or_control = path.bytes().any(|byte| byte <= b' ' || byte == 0x7f);
     if !path.starts_with('/') || has_space_or_control {
-        return Err(format!("{path:?} is not a path"));
+        return Err(HttpProbeError::InvalidPath { path: path.to_owned() });
     }
 
     stream.write_all(request.text().as_bytes()).await.map_err(|error| request.failure(&error))?;
@@ -75,8 +133,8 @@ where
     // Wait for the first line, which has the status. The wait also ends if the connection closes.
     let _ =
         recording.wait_for(|start| start.contains(&b'\n') || start.len() == PROBE_RESPONSE_HEAD_BYTES).await;
-    let first_code = status(&recording.borrow());
-    let response = match first_code {
+    let first_code = parse_status(&recording.borrow());
+    let response_in_time = match first_code {
         Some(code) if request.expected.contains(code) => {
             drain(response);
             return Ok(());
@@ -86,7 +144,7 @@ where
             biased;
             response = response => Ok(response),
             Ok(_) = interim_answers.wait_for(|count| *count > INTERIM_ANSWERS_MAX) => {
-                return Err(format!("GET {path}: no final status after {INTERIM_ANSWERS_MAX} interim answers"));
+                return Err(HttpProbeError::NoFinalStatus { path: path.to_owned() });
             }
         },
         // The probe has failed. Wait briefly for the rest of the response, which may explain why.
@@ -94,24 +152,26 @@ where
     };
 
     let received = recording.borrow().clone();
-    match response {
-        Ok(Ok(response)) => request.judge(response).await,
+    match response_in_time {
+        Ok(Ok(response)) => request.check_status(response).await,
         // The connection ended before the app sent anything.
         Ok(Err(error)) if received.is_empty() => match error.source() {
             Some(cause) => Err(request.failure(cause)),
-            None => Err(request.refusal(None, &[])),
+            None => Err(request.non_http_error(&[])),
         },
         // The response was malformed or too slow. Show its status if it has one, or else its first bytes.
-        _ if first_code.is_some() => Err(request.refusal(first_code, &[])),
-        _ => Err(request.refusal(None, &received)),
+        _ => match first_code {
+            Some(code) => Err(request.status_error(code, &[])),
+            None => Err(request.non_http_error(&received)),
+        },
     }
 }
 
 /// As [`get`], in HTTP/2 without TLS.
 ///
 /// # Errors
-/// The problem and its remedy.
-pub(crate) async fn get_http2<S>(stream: S, request: Request<'_>) -> Result<(), String>
+/// See [`HttpProbeError`].
+pub(crate) async fn get_http2<S>(stream: S, request: Request<'_>) -> Result<(), HttpProbeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -136,8 +196,8 @@ where
 
     match code {
         code if request.expected.contains(code) => Ok(()),
-        code if is_grpc => Err(format!("GET {path}: status {code}; {GRPC}")),
-        code => Err(request.refusal(Some(code), &[])),
+        code if is_grpc => Err(HttpProbeError::SpeaksGrpc { path: path.to_owned(), code }),
+        code => Err(request.status_error(code, &[])),
     }
 }
 
@@ -194,7 +254,7 @@ impl Request<'_> {
     }
 
     /// Compares the status of a final answer with the expected ones.
-    async fn judge(&self, response: Response<Incoming>) -> Result<(), String> {
+    async fn check_status(&self, response: Response<Incoming>) -> Result<(), HttpProbeError> {
         let code = response.status().as_u16();
         if self.expected.contains(code) {
             drain(std::future::ready(Ok(response)));
@@ -203,57 +263,55 @@ impl Request<'_> {
 
         let mut body = Vec::new();
         let _ = timeout(REASON_WAIT, read_start(response.into_body(), &mut body)).await;
-        Err(self.refusal(Some(code), &body))
+        Err(self.status_error(code, &body))
     }
 
-    fn failure(&self, error: &dyn std::fmt::Display) -> String {
-        format!("GET {}: {error}", self.path)
+    fn failure(&self, error: &dyn std::fmt::Display) -> HttpProbeError {
+        HttpProbeError::Request { path: self.path.to_owned(), detail: error.to_string() }
     }
 
-    fn http2_failure(&self, error: &hyper::Error) -> String {
-        format!("GET {} in HTTP/2: {error}; {NOT_HTTP2}", self.path)
+    fn http2_failure(&self, error: &hyper::Error) -> HttpProbeError {
+        HttpProbeError::Http2Request { path: self.path.to_owned(), detail: error.to_string() }
     }
 
-    /// Builds the error message for an unexpected response. `answer` is the response's body, or its first bytes if it
-    /// has no status `code`.
-    fn refusal(&self, code: Option<u16>, answer: &[u8]) -> String {
-        let path = self.path;
-        let text = String::from_utf8_lossy(answer);
+    /// Builds the error for an answer that has no HTTP status. `answer` holds its first bytes.
+    fn non_http_error(&self, answer: &[u8]) -> HttpProbeError {
+        let path = self.path.to_owned();
+        match answer {
+            _ if is_from_tls_port(answer) => HttpProbeError::SpeaksTls { path },
+            // These bytes begin a SETTINGS or a GOAWAY frame.
+            [0, _, _, 4 | 7, ..] => HttpProbeError::SpeaksHttp2 { path },
+            [] if self.is_proxied => HttpProbeError::ClosedAfterProxyHeader { path },
+            [] => HttpProbeError::ClosedWithoutProxyHeader { path },
+            _ => HttpProbeError::NotHttp { path, first_line: quote(&String::from_utf8_lossy(answer)) },
+        }
+    }
 
-        // The record of a TLS alert begins with the bytes 0x15 and 3.
-        let speaks_tls = answer.starts_with(&[0x15, 3]) || names_tls(&text);
-        let Some(code) = code else {
-            return match answer {
-                _ if speaks_tls => format!("GET {path}: the port speaks TLS; {HTTPS}"),
-                // These bytes begin a SETTINGS or a GOAWAY frame.
-                [0, _, _, 4 | 7, ..] => format!("GET {path}: the port speaks HTTP/2; {HTTP2}"),
-                [] if self.is_proxied => format!("GET {path}: closed without an answer; {PROXIED}"),
-                [] => format!("GET {path}: closed without an answer; {UNPROXIED}"),
-                _ => format!("GET {path}: not an HTTP answer: {:?}", quote(&text)),
-            };
-        };
-
+    /// Builds the error for a response with the unexpected status `code`.
+    fn status_error(&self, code: u16, body: &[u8]) -> HttpProbeError {
+        let path = self.path.to_owned();
         let advice = match code {
-            400 if speaks_tls => HTTPS.to_owned(),
-            400 if self.is_proxied => PROXIED.to_owned(),
+            400 if is_from_tls_port(body) => Advice::UseHttps,
+            400 if self.is_proxied => Advice::TurnOffProxyHeader,
             // Django, Rails and servers with virtual hosts use these codes to reject an unknown `Host` header.
-            400 | 403 | 404 | 421 if !self.is_host_declared => {
-                format!(
-                    "the request had the host {}; if the app accepts only its own names, set health.host",
-                    self.host
-                )
-            }
-            _ => format!("expected {}", self.expected),
+            400 | 403 | 404 | 421 if !self.is_host_declared => Advice::SetHost { host: self.host.to_owned() },
+            _ => Advice::ExpectedStatus { expected: self.expected.clone() },
         };
 
         // The first line of an HTML page explains nothing.
-        let first_line = quote(&text);
+        let first_line = quote(&String::from_utf8_lossy(body));
         if first_line.is_empty() || first_line.starts_with('<') {
-            format!("GET {path}: status {code}; {advice}")
+            HttpProbeError::Status { path, code, advice }
         } else {
-            format!("GET {path}: status {code} ({first_line}); {advice}")
+            HttpProbeError::ExplainedStatus { path, code, first_line, advice }
         }
     }
+}
+
+/// Whether an answer is a TLS alert, or a text that says that the port is for TLS.
+fn is_from_tls_port(answer: &[u8]) -> bool {
+    // The record of a TLS alert begins with the bytes 0x15 and 3.
+    answer.starts_with(&[0x15, 3]) || names_tls(&String::from_utf8_lossy(answer))
 }
 
 const HTTPS: &str = "set health.scheme = \"https\"";
@@ -271,7 +329,7 @@ fn quote(text: &str) -> String {
 }
 
 /// Parses the status in `HTTP/1.1 200 OK`.
-fn status(head: &[u8]) -> Option<u16> {
+fn parse_status(head: &[u8]) -> Option<u16> {
     let line = head.split(|byte| *byte == b'\n').next()?;
     let rest = std::str::from_utf8(line).ok()?.strip_prefix("HTTP/1.")?;
     let code = rest.split_ascii_whitespace().nth(1)?;
@@ -300,7 +358,7 @@ mod tests {
     }
 
     /// The result of a probe that gets this response, and the request that it sent.
-    async fn exchange(response: &[u8], request: Request<'_>) -> (Result<(), String>, String) {
+    async fn exchange(response: &[u8], request: Request<'_>) -> (Result<(), HttpProbeError>, String) {
         let (near, mut far) = duplex(64 << 10);
         let serve = async {
             let mut sent = Vec::new();
@@ -314,15 +372,15 @@ mod tests {
     }
 
     async fn failure(response: &[u8], request: Request<'_>) -> String {
-        exchange(response, request).await.0.expect_err("the probe fails")
+        exchange(response, request).await.0.expect_err("the probe fails").to_string()
     }
 
     #[test]
     fn a_status_is_read_from_the_first_line_only() {
-        assert_eq!(status(b"HTTP/1.1 204 No Content\r\nX: HTTP/1.1 500\r\n"), Some(204));
-        assert_eq!(status(b"HTTP/1.0 503\r\n"), Some(503));
+        assert_eq!(parse_status(b"HTTP/1.1 204 No Content\r\nX: HTTP/1.1 500\r\n"), Some(204));
+        assert_eq!(parse_status(b"HTTP/1.0 503\r\n"), Some(503));
         for wrong in [&b"SSH-2.0-x\r\n"[..], b"", b"HTTP/1.1 abc\r\n", b"HTTP/1.1 99999 x\r\n", b"\xff\xfe"] {
-            assert_eq!(status(wrong), None);
+            assert_eq!(parse_status(wrong), None);
         }
     }
 
@@ -404,7 +462,7 @@ mod tests {
         far.write_all(hints.as_bytes()).await.expect("there is room");
 
         let result = timeout(REASON_WAIT, get(near, plain())).await.expect("the probe gives up");
-        assert!(result.is_err_and(|message| message.contains("interim answers")));
+        assert!(result.is_err_and(|error| error.to_string().contains("interim answers")));
         assert!(timeout(REASON_WAIT, far.read_to_end(&mut Vec::new())).await.is_ok());
     }
 
@@ -456,9 +514,12 @@ mod tests {
             result
         };
         assert_eq!(probe_path("/up").await, Ok(()));
-        assert_eq!(probe_path("/down").await.expect_err("503"), "GET /down: status 503; expected 200-399");
+        assert_eq!(
+            probe_path("/down").await.expect_err("503").to_string(),
+            "GET /down: status 503; expected 200-399"
+        );
         let settings = exchange(b"\0\0\0\x04\0\0\0\0\0", plain()).await.0;
-        assert!(settings.expect_err("HTTP/2").contains("h2c"));
+        assert!(settings.expect_err("HTTP/2").to_string().contains("h2c"));
     }
 
     #[tokio::test]

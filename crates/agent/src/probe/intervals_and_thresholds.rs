@@ -110,7 +110,7 @@ impl HealthTracker {
     }
 
     /// Probes more often until the instance is ready.
-    pub(crate) const fn hurry(&mut self) {
+    pub(crate) const fn probe_more_often(&mut self) {
         self.is_awaited = true;
     }
 
@@ -130,15 +130,8 @@ impl HealthTracker {
         }
     }
 
-    /// Records the result of a probe; `Err` is the reason of a failure.
-    pub(crate) fn record(&mut self, result: Result<(), String>, now: Instant) -> ProbeEffect {
-        match result {
-            Ok(()) => self.record_success(now),
-            Err(detail) => self.record_failure(detail, now),
-        }
-    }
-
-    fn record_success(&mut self, now: Instant) -> ProbeEffect {
+    /// Counts a successful probe, and decides whether to report that the instance is ready.
+    pub(crate) fn record_success(&mut self, now: Instant) -> ProbeEffect {
         match &mut self.state {
             State::Ready { failures } => {
                 *failures = 0;
@@ -162,7 +155,7 @@ impl HealthTracker {
     }
 
     /// Counts a failed probe, and decides whether to report a change or kill the instance.
-    fn record_failure(&mut self, detail: String, now: Instant) -> ProbeEffect {
+    pub(crate) fn record_failure(&mut self, detail: String, now: Instant) -> ProbeEffect {
         match &mut self.state {
             State::Ready { failures } => {
                 *failures += 1;
@@ -176,11 +169,11 @@ impl HealthTracker {
                 // A starting instance has its grace period, plus the time for its retries, to become ready.
                 let waited = now.duration_since(*since);
                 let retry_time = self.interval.saturating_mul(self.retries.unwrap_or(0));
-                let limit = self.grace.map(|grace| grace.saturating_add(retry_time));
-                if let Some(grace) = limit
-                    && waited >= grace
+                let start_limit = self.grace.map(|grace| grace.saturating_add(retry_time));
+                if let Some(limit) = start_limit
+                    && waited >= limit
                 {
-                    return kill(Reason::HealthTimeout, format!("not ready within {grace:?}: {detail}"));
+                    return kill(Reason::HealthTimeout, format!("not ready within {limit:?}: {detail}"));
                 }
 
                 // Report only a changed error, and double the time between reports.
@@ -209,6 +202,15 @@ fn kill(reason: Reason, detail: String) -> ProbeEffect {
 mod tests {
     use super::*;
     use holdfast_types::DurationMs;
+
+    impl HealthTracker {
+        fn record(&mut self, result: Result<(), String>, now: Instant) -> ProbeEffect {
+            match result {
+                Ok(()) => self.record_success(now),
+                Err(detail) => self.record_failure(detail, now),
+            }
+        }
+    }
 
     fn health() -> Health {
         Health {

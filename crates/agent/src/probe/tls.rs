@@ -18,20 +18,14 @@ use x509_parser::extensions::GeneralName;
 const APP_CERTIFICATE_NAMES: usize = 100;
 
 /// A handshake has failed.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TlsError {
     /// The app does not use TLS, or closed the connection.
+    #[error("{0}")]
     NotTls(String),
     /// The app uses TLS, but refused the handshake.
+    #[error("{0}")]
     Refused(String),
-}
-
-impl TlsError {
-    pub(crate) fn text(self) -> String {
-        match self {
-            Self::NotTls(text) | Self::Refused(text) => text,
-        }
-    }
 }
 
 /// Performs the handshake with this server name, unless it is an address.

@@ -250,12 +250,16 @@ impl Queue {
         let held_by_app = self.held_by(Some(&job.tenant));
         let held_by_all = self.held_by(None);
         let over_share = (held_by_app + cost).saturating_sub(app_share);
-        let over_reserve = (held_by_all + cost).saturating_sub(reserve.bytes().max(cost));
+
+        // A job that costs more than the whole reserve may still run alone.
+        let total_limit = reserve.bytes().max(cost);
+        let over_reserve = (held_by_all + cost).saturating_sub(total_limit);
         if over_share > 0 || over_reserve > 0 {
             if job.priority == Priority::Foreground {
                 // Cancel background jobs to make room. If the app is over its share, only its own jobs can free any.
-                let owner = (over_share > 0).then_some(&job.tenant);
-                self.preempt(owner, over_share.max(over_reserve));
+                let only_tenant = (over_share > 0).then_some(&job.tenant);
+                let missing_bytes = over_share.max(over_reserve);
+                self.preempt(only_tenant, missing_bytes);
             }
             return Err(NoRoom::ReserveInUse { reserve });
         }

@@ -260,7 +260,7 @@ mod tests {
         fixture.write("image/db/seed", "of the image");
         fixture.write("volume/data/table", "copied in");
         let top = fs::File::open(fixture.at("volume/data")).expect("opened");
-        holdfast_guest::shared::ownership::note_copy(&top);
+        holdfast_guest::shared::ownership::mark_as_copied_into(&top);
         fs::set_permissions(fixture.at("volume/data"), Permissions::from_mode(0o700)).expect("set");
         for (owner, old, new) in [(None, 0, 1000), (Some("postgres"), 1000, 70)] {
             for access in [Access::Waiting, Access::WriterWithoutSnapshot] {

@@ -119,7 +119,7 @@ impl Host<'_> {
         expand(&mut effective_spec, image, secrets.as_ref())?;
         (self.database_setup.complete)(&mut effective_spec);
 
-        let volume_count = volumes.len().max(spec.volumes.len());
+        let wanted_volume_count = volumes.len().max(spec.volumes.len());
         folders::check(spec, &layers)?;
 
         // Only a container needs its volumes prepared and a user namespace. A microVM handles both inside the guest.
@@ -178,7 +178,10 @@ impl Host<'_> {
         on_prepared(&paths).map_err(files_failed)?;
         let wrapped = wrap(oci_config, &identity)?.to_string();
         files::write_config(&paths, spec, &wrapped).map_err(files_failed)?;
-        Ok(Bundle { is_complete: sources.volumes.len() >= volume_count, namespace, ids })
+
+        // The preparation above leaves out each volume that cannot be used yet.
+        let is_complete = sources.volumes.len() >= wanted_volume_count;
+        Ok(Bundle { is_complete, namespace, ids })
     }
 
     /// Replaces each source by a mount that serves a container in this namespace.

@@ -330,6 +330,7 @@ impl Containers {
         parts: Parts,
         wrap: impl Wrap,
     ) -> Result<Created, StartError> {
+        // Remove what an earlier run of this instance has left.
         self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
 
         // The tmpfs for secrets must stay mounted in two cases: `runc exec` reads the secrets from it later, and the
@@ -358,7 +359,9 @@ impl Containers {
 
         // The container now has its own copy of each mount. Unmount them on the host, where they would slow down every
         // later start.
-        if namespace.is_some() {
+        let has_user_namespace = namespace.is_some();
+        if has_user_namespace {
+            // In a user namespace, the app can reopen its standard streams only if its user owns them.
             user_namespaces::give_streams(pid, ids.uid)
                 .map_err(|error| StartError::io("its output", &error))?;
             for root in [self.paths.exposed_root(id), self.paths.instance(id).root] {
@@ -484,6 +487,8 @@ impl Runtime for Containers {
         };
         let started = self.run_program(&container).await;
         started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
+
+        // Record the start, together with the tracker of surviving processes.
         container.started.get_or_init(|| (Instant::now(), survivors));
         Ok(())
     }
@@ -606,8 +611,8 @@ impl Runtime for Containers {
                 // Check only now, right before the control group is created, because the container may have been
                 // replaced during the wait above.
                 self.check_started(id)?;
-                let (group, argument) = self.cgroups.subgroup(id, name)?;
-                runc.args(["--cgroup", &argument]);
+                let (group, cgroup_argument) = self.cgroups.subgroup(id, name)?;
+                runc.args(["--cgroup", &cgroup_argument]);
                 let process = process?;
                 let session = Session::start(runc, &id.to_string(), &bundle, &process, group).await?;
                 Ok(Box::new(session))

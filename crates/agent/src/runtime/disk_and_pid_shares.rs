@@ -53,11 +53,11 @@ pub(crate) struct Shares {
 #[derive(Debug, Default)]
 struct Balanced {
     /// When all limits were last moved.
-    at: Option<Instant>,
+    moved_at: Option<Instant>,
     /// What each scratch file system holds, and the free space of the disk.
-    scratch: Vec<u64>,
+    scratch_usage: Vec<u64>,
     /// The numbers of all containers' processes for which their limits stay.
-    pids: Range<u64>,
+    tolerated_pids: Range<u64>,
 }
 
 #[derive(Debug)]
@@ -120,13 +120,14 @@ impl Shares {
         let total = disk_pressure::space(&self.dir).map_or(0, |space| space.total);
         let half_disk_mib = (total / 2) >> 20;
         let size = ByteSize::from_mib(half_disk_mib.clamp(SCRATCH_MIN_MIB, SCRATCH_MAX_MIB));
-        let made = if paths.scratch_kept.exists() {
+        let is_scratch_kept = paths.scratch_kept.exists();
+        let opened = if is_scratch_kept {
             Scratch::open(&paths.disk)
         } else {
             Scratch::create(&paths.disk, size).map(Some)
         };
 
-        let scratch = match made {
+        let scratch = match opened {
             Ok(scratch) => scratch,
             // A tenant can cause a shortage on purpose, so a shortage must not lead to a start without a limit.
             Err(Error::Io { action, error }) if is_shortage(&error) => {
@@ -142,7 +143,9 @@ impl Shares {
             }
         };
 
-        self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
+        if scratch.is_some() {
+            self.has_had_scratch.store(true, Relaxed);
+        }
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
 
         // Forget the last measurement to force a recalculation of all limits, which includes the new container's.
@@ -215,7 +218,7 @@ impl Shares {
     /// Moves the limits if the usage has changed. On an idle host this is one system call for each container. Blocks.
     pub(crate) fn balance(&self) {
         let mut balanced = self.balanced.lock();
-        if balanced.at.is_some_and(|at| at.elapsed() > BALANCE_INTERVAL_MAX) {
+        if balanced.moved_at.is_some_and(|at| at.elapsed() > BALANCE_INTERVAL_MAX) {
             *balanced = Balanced::default();
         }
         self.move_limits(&mut balanced);
@@ -228,7 +231,7 @@ impl Shares {
         if holders.is_empty() {
             return;
         }
-        balanced.at.get_or_insert_with(Instant::now);
+        balanced.moved_at.get_or_insert_with(Instant::now);
 
         let mut measurement = Vec::new();
         for holder in holders.values().filter(|holder| !holder.is_asleep) {
@@ -240,19 +243,20 @@ impl Shares {
         }
         // The free space counts in steps of 16 MiB, because logs and other programs change it a little all the time.
         if let Some(space) = disk_pressure::space(&self.dir) {
-            measurement.push(space.free >> 24);
+            measurement.push(space.free / ByteSize::from_mib(16).bytes());
         }
-        if balanced.scratch != measurement {
-            balanced.scratch = measurement;
+        if balanced.scratch_usage != measurement {
+            balanced.scratch_usage = measurement;
             self.balance_scratch(&mut holders);
         }
 
+        // The limits of process ids stay as they are while the total number of processes is within a tolerated range.
         if let Some(group) = &self.pids_group {
             let total_pids = current_pids(group);
-            if !balanced.pids.contains(&total_pids) {
+            if !balanced.tolerated_pids.contains(&total_pids) {
                 let awake = holders.values_mut().filter(|holder| !holder.is_asleep).collect();
                 let least_room = balance_pids(group, awake);
-                balanced.pids = tolerated(total_pids, least_room);
+                balanced.tolerated_pids = tolerated_range(total_pids, least_room);
             }
         }
 
@@ -291,7 +295,7 @@ impl Shares {
 
         for (index, holder) in awake_holders.into_iter().enumerate() {
             let (_, used) = awake_usage[index];
-            let Some(limit) = holder.limit_scratch(rounded(limits[index], used)) else {
+            let Some(limit) = holder.limit_scratch(rounded_limit(limits[index], used)) else {
                 continue;
             };
             let margin = SCRATCH_FULL_BYTES.min(limit / 4);
@@ -338,7 +342,7 @@ impl Holder {
 
 /// Lowers a limit a little, so that it stays the same while other containers start or write. Otherwise each of their
 /// changes would rewrite the limits of all.
-fn rounded(limit: u64, used: u64) -> u64 {
+fn rounded_limit(limit: u64, used: u64) -> u64 {
     let room = limit.saturating_sub(used);
     let dropped_digits = (u64::BITS - room.leading_zeros()).saturating_sub(ROOM_DIGITS);
     limit - room % (1 << dropped_digits)
@@ -350,18 +354,18 @@ fn is_shortage(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENOSPC | EDQUOT | ENOMEM | EAGAIN | EMFILE | ENFILE | EIO))
 }
 
-fn number(path: &Path) -> Option<u64> {
+fn read_number(path: &Path) -> Option<u64> {
     kernel_file::read(path).trim().parse().ok()
 }
 
 fn current_pids(group: &Path) -> u64 {
-    number(&group.join("pids.current")).unwrap_or(0)
+    read_number(&group.join("pids.current")).unwrap_or(0)
 }
 
 /// The most process ids that the host's kernel gives out.
 fn host_pids() -> Option<u64> {
     let bounds = ["pid_max", "threads-max"].into_iter();
-    bounds.filter_map(|name| number(&Path::new("/proc/sys/kernel").join(name))).min()
+    bounds.filter_map(|name| read_number(&Path::new("/proc/sys/kernel").join(name))).min()
 }
 
 /// Limits all containers together to half of the host's process ids, and gives each container its share of that half.
@@ -370,7 +374,7 @@ fn host_pids() -> Option<u64> {
 fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
     let Some(host_pids) = host_pids() else { return 0 };
     let pool = host_pids / 2;
-    if number(&group.join("pids.max")) != Some(pool) {
+    if read_number(&group.join("pids.max")) != Some(pool) {
         // Before the first container, the group or its controller may be missing.
         let written =
             fs::create_dir_all(group).and_then(|()| fs::write(group.join("pids.max"), pool.to_string()));
@@ -388,9 +392,10 @@ fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
     let least_room = shares.iter().zip(&usage).map(|(share, (_, used))| share.saturating_sub(*used)).min();
 
     let apps = by_app(&usage);
-    let all_used = usage.iter().map(|(_, used)| used).sum::<u64>();
+    let total_used = usage.iter().map(|(_, used)| used).sum::<u64>();
     for ((holder, &(_, used)), share) in holders.into_iter().zip(&usage).zip(shares) {
-        let limit = if share < holder.declared_pids { rounded(share, used) } else { holder.declared_pids };
+        let limit =
+            if share < holder.declared_pids { rounded_limit(share, used) } else { holder.declared_pids };
         if limit != holder.pids
             && let Some(own_group) = &holder.pids_group
         {
@@ -399,11 +404,13 @@ fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
         }
         holder.pids = limit;
 
-        // Tell the user whether this environment uses an even share of all ids in use, or others crowd it out.
-        let is_at_share = limit < holder.declared_pids && used >= limit;
+        // An even share is the total, divided among the apps and then among this app's environments.
         let envs = &apps[holder.tenant.app()];
         let share_count = (apps.len() * envs.len()) as u64;
-        let uses_even_share = envs[&holder.tenant].used * share_count >= all_used;
+        let uses_even_share = envs[&holder.tenant].used * share_count >= total_used;
+
+        // If the share is what limits the container, tell the user whether other environments crowd it out.
+        let is_at_share = limit < holder.declared_pids && used >= limit;
         holder.pids_note = if !is_at_share {
             None
         } else if uses_even_share {
@@ -419,7 +426,7 @@ fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
 
 /// The numbers of processes around `all` that bring no container near its share. Apps that fork for each request change
 /// the number a little all the time.
-fn tolerated(all: u64, least_room: u64) -> Range<u64> {
+fn tolerated_range(all: u64, least_room: u64) -> Range<u64> {
     let margin = least_room / 8;
     all.saturating_sub(margin)..all + margin + 1
 }
@@ -558,7 +565,7 @@ mod tests {
         for count in 1..=envs.len() {
             // Each start takes a little of the disk.
             let exact = scratch_limits((100 << 30) - ((count as u64) << 20), &idle(&envs[..count]), &[]);
-            let limits: Vec<u64> = exact.iter().map(|limit| rounded(*limit, 0)).collect();
+            let limits: Vec<u64> = exact.iter().map(|limit| rounded_limit(*limit, 0)).collect();
             assert!(exact.iter().zip(&limits).all(|(exact, it)| (exact - exact / 16..=*exact).contains(it)));
             writes += limits.iter().zip(&before).filter(|(new, old)| new != old).count();
             before = limits;
@@ -568,8 +575,8 @@ mod tests {
 
     #[test]
     fn few_forks_move_limits_only_if_a_container_is_short_of_room() {
-        assert!(tolerated(400, 1000).contains(&410) && !tolerated(400, 1000).contains(&600));
-        assert_eq!(tolerated(400, 0), 400..401);
+        assert!(tolerated_range(400, 1000).contains(&410) && !tolerated_range(400, 1000).contains(&600));
+        assert_eq!(tolerated_range(400, 0), 400..401);
     }
 
     #[test]

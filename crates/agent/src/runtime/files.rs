@@ -143,8 +143,8 @@ pub(super) fn prepare_folders(
 
     for folder in &spec.folders {
         // Create the mount points inside the folder now, because the runtime cannot once the folder is read-only.
-        let inner = mounts.iter().copied().filter(|path| folder.below(path).is_some());
-        for path in std::iter::once(&folder.path).chain(&folder.directories).chain(inner) {
+        let inner_mounts = mounts.iter().copied().filter(|path| folder.below(path).is_some());
+        for path in std::iter::once(&folder.path).chain(&folder.directories).chain(inner_mounts) {
             make_dirs(&source(paths, path), ids).map_err(|error| failed(&error))?;
         }
     }
@@ -158,8 +158,8 @@ pub(super) fn prepare_folders(
         };
 
         // A layer cannot be changed, so it must have the mount points already.
-        let inner = mounts.iter().copied().chain(spec.files.iter().map(|file| &file.path));
-        for relative_path in inner.filter_map(|inner| folder.below(inner)) {
+        let mount_and_file_paths = mounts.iter().copied().chain(spec.files.iter().map(|file| &file.path));
+        for relative_path in mount_and_file_paths.filter_map(|path| folder.below(path)) {
             let mount_point = open_in(layer, relative_path, OFlags::empty(), ResolveFlags::NO_SYMLINKS);
             if !matches!(mount_point, Ok(Some(_))) {
                 let text = format!(
@@ -245,10 +245,10 @@ fn mount_point(root: &Path, spec: &InstanceSpec, file: &File, ids: HostIds) -> i
     let (parent, name) = file.path.rsplit_once('/').expect("the path is absolute");
     let top = directory(root, "/")?.ok_or(ErrorKind::NotFound)?;
     let mut dir = top.clone();
-    let mut declared = String::new();
+    let mut walked_path = String::new();
     for part in parent.split('/').skip(1) {
-        declared.extend(["/", part]);
-        if let Some(existing) = directory(root, &declared)? {
+        walked_path.extend(["/", part]);
+        if let Some(existing) = directory(root, &walked_path)? {
             dir = existing;
         } else {
             dir = dir.join(part);

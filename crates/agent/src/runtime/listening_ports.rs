@@ -24,6 +24,36 @@ pub(crate) struct InstanceAddresses {
     pub(crate) ipv4: Option<Ipv4Addr>,
 }
 
+/// Why others cannot connect to a port of an instance.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PortError {
+    /// The port is open only for IPv4, and the instance has no IPv4 address.
+    #[error(
+        "the app listens on port {port} with IPv4 only, and this instance has only an IPv6 address: \
+         let the app listen on [::], or deploy again"
+    )]
+    NoIpv4Address { port: u16 },
+    /// The port is open only on localhost.
+    #[error(
+        "the app listens on port {port} only on localhost, so nothing else can connect: \
+         let the app listen on 0.0.0.0 or [::]"
+    )]
+    OnlyLocalhost { port: u16 },
+    /// The port is closed. `open_ports` lists the first few that are open instead.
+    #[error("nothing listens on port {port}{}", open_ports_hint(.open_ports))]
+    Closed { port: u16, open_ports: Vec<u16> },
+}
+
+/// Names the ports that an app does listen on, as the end of a message.
+fn open_ports_hint(open_ports: &[u16]) -> String {
+    let numbers: Vec<String> = open_ports.iter().map(u16::to_string).collect();
+    match numbers.as_slice() {
+        [] => String::new(),
+        [one] => format!("; the app listens on port {one}"),
+        many => format!("; the app listens on ports {}", many.join(", ")),
+    }
+}
+
 /// The open ports in the network namespace of a process.
 #[derive(Clone, Debug)]
 pub(crate) struct Ports {
@@ -91,29 +121,14 @@ impl Ports {
         reach.has_backlog |= has_backlog;
     }
 
-    /// The address with which others can connect to this port. The error is a message for users.
-    pub(crate) fn address_of(&self, port: u16) -> Result<SocketAddr, String> {
+    /// The address with which others can connect to this port.
+    pub(crate) fn address_of(&self, port: u16) -> Result<SocketAddr, PortError> {
         match (self.all.get(&port), self.own.ipv4) {
             (Some(Reach { ipv6: true, .. }), _) => Ok((self.own.ipv6, port).into()),
             (Some(Reach { ipv4: true, .. }), Some(own)) => Ok((own, port).into()),
-            (Some(Reach { ipv4: true, .. }), None) => Err(format!(
-                "the app listens on port {port} with IPv4 only, and this instance has only an IPv6 address: \
-                 let the app listen on [::], or deploy again"
-            )),
-            (Some(_), _) => Err(format!(
-                "the app listens on port {port} only on localhost, so nothing else can connect: \
-                 let the app listen on 0.0.0.0 or [::]"
-            )),
-            (None, _) => Err(format!("nothing listens on port {port}{}", self.others())),
-        }
-    }
-
-    fn others(&self) -> String {
-        let open: Vec<String> = self.open().map(|port| port.to_string()).take(5).collect();
-        match open.as_slice() {
-            [] => String::new(),
-            [one] => format!("; the app listens on port {one}"),
-            many => format!("; the app listens on ports {}", many.join(", ")),
+            (Some(Reach { ipv4: true, .. }), None) => Err(PortError::NoIpv4Address { port }),
+            (Some(_), _) => Err(PortError::OnlyLocalhost { port }),
+            (None, _) => Err(PortError::Closed { port, open_ports: self.open().take(5).collect() }),
         }
     }
 
@@ -172,8 +187,8 @@ mod tests {
         let ports = Ports::of_tcp(pid(), own()).expect("this process lives");
         assert_eq!(ports.address_of(both), Ok((Ipv6Addr::LOCALHOST, both).into()));
         assert_eq!(ports.address_of(old), Ok((Ipv4Addr::new(127, 0, 0, 9), old).into()));
-        assert!(ports.address_of(inner).expect_err("localhost").contains("0.0.0.0"));
-        assert!(ports.address_of(1).expect_err("closed").contains("port 1;"));
+        assert!(ports.address_of(inner).expect_err("localhost").to_string().contains("0.0.0.0"));
+        assert!(ports.address_of(1).expect_err("closed").to_string().contains("port 1;"));
         assert_eq!(ports.by_ipv4_only([both, old, inner, 1]), [old].into());
         let bare = Ports { own: InstanceAddresses { ipv4: None, ..own() }, ..ports };
         assert_wording!("instance without IPv4", bare.address_of(old).expect_err("no IPv4"));

@@ -41,7 +41,7 @@ pub(crate) use bundle::DatabaseSetup;
 pub(crate) use container::Containers;
 pub(crate) use exit_reason::{Exit, ExitCode};
 pub(crate) use holdfast_guest::shared::program_check::Unrunnable;
-pub(crate) use listening_ports::{InstanceAddresses, Ports};
+pub(crate) use listening_ports::{InstanceAddresses, PortError, Ports};
 pub use microvm::MicroVmConfig;
 pub(crate) use microvm::MicroVms;
 pub(crate) use namespace::Namespace;

@@ -199,7 +199,8 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     // Allow `ping` without raw sockets. The range must end at a group that exists in the container's user namespace.
     let highest_group = match input.namespace {
         Some(namespace) => Some(namespace.map().highest_up_to(PING_GROUP_MAX)),
-        None => input.features.groups.then_some(PING_GROUP_MAX),
+        None if input.features.groups => Some(PING_GROUP_MAX),
+        None => None,
     };
     if let Some(highest) = highest_group {
         sysctl["net.ipv4.ping_group_range"] = json!(format!("0 {highest}"));
@@ -216,14 +217,14 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
             "namespaces": namespaces,
             "resources": resources(input),
             "seccomp": seccomp::profile(),
-            "maskedPaths": masked(),
+            "maskedPaths": masked_paths(),
             "readonlyPaths": READ_ONLY,
             "sysctl": sysctl,
         }
     });
 
     if let Some(namespace) = input.namespace {
-        join(&mut config["linux"], namespace);
+        join_user_namespace(&mut config["linux"], namespace);
         if input.spec.builds_for().is_some() {
             config["linux"]["seccomp"] = seccomp::build_profile();
         }
@@ -233,7 +234,7 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 
 /// Makes the runtime join a user namespace. It wants the map as well, to know the host's id of the container's root. It
 /// creates the other namespaces inside that one, as `/sys` and the sysctls need it.
-fn join(linux: &mut Value, namespace: &UserNamespace) {
+fn join_user_namespace(linux: &mut Value, namespace: &UserNamespace) {
     let extents = namespace.map().extents();
     let map: Vec<Value> = extents
         .map(|extent| json!({"containerID": extent.inside, "hostID": extent.outside, "size": extent.count}))
@@ -245,7 +246,7 @@ fn join(linux: &mut Value, namespace: &UserNamespace) {
 }
 
 /// [`MASKED`], and each processor's counters of throttling, which tell how hard other tenants work.
-fn masked() -> Vec<PathBuf> {
+fn masked_paths() -> Vec<PathBuf> {
     let processors = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let throttling = processors.map(|entry| entry.path().join("thermal_throttle")).filter(|dir| dir.exists());
     MASKED.iter().map(PathBuf::from).chain(throttling).collect()
@@ -259,6 +260,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 
     let mut args = command(input.spec, input.image)?;
     if input.init.is_some() {
+        // Put the init program in front of the command, so that it runs as process 1.
         args.splice(..0, [INIT.to_owned(), "--".to_owned()]);
     }
 

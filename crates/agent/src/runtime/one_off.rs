@@ -94,10 +94,12 @@ impl OneOffs {
     ) -> Result<(), OneOffError> {
         let id = one_off.id;
         let name = one_off.name;
-        let declared = one_off.spec.memory;
+        let declared_memory = one_off.spec.memory;
 
         // Hold the image, so that it is not evicted during the run.
         let _image = Arc::clone(&one_off.image);
+
+        // Remove what an earlier run with this id has left.
         self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
 
         // A more urgent job may take the reservation away. The run is then cancelled, and awaited so that it ends cleanly.
@@ -111,14 +113,15 @@ impl OneOffs {
                 run.await.map_err(|_| OneOffError::NotRun(PREEMPTED.into()))
             }
         };
-        let has_lacked_memory = reservation.memory() < declared && self.runtime.usage(id).oom_kills > 0;
+        let has_lacked_memory =
+            reservation.memory() < declared_memory && self.runtime.usage(id).oom_kills > 0;
 
         if let Err(error) = self.remove(id).await {
             tracing::warn!(%error, "cannot remove the instance of {name}; retried before the next run");
         }
         if has_lacked_memory && ended.is_err() {
             return Err(OneOffError::NotRun(format!(
-                "it ran out of memory at {}, less than the declared {declared}; such work is bound by the process's cap, \
+                "it ran out of memory at {}, less than the declared {declared_memory}; such work is bound by the process's cap, \
                  the quota, the node's free memory and half of the agent's --job-memory",
                 reservation.memory()
             )));
@@ -239,8 +242,9 @@ impl OneOffs {
             return ended.map_err(|error| OneOffError::Failed(error.to_string()));
         }
 
-        let waited = cancel.run_until_cancelled(timeout(limit.into(), self.runtime.wait(id))).await;
-        let has_timed_out = waited.ok_or_else(cancelled)?.is_err();
+        let wait_for_exit = timeout(limit.into(), self.runtime.wait(id));
+        let waited = cancel.run_until_cancelled(wait_for_exit).await.ok_or_else(cancelled)?;
+        let has_timed_out = waited.is_err();
         self.runtime.kill(id).await;
         let survived_oom_kills = 0;
         let exit = self.runtime.exit(id, survived_oom_kills).await;

@@ -7,7 +7,7 @@
 //!
 //! A process can make a call of its tracer wait. So each has threads of its own, and nothing waits long for those.
 
-use holdfast_guest::shared::programs::{is_at_fault, name};
+use holdfast_guest::shared::programs::{is_fault_signal, name};
 use holdfast_types::DurationMs;
 use parking_lot::Mutex;
 use std::{
@@ -48,7 +48,7 @@ pub(crate) async fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'stat
     let (ready, attached) = oneshot::channel();
     // All calls about a traced process must come from one thread.
     let spawned = thread().spawn(move || {
-        let attached = call(libc::PTRACE_SEIZE, pid, libc::PTRACE_O_TRACEEXIT);
+        let attached = ptrace(libc::PTRACE_SEIZE, pid, libc::PTRACE_O_TRACEEXIT);
         let _ = ready.send(());
         let traced = attached.and_then(|()| {
             trace(pid, || {
@@ -69,7 +69,7 @@ pub(crate) async fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'stat
     survivors
 }
 
-fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
+fn ptrace(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
     // SAFETY: none of the requests made here reads or writes memory of this process.
     match unsafe { libc::ptrace(request, pid, 0, libc::c_long::from(data)) } {
         -1 => Err(io::Error::last_os_error()),
@@ -84,7 +84,7 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
     // The channel has room for one event of each kind.
     let (sender, events) = sync_channel(2);
     let sender = Arc::new(sender);
-    displace_oldest(&sender);
+    register_tracer(&sender);
     // `waitpid` has no timeout, so another thread calls it.
     thread().spawn(move || send_events(pid, &sender))?;
 
@@ -101,29 +101,34 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
             Ok(Event::Stopped(status)) => match status >> 16 {
                 libc::PTRACE_EVENT_EXIT => {
                     on_exit();
-                    return call(libc::PTRACE_DETACH, pid, 0);
+                    return ptrace(libc::PTRACE_DETACH, pid, 0);
                 }
-                0 if is_at_fault(status) => return call(libc::PTRACE_DETACH, pid, libc::WSTOPSIG(status)),
+
+                // A signal for a fault in the program is passed on, and ends the tracing.
+                0 if is_fault_signal(status) => {
+                    return ptrace(libc::PTRACE_DETACH, pid, libc::WSTOPSIG(status));
+                }
+                // Any other signal is passed on, and the tracing continues.
                 0 => {
-                    call(libc::PTRACE_CONT, pid, libc::WSTOPSIG(status))?;
+                    ptrace(libc::PTRACE_CONT, pid, libc::WSTOPSIG(status))?;
                     signal_count += 1;
                     // This stop may have consumed a pending interrupt, so interrupt again if the tracer is detaching.
                     signal_count >= SIGNALS_MAX || is_detaching
                 }
                 // The process was stopped by the interruption, or by another program.
-                _ => return call(libc::PTRACE_DETACH, pid, 0),
+                _ => return ptrace(libc::PTRACE_DETACH, pid, 0),
             },
         };
 
         if must_interrupt {
-            call(libc::PTRACE_INTERRUPT, pid, 0)?;
+            ptrace(libc::PTRACE_INTERRUPT, pid, 0)?;
             is_detaching = true;
         }
     }
 }
 
 /// Counts a new tracer, and ends the window of the oldest if there are too many.
-fn displace_oldest(new: &Arc<SyncSender<Event>>) {
+fn register_tracer(new: &Arc<SyncSender<Event>>) {
     static TRACERS: Mutex<VecDeque<Weak<SyncSender<Event>>>> = Mutex::new(VecDeque::new());
     let mut tracers = TRACERS.lock();
     tracers.retain(|tracer| tracer.strong_count() > 0);
@@ -151,7 +156,7 @@ fn send_events(pid: i32, events: &SyncSender<Event>) {
         }
 
         let is_signal = status >> 16 == 0;
-        if !is_signal || is_at_fault(status) {
+        if !is_signal || is_fault_signal(status) {
             return;
         }
     }
@@ -170,7 +175,7 @@ mod tests {
         let add = |_| {
             let (sender, events) = sync_channel(2);
             let sender = Arc::new(sender);
-            displace_oldest(&sender);
+            register_tracer(&sender);
             (sender, events)
         };
         let mut tracers: Vec<_> = (0..TRACED_MAX).map(add).collect();

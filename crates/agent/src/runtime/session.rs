@@ -120,7 +120,9 @@ impl Session {
 
         // The monitor writes one byte once the command runs. If `runc` fails, the pipe ends without it.
         let mut errors = pipe::Receiver::from_owned_fd(errors)?;
-        let has_started = pipe::Receiver::from_owned_fd(start_reader)?.read(&mut [0]).await? > 0;
+        let mut start_signal = pipe::Receiver::from_owned_fd(start_reader)?;
+        let has_started = start_signal.read(&mut [0]).await? > 0;
+        drop(start_signal);
         if !has_started {
             let mut text = [0; 4096];
             let length = errors.read(&mut text).await?;
@@ -265,7 +267,8 @@ fn fork_monitor(on_start: RawFd) -> io::Result<()> {
         libc::dup2(on_start, 0);
         libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0);
 
-        if libc::waitpid(runc, &raw mut status, 0) == runc && status == 0 {
+        let has_runc_succeeded = libc::waitpid(runc, &raw mut status, 0) == runc && status == 0;
+        if has_runc_succeeded {
             libc::write(0, c"1".as_ptr().cast(), 1);
         }
         libc::close(0);

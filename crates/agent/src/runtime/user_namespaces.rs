@@ -83,7 +83,7 @@ impl UserNamespaces {
     }
 
     /// `None` if containers get user namespaces.
-    pub(crate) fn missing(&self) -> Option<NoUserNamespaces> {
+    pub(crate) fn why_missing(&self) -> Option<NoUserNamespaces> {
         let is_allowed = self.fallback == WithoutUserNamespaces::Allow;
         self.obstacle.lock().clone().map(|why| NoUserNamespaces { why, is_allowed })
     }
@@ -93,7 +93,7 @@ impl UserNamespaces {
         let obstacle = check_user_namespaces(&self.images).err().map(|error| error.to_string());
         let previous = std::mem::replace(&mut *self.obstacle.lock(), obstacle.clone());
         if previous != obstacle {
-            match self.missing() {
+            match self.why_missing() {
                 Some(missing) => tracing::warn!("this host {missing}"),
                 None => tracing::info!("new containers get user namespaces"),
             }
@@ -108,7 +108,7 @@ impl UserNamespaces {
         own: &InstancePaths,
         ids: Vec<u32>,
     ) -> Result<Option<UserNamespace>, StartError> {
-        match self.missing() {
+        match self.why_missing() {
             Some(missing) if missing.is_allowed => return Ok(None),
             Some(missing) => {
                 return Err(StartError::new(Reason::RuntimeFailed, &format!("its host {missing}")));

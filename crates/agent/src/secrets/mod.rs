@@ -92,15 +92,15 @@ impl Secrets {
         };
 
         let fetched = self.link.secrets(id.env, id.version).await.map_err(|error| {
-            let before = copy_error.map(|why| format!("{why}; ")).unwrap_or_default();
-            failed(&format!("{before}version {} of the secrets cannot be fetched: {error}", id.version))
+            let copy_problem = copy_error.map(|why| format!("{why}; ")).unwrap_or_default();
+            failed(&format!("{copy_problem}version {} of the secrets cannot be fetched: {error}", id.version))
         })?;
 
-        // Keep only this instance's secrets. The response also has those of other instances on this node.
-        let needed = fetched
-            .secrets
-            .into_iter()
-            .filter(|(name, _)| spec.secret_names.is_empty() || spec.secret_names.contains(name));
+        // The response also has the secrets of other instances on this node, so keep only those that this instance
+        // names. An instance that names none gets them all.
+        let wants_all = spec.secret_names.is_empty();
+        let needed =
+            fetched.secrets.into_iter().filter(|(name, _)| wants_all || spec.secret_names.contains(name));
         let secrets = SecretsFile(needed.map(|(name, value)| (name, value.reveal().to_owned())).collect());
 
         // The start fails if the copy cannot be stored, because the instance must be able to restart without a server.

@@ -77,7 +77,7 @@ impl Member {
     }
 
     /// Updates the instance's stage after it has reported `change`.
-    fn note(&mut self, change: &Change) {
+    fn update_stage(&mut self, change: &Change) {
         if *change == Change::Stopped {
             self.has_memory = false;
         }
@@ -195,7 +195,7 @@ impl Sleeper {
     }
 
     pub(crate) fn note(&self, change: &Change) {
-        self.change(|own| own.note(change));
+        self.change(|own| own.update_stage(change));
     }
 
     /// Notes that the instance is not started again, so that nothing waits for it.

@@ -43,10 +43,10 @@ fn follows_new_log_after_it_adopts_current_plan() {
         let refusal = plans.accept(refused).expect_err("not adopted");
         assert!(matches!(refusal, Refusal::ByStore(Refused::Misfit(Misfit::OtherLog { .. }))), "{refusal}");
     }
-    assert_eq!(open(&disk).expect("a good disk").held().generation, Generation::new(5));
+    assert_eq!(open(&disk).expect("a good disk").stored_version().generation, Generation::new(5));
     plans.accept(adopting(6, 5)).expect("adopted");
     let mut plans = open(&disk).expect("it is the plan of this node");
-    assert_eq!(plans.held(), adopting(6, 5).name(), "after a restart too");
+    assert_eq!(plans.stored_version(), adopting(6, 5).name(), "after a restart too");
     let back = plans.accept(fixtures::plan(900, &[1])).expect_err("never back");
     assert!(matches!(back, Refusal::ByStore(Refused::Misfit(Misfit::OtherLog { .. }))), "{back}");
     plans.accept(adopting(7, 5)).expect("it goes on");
@@ -56,7 +56,10 @@ fn follows_new_log_after_it_adopts_current_plan() {
 fn agent_without_plan_awaits_enrolling_log_or_successor() {
     let disk = SimDisk::new(1);
     let mut plans = open(&disk).expect("an empty disk");
-    assert_eq!((plans.held().cluster.as_str(), plans.held().generation), ("test", Generation::ZERO));
+    assert_eq!(
+        (plans.stored_version().cluster.as_str(), plans.stored_version().generation),
+        ("test", Generation::ZERO)
+    );
     let foreign = NodePlan { cluster: "new".into(), ..fixtures::plan(4, &[]) };
     assert!(matches!(plans.accept(foreign), Err(Refusal::ByStore(Refused::Misfit(Misfit::OtherLog { .. })))));
     plans.accept(adopting(4, 0)).expect("adopted");
@@ -118,7 +121,10 @@ fn fm_b_agent_switches_log_atomically() {
         for _ in 0..3 {
             disk.fail_in(1 + (rng.u128() as u64) % 60, Fault::Crash);
             if let Ok(mut plans) = open(&disk) {
-                assert!(!acted_on_new || plans.held().cluster == "new", "seed {seed}: it went back");
+                assert!(
+                    !acted_on_new || plans.stored_version().cluster == "new",
+                    "seed {seed}: it went back"
+                );
                 acted_on_new |= plans.accept(adopting(6, 5)).is_ok();
             }
             disk.clear_faults();

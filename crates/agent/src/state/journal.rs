@@ -79,9 +79,9 @@ pub(crate) struct Journal {
     book: Mutex<Book>,
     slot: Mutex<Slot>,
     /// Notified when there are reports to store.
-    dirty: Notify,
+    needs_storing: Notify,
     /// Notified when there are reports to send.
-    ready: Notify,
+    needs_sending: Notify,
     /// Whether the host was restarted since these reports were stored.
     is_new_boot: bool,
 }
@@ -105,8 +105,8 @@ impl Journal {
         let slot = Slot::open(disk, dir, "reports")?;
         let (mut book, is_damaged) = read(&slot, now)?;
 
-        // The new boot id is not stored yet. It is stored with the reports about the instances that the reboot has
-        // ended. If the agent crashes before then, it detects the reboot again at its next start.
+        // The new boot id is only kept in memory here. It reaches the disk with the next write of the journal. If the
+        // agent crashes before then, it detects the reboot again at its next start.
         let is_new_boot =
             matches!((&book.boot, &boot), (Some(previous), Some(current)) if previous != current);
         let is_boot_stored = book.boot == boot;
@@ -120,19 +120,19 @@ impl Journal {
         let journal = Self {
             book: Mutex::new(book),
             slot: Mutex::new(slot),
-            dirty: Notify::new(),
-            ready: Notify::new(),
+            needs_storing: Notify::new(),
+            needs_sending: Notify::new(),
             is_new_boot,
         };
-        journal.ready.notify_one();
+        journal.needs_sending.notify_one();
         if !is_boot_stored {
-            journal.dirty.notify_one();
+            journal.needs_storing.notify_one();
         }
 
         // Store a recovered journal at once, so that the next start does not reuse the lost sequence numbers.
         if is_damaged && let Err(error) = journal.store() {
             tracing::warn!(%error, "the remaining reports cannot be stored; retrying");
-            journal.dirty.notify_one();
+            journal.needs_storing.notify_one();
         }
         Ok(journal)
     }
@@ -154,7 +154,7 @@ impl Journal {
         if account.last.as_ref() != Some(&change) {
             account.add(id, at, change);
             drop(book);
-            self.dirty.notify_one();
+            self.needs_storing.notify_one();
         }
     }
 
@@ -166,7 +166,7 @@ impl Journal {
         let restarts = account.restarts;
         account.add(id, at, Change::Crashed { reason, detail, restarts });
         drop(book);
-        self.dirty.notify_one();
+        self.needs_storing.notify_one();
     }
 
     /// Sends reports to the log of this plan from now on. If that log has taken over the node, the state of each running
@@ -192,7 +192,7 @@ impl Journal {
             }
         }
         drop(book);
-        self.dirty.notify_one();
+        self.needs_storing.notify_one();
     }
 
     /// Forgets instances for which `keep` returns false, if all their reports are confirmed.
@@ -201,7 +201,7 @@ impl Journal {
         let before = book.instances.len();
         book.instances.retain(|id, account| keep(*id) || !account.pending.is_empty());
         if book.instances.len() < before {
-            self.dirty.notify_one();
+            self.needs_storing.notify_one();
         }
     }
 
@@ -226,7 +226,7 @@ impl Journal {
             }
         }
         drop(book);
-        self.ready.notify_one();
+        self.needs_sending.notify_one();
         Ok(())
     }
 
@@ -264,12 +264,12 @@ impl Journal {
 
     /// Waits until there are new reports to store.
     pub(crate) async fn dirty(&self) {
-        self.dirty.notified().await;
+        self.needs_storing.notified().await;
     }
 
     /// Waits until there are new durable reports to send.
     pub(crate) async fn ready(&self) {
-        self.ready.notified().await;
+        self.needs_sending.notified().await;
     }
 }
 
@@ -305,7 +305,8 @@ fn read(slot: &Slot, now: Timestamp) -> Result<(Book, bool), SlotError> {
         is_damaged = true;
     };
 
-    // Do not reuse the sequence numbers of lost reports. The current time in milliseconds is higher than all of them.
+    // The sequence numbers of lost reports must not be reused. So raise the floor for new numbers to the current time
+    // in milliseconds, which is higher than all of them.
     if is_damaged {
         book.floor = book.floor.max(now.as_ms());
         tracing::warn!(

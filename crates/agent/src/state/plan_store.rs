@@ -69,7 +69,7 @@ impl PlanStore {
     }
 
     /// The name of the stored plan. Without one it has only the cluster that enrolled the node.
-    pub(crate) fn held(&self) -> PlanVersion {
+    pub(crate) fn stored_version(&self) -> PlanVersion {
         match self.current() {
             Some(plan) => plan.name(),
             None => PlanVersion { cluster: self.cluster.clone(), ..PlanVersion::default() },
@@ -82,7 +82,7 @@ impl PlanStore {
             return Err(Refusal::OtherNode(plan.node));
         }
         // Unlike an edge, an agent takes even its first plan only from the log that enrolled it.
-        follows(&self.held(), &plan.name(), plan.adoption.as_ref()).map_err(Refused::from)?;
+        follows(&self.stored_version(), &plan.name(), plan.adoption.as_ref()).map_err(Refused::from)?;
         check(&plan)?;
         Ok(self.store.accept(plan)?)
     }

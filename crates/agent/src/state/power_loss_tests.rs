@@ -51,7 +51,7 @@ fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
         let mut offered = 0;
         for _ in 0..CRASHES {
             let mut plans = open_plans(&disk);
-            let held = plans.held().generation;
+            let held = plans.stored_version().generation;
             assert!(held >= acknowledged, "seed {seed}: {acknowledged} was acknowledged, {held} is here");
             assert!(held.get() <= offered, "seed {seed}: {held} was never offered");
             if let Some(plan) = plans.current() {

@@ -50,6 +50,7 @@ pub(super) async fn run(
         return Ok(());
     }
 
+    // Count the attempt and its failure, if any, for the metrics.
     volume.context.jobs.backups.add(outcome.as_ref().err());
     let BackupOutcome { backup, listed, warning, repository } = match outcome {
         Ok(outcome) => outcome,
@@ -102,7 +103,8 @@ async fn record_backup(
     finish(volume, result, move |record| {
         archive_state::report_end(record, series.as_ref());
 
-        // A manual backup does not postpone the schedule. Otherwise daily manual backups would prevent all scheduled ones.
+        // A manual backup keeps the time of the last completed one, so it does not postpone the schedule. Otherwise
+        // daily manual backups would prevent all scheduled ones.
         let attempts = &mut record.jobs.schedule.backup;
         match attempts.completed {
             Some(last_completed) if is_manual => attempts.complete(last_completed),
@@ -191,7 +193,9 @@ async fn back_up(
     cancel: &CancellationToken,
 ) -> Result<BackupOutcome, Failed> {
     // Open the repository first, so that the app is not paused for a snapshot that cannot be uploaded.
-    let when_gone = if task.is_some() { WhenGone::StartAgain } else { WhenGone::Fail };
+    // If the repository has vanished, only a backup that a user has requested may start a new one.
+    let is_manual = task.is_some();
+    let when_gone = if is_manual { WhenGone::StartAgain } else { WhenGone::Fail };
     let repository = Repository::open_to_write(volume, when_gone, cancel).await?;
     if volume.record().jobs.repository.needs_repair {
         volume.set_activity(Some("repairing the repository".into()));
@@ -206,7 +210,10 @@ async fn back_up(
     let snapshot = snapshots_and_commands::take_for_backup(volume, database).await?;
 
     // The clock counts whole milliseconds, so round up to get a time after the snapshot.
-    let wal = series.map(|series| series.start_of_backup(SystemClock.now().plus(DurationMs::from_ms(1))));
+    let wal = series.map(|series| {
+        let after_snapshot = SystemClock.now().plus(DurationMs::from_ms(1));
+        series.start_of_backup(after_snapshot)
+    });
 
     let owned_volume = Arc::clone(volume);
     let plan = volume.plan.borrow().clone();
@@ -236,7 +243,8 @@ async fn back_up(
     if let Err(error) = removed.await {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
     }
-    Ok(BackupOutcome { backup: backup?, listed, warning: snapshot.after, repository })
+    let backup = backup?;
+    Ok(BackupOutcome { backup, listed, warning: snapshot.command_failure, repository })
 }
 
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.

@@ -86,11 +86,12 @@ impl Copies {
             let answered = match (running, request.direction) {
                 (Ok(running), Direction::Out) => {
                     let ask = request.clone();
-                    let tasks = Handle::current();
+                    let tokio_handle = Handle::current();
+                    // The copy is cancelled when this arm ends, for example because the client has left.
                     let cancel = CancellationToken::new();
-                    let _when_the_client_leaves = cancel.clone().drop_guard();
+                    let _cancel_on_drop = cancel.clone().drop_guard();
                     let frames =
-                        volume_copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
+                        volume_copy::produce(move |to| copy_out(&running, &tokio_handle, &ask, &cancel, to));
                     client.answer_copy(&request, frames).await
                 }
 
@@ -102,7 +103,8 @@ impl Copies {
                             Ok(running) => copy_in(&running.volume, &client, &request).await,
                             Err(refusal) => Frame::Refused(refusal.to_string()),
                         };
-                        let _client_has_left = sender.send(last_frame).await;
+                        // The send fails only if the client has left.
+                        let _ = sender.send(last_frame).await;
                         drop(sender);
                     };
                     let answer = client.answer_copy(&request, volume_copy::encode(frames));
@@ -150,7 +152,7 @@ impl<R: Read> Read for Watched<R> {
 /// the tool. Blocks until the tool has ended.
 fn in_guest(
     volume: &Volume,
-    tasks: &Handle,
+    tokio_handle: &Handle,
     image: Image,
     piped: Piped,
     from: impl Read,
@@ -159,16 +161,19 @@ fn in_guest(
     let tool = OneOff { piped: Some(piped), ..volume.tool(image, "the copy", &[TOOL, "idle"]) };
     let one_offs = volume.context.one_offs.clone();
     let cancel = CancellationToken::new();
-    let reserved = tasks.block_on(volume.reserve(&tool.spec, Work::Transfer, &cancel));
+    let reserved = tokio_handle.block_on(volume.reserve(&tool.spec, Work::Transfer, &cancel));
     let reservation = reserved.map_err(io::Error::other)?;
 
     // Run the tool in a task, which cancels it when no data has moved for a while.
     let progress = Arc::new(Notify::new());
     let mut from = Watched { reader: from, progress: Arc::clone(&progress) };
     let stop_tool = cancel.clone();
-    let tool_task = tasks.spawn(async move {
+    let tool_task = tokio_handle.spawn(async move {
         let mut run = pin!(one_offs.run(tool, reservation, &stop_tool));
-        let stalled = async { while timeout(GUEST_COPY_STALL.into(), progress.notified()).await.is_ok() {} };
+        let stalled = async {
+            // Each notification of progress restarts the timeout.
+            while timeout(GUEST_COPY_STALL.into(), progress.notified()).await.is_ok() {}
+        };
         tokio::select! {
             ended = &mut run => return ended,
             () = stalled => stop_tool.cancel(),
@@ -182,18 +187,20 @@ fn in_guest(
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(error),
     };
+    // Close the pipe, so that the tool sees its end.
     drop((from, to));
     if copied.is_err() {
         cancel.cancel();
     }
 
-    let tool_result = tasks.block_on(tool_task)?;
-    copied.and(tool_result.map_err(io::Error::other))
+    let tool_result = tokio_handle.block_on(tool_task)?;
+    copied?;
+    tool_result.map_err(io::Error::other)
 }
 
 fn copy_out(
     Running { volume, .. }: &Running,
-    tasks: &Handle,
+    tokio_handle: &Handle,
     ask: &CopyAsk,
     cancel: &CancellationToken,
     to: &mut dyn Write,
@@ -202,14 +209,14 @@ fn copy_out(
     let path = ask.path.as_str();
     let dir = match &ask.source {
         None => {
-            let _frozen = tasks.block_on(volume.freeze_in_guest()).map_err(io::Error::other)?;
+            let _frozen = tokio_handle.block_on(volume.freeze_in_guest()).map_err(io::Error::other)?;
             pool.mount_copy(volume.id)
         }
         Some(CopySource::Snapshot(number)) => pool.mount_snapshot(volume.id, *number),
         Some(CopySource::Backup { repository, id }) => {
             let wanted = WantedBackup { repository, id, cluster: None, replay: None };
             let restored = restore_for_reading(volume, wanted, cancel);
-            tasks.block_on(restored).map_err(|error| io::Error::other(error.text()))?;
+            tokio_handle.block_on(restored).map_err(|error| io::Error::other(error.text()))?;
             pool.mount_restored(volume.id)
         }
     };
@@ -220,7 +227,7 @@ fn copy_out(
             let (from, stdout) = io::pipe()?;
             let command = [TOOL, "pack", path].map(String::from).into();
             let piped = Piped { command, stdin: None, stdout: Some(stdout.into()) };
-            in_guest(volume, tasks, Image::Copy(volume.id), piped, from, to)
+            in_guest(volume, tokio_handle, Image::Copy(volume.id), piped, from, to)
         }
     });
 
@@ -245,7 +252,7 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
     let path = request.path.clone();
     let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
     let owned_volume = Arc::clone(volume);
-    let tasks = Handle::current();
+    let tokio_handle = Handle::current();
     let stored = volume_copy::consume(input.take_until(claim.revoked()), move |from| {
         // The host never mounts a volume that a guest has written, so a microVM unpacks the archive.
         if owned_volume.context.pool.is_marked(owned_volume.id) {
@@ -253,13 +260,16 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
             let (stdin, to) = io::pipe()?;
             let command = [TOOL, tool, &path].map(String::from).into();
             let piped = Piped { command, stdin: Some(stdin.into()), stdout: None };
-            return in_guest(&owned_volume, &tasks, owned_volume.id.into(), piped, from, to);
+            return in_guest(&owned_volume, &tokio_handle, owned_volume.id.into(), piped, from, to);
         }
 
         let top = open_top(&dir)?;
-        holdfast_guest::shared::ownership::note_copy(&top);
+        holdfast_guest::shared::ownership::mark_as_copied_into(&top);
         let unpacked = archive::unpack(from, &top, path.as_ref(), owners);
-        unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
+
+        // Sync the files even if only some of them were unpacked.
+        let synced = rustix::fs::syncfs(&top).map_err(io::Error::from);
+        unpacked.and(synced)
     });
 
     // If the volume became unusable during the copy, the input was cut short. Report that cause instead of its effect.

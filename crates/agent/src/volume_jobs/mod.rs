@@ -33,7 +33,7 @@ pub(crate) use copy::Copies;
 pub(crate) use database_steps::DatabaseSteps;
 pub(crate) use error::Failed;
 pub(crate) use repository::{Repository, WhenGone};
-pub(crate) use restore::{WantedBackup, fill, remove_if_failed, restore};
+pub(crate) use restore::{WantedBackup, remove_if_failed, restore, restore_to_image};
 pub(crate) use runner::{run_backups, run_job};
 pub(crate) use schedule::Job;
 pub(crate) use store::forget;

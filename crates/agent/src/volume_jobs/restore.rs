@@ -54,7 +54,7 @@ pub(super) async fn restore_for_reading(
 
     let restore = async {
         let (repository, backup) = find(volume, &wanted, &cancel).await?;
-        fill(volume, &repository, &backup, Image::Copy(volume.id), "restoring").await
+        restore_to_image(volume, &repository, &backup, Image::Copy(volume.id), "restoring").await
     };
     in_turn(volume, &cancel, restore).await
 }
@@ -92,12 +92,13 @@ async fn restore_volume(
         series = backup.wal.map(|start| start.series);
 
         if volume.plan.borrow().database.is_none() {
-            return fill(volume, &repository, &backup, volume.id.into(), "restoring").await;
+            return restore_to_image(volume, &repository, &backup, volume.id.into(), "restoring").await;
         }
         database.restore(volume, &repository, &backup, wanted.replay, cancel).await
     };
     let restored = restored.await;
 
+    // Work out the volume's new record of damage. A successful restore clears it.
     let mut damage = Damage::default();
     match (&restored, series) {
         (Ok(()), _) => {}
@@ -157,7 +158,7 @@ async fn find(
 }
 
 /// Restores a backup into a new image of the pool, and checks its hash.
-pub(crate) async fn fill(
+pub(crate) async fn restore_to_image(
     volume: &Arc<Volume>,
     repository: &Repository,
     backup: &Backup,
@@ -165,7 +166,7 @@ pub(crate) async fn fill(
     activity: &'static str,
 ) -> Result<(), Failed> {
     let size = backup.size;
-    let name = short(&backup.id).to_owned();
+    let name = short_id(&backup.id).to_owned();
     if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
         return Err(format!("backup {name} is not a volume backup: its image has {size}").into());
     }
@@ -196,6 +197,6 @@ pub(crate) async fn fill(
 }
 
 /// An id as restic shows it.
-pub(super) fn short(id: &str) -> &str {
+pub(super) fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }

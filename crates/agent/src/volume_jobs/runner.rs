@@ -97,23 +97,23 @@ enum Next {
 #[derive(Default)]
 struct Planner {
     store: Option<RepositoryAccess>,
-    refreshed: Option<Instant>,
+    store_refreshed_at: Option<Instant>,
     /// Since when a backup waits for the writer to be ready.
-    deferred: Option<Instant>,
+    backup_deferred_since: Option<Instant>,
 }
 
 impl Planner {
     /// Decides which job to run next, or how long to wait. Jobs that a user has requested come before scheduled ones.
     async fn next(&mut self, volume: &Arc<Volume>, plan: &VolumePlan) -> Next {
         if let Some((number, job)) = next_task(volume, plan) {
-            // Refresh the backup store after the job, which may find that the store has changed.
-            self.refreshed = None;
+            // The job may find that the backup store has changed, so have it refreshed after the job.
+            self.store_refreshed_at = None;
             return Next::Run(job, Some(number));
         }
 
         let refresh_interval = Duration::from(VOLUME_STORE_REFRESH);
         let Some(policy) = &plan.backup else { return Next::Wait(refresh_interval) };
-        if self.refreshed.is_none_or(|refreshed| refreshed.elapsed() >= refresh_interval) {
+        if self.store_refreshed_at.is_none_or(|refreshed_at| refreshed_at.elapsed() >= refresh_interval) {
             self.refresh(volume).await;
         }
 
@@ -125,13 +125,15 @@ impl Planner {
         // After an upgrade of a database, postpone the verification. It would delay the first backup from which the new
         // WAL can be replayed.
         let awaits_archive = plan.database.is_some() && is_archive_about_to_begin(&record.report, now);
+
+        // The schedule returns the next job, and the time until it is due.
         match record.jobs.schedule.next(facts) {
             None => Next::Wait(POLL * 4),
             Some((Job::Verify, NOW)) if awaits_archive => Next::Wait(POLL),
             Some((Job::Backup, NOW)) if self.waits_for_writer(volume, plan) => Next::Wait(POLL),
             Some((job, NOW)) => {
-                self.refreshed = None;
-                self.deferred = None;
+                self.store_refreshed_at = None;
+                self.backup_deferred_since = None;
                 Next::Run(job, None)
             }
             Some((_, wait)) => Next::Wait(refresh_interval.min(wait.into())),
@@ -156,7 +158,7 @@ impl Planner {
         }
 
         self.store = store;
-        self.refreshed = Some(Instant::now());
+        self.store_refreshed_at = Some(Instant::now());
     }
 
     /// An app that is starting cannot run its snapshot commands, and at its first start its files are incomplete.
@@ -171,7 +173,7 @@ impl Planner {
             return false;
         }
 
-        let waiting_since = self.deferred.get_or_insert_with(Instant::now);
+        let waiting_since = self.backup_deferred_since.get_or_insert_with(Instant::now);
         waiting_since.elapsed() < Duration::from(VOLUME_BACKUP_WRITER_WAIT)
     }
 }

@@ -36,7 +36,7 @@ const SNAPSHOT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 pub(super) struct SnapshotOutcome {
     pub(super) taken: TakenSnapshot,
     /// Why the `after` command failed, or the commands before a sleep. The snapshot is good all the same.
-    pub(super) after: Option<Failed>,
+    pub(super) command_failure: Option<Failed>,
 }
 
 /// Runs snapshot tasks, and deletes expired snapshots.
@@ -145,13 +145,13 @@ async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
                 Ok(()) => TaskResult::Snapshot(number),
                 Err(error) => TaskResult::Failed(error.text()),
             };
-            finish(volume, Some((task, result)), |_| ()).await?;
+            finish(volume, Some((task, result)), |_record| ()).await?;
         }
-        Some((task, _)) => take(volume, task).await?,
+        Some((task, _snapshot_task)) => take(volume, task).await?,
         None => {
             // An expired snapshot stays while a new volume is still to be created from it.
             let expired = retention::expired_snapshots(&record.report.snapshots, SystemClock.now());
-            let Some(number) = expired.into_iter().find(|number| !volume.is_source(*number)) else {
+            let Some(number) = expired.into_iter().find(|number| !volume.is_snapshot_needed(*number)) else {
                 return Ok(false);
             };
             delete(volume, number).await?;
@@ -173,8 +173,8 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
     let number = snapshots::begin(volume, Purpose::Task(task)).await?;
     let taken = with_commands(volume, holdfast_pool::Snapshot::Numbered(number)).await;
     let result = match &taken {
-        Ok(SnapshotOutcome { after: None, .. }) => TaskResult::Snapshot(number),
-        Ok(SnapshotOutcome { after: Some(error), .. }) => {
+        Ok(SnapshotOutcome { command_failure: None, .. }) => TaskResult::Snapshot(number),
+        Ok(SnapshotOutcome { command_failure: Some(error), .. }) => {
             TaskResult::Failed(Failed::from(format!("snapshot {number} was taken, but {error}")).text())
         }
         Err(error) => TaskResult::Failed(error.text()),
@@ -192,7 +192,7 @@ async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
     if number == 0 || number > volume.record().jobs.snapshots.last {
         return Err(format!("the volume has no snapshot {number}").into());
     }
-    if volume.is_source(number) {
+    if volume.is_snapshot_needed(number) {
         return Err(format!("snapshot {number} is being restored; delete it afterwards").into());
     }
 
@@ -217,13 +217,13 @@ async fn with_commands(
             _ => None,
         };
         let taken = snapshots::freeze(volume, which).await?;
-        return Ok(SnapshotOutcome { taken, after });
+        return Ok(SnapshotOutcome { taken, command_failure: after });
     };
 
     let freeze = async { Ok(snapshots::freeze(volume, which).await?) };
     let taken = between_commands(volume, writer, freeze).await;
     let (taken, after) = taken.map_err(|error| format!("no snapshot was taken: {error}"))?;
-    Ok(SnapshotOutcome { taken, after })
+    Ok(SnapshotOutcome { taken, command_failure: after })
 }
 
 /// Does `work` if the `before` command succeeds. Also returns why the `after` command has failed.
@@ -285,8 +285,8 @@ pub(crate) async fn command(
     }
 
     // Put the hint first, because a long message is truncated.
-    let hint =
-        if millis(began.elapsed()) >= limit { "raise `snapshot.timeout` in the manifest: " } else { "" };
+    let has_timed_out = millis(began.elapsed()) >= limit;
+    let hint = if has_timed_out { "raise `snapshot.timeout` in the manifest: " } else { "" };
     Err(format!("{hint}{error}").into())
 }
 

@@ -25,7 +25,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
     let owned_volume = Arc::clone(volume);
     let store = blocking(move || match answer {
         Ok(store) => {
-            let copy = store.clone().map(lasting);
+            let copy = store.clone().map(for_offline_use);
             if let Err(error) = write(&owned_volume, copy.as_ref()) {
                 tracing::warn!(volume = %owned_volume.id, %error, "cannot keep a copy of the backup store; backups need a server");
             }
@@ -39,6 +39,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
     });
     let store = store.await?;
 
+    // Remember the store, so that a job can tell whether its open repository is still the current one.
     *volume.jobs.store.lock() = store.clone().map(|access| BackupStore {
         url: access.repository,
         password: access.password,
@@ -56,7 +57,7 @@ pub(crate) async fn forget(volume: &Arc<Volume>) {
 }
 
 /// What may be used without a server: only the volume's own password.
-fn lasting(access: RepositoryAccess) -> RepositoryAccess {
+fn for_offline_use(access: RepositoryAccess) -> RepositoryAccess {
     RepositoryAccess { source_passwords: Vec::new(), recorded: Vec::new(), earlier: Vec::new(), ..access }
 }
 
@@ -88,7 +89,7 @@ fn write(volume: &Volume, store: Option<&RepositoryAccess>) -> Result<(), DiskEr
 fn read(volume: &Volume) -> Result<Option<RepositoryAccess>, DiskError> {
     let Some(sealed) = if_exists(volume.context.disk.read(&path(volume)))? else { return Ok(None) };
     let plain = with_key(volume, |key| key.unseal(&context(volume), &sealed))?;
-    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()).map(lasting))
+    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()).map(for_offline_use))
 }
 
 fn with_key<T>(volume: &Volume, work: impl FnOnce(&SealingKey) -> T) -> Result<T, DiskError> {
@@ -118,7 +119,7 @@ mod tests {
     fn only_own_password_is_used_without_a_server() {
         let parse = |json| serde_json::from_str::<RepositoryAccess>(json).expect("an answer");
         let own = parse(r#"{"repository":"/s/v","password":"p","variables":{},"source_passwords":["q"]}"#);
-        assert_eq!(lasting(own), parse(r#"{"repository":"/s/v","password":"p","variables":{}}"#));
+        assert_eq!(for_offline_use(own), parse(r#"{"repository":"/s/v","password":"p","variables":{}}"#));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{
     database_steps::DatabaseSteps,
     error::Failed,
     repository::Repository,
-    restore::{fill, short},
+    restore::{restore_to_image, short_id},
     snapshots_and_commands,
     tasks::finish,
 };
@@ -45,7 +45,7 @@ struct Findings {
     /// There is a proof even if the app's command could not run.
     proof: Option<Proof>,
     /// The damage that it met has also hit the newest of the earlier proven backups.
-    invalidates_all: bool,
+    has_shared_damage: bool,
 }
 
 /// Verifies the newest backup and records the result. A cancelled verification is not recorded.
@@ -57,7 +57,7 @@ pub(super) async fn run(
 ) -> Result<(), RecordError> {
     if volume.record().report.backups.is_empty() {
         let result = task.map(|task| (task, TaskResult::Failed(NO_BACKUP.into())));
-        return finish(volume, result, |_| ()).await;
+        return finish(volume, result, |_record| ()).await;
     }
 
     volume.set_activity(Some("verifying".into()));
@@ -75,6 +75,7 @@ pub(super) async fn run(
         return Ok(());
     }
 
+    // Count the attempt and its failure, if any, for the metrics.
     volume.context.jobs.verifications.add(failure.as_ref());
     let id = findings.backup.clone().unwrap_or_default();
     let result = match &failure {
@@ -88,17 +89,20 @@ pub(super) async fn run(
         }
     };
     let task_result = task.map(|task| (task, result));
-    finish(volume, task_result, move |record| conclude(record, started, &findings, failure.as_ref())).await
+    finish(volume, task_result, move |record| {
+        record_verification(record, started, &findings, failure.as_ref())
+    })
+    .await
 }
 
 /// Updates the backups in `report` after a verification: each affected backup gets a proof or is marked as damaged.
-fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option<&Failed>) {
+fn record_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option<&Failed>) {
     let Some(repository) = report.backups.last().map(|newest| newest.repository.clone()) else { return };
 
     for backup in &mut report.backups {
         // If the verification failed before it chose a backup, its result applies to the whole repository.
         let was_read = findings.backup.as_ref().is_none_or(|id| *id == backup.id);
-        let shares_damage = findings.invalidates_all && backup.proof.is_some();
+        let shares_damage = findings.has_shared_damage && backup.proof.is_some();
         let is_affected = backup.repository == repository && (was_read || shares_damage);
         if !is_affected {
             continue;
@@ -109,7 +113,8 @@ fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option
                 backup.proof = findings.proof;
                 report.damage.backups.remove(&backup.id);
             }
-            // These errors do not mean that the backup is damaged. Keep a partial proof unless it has a better one.
+            // These errors do not mean that the backup is damaged. If the verification got as far as a partial proof,
+            // the backup gets that proof, unless it has a full one already.
             Some(Failed::Other(_) | Failed::Wal(..)) => {
                 let has_full_proof = backup.proof.is_some_and(|proof| proof.with_command);
                 if !has_full_proof && findings.proof.is_some() {
@@ -131,12 +136,17 @@ fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option
 }
 
 /// Writes the result of a verification into the volume's record, and updates the schedule.
-fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed: Option<&Failed>) {
+fn record_verification(
+    record: &mut Record,
+    started: Timestamp,
+    findings: &Findings,
+    failed: Option<&Failed>,
+) {
     let report = &mut record.report;
     let schedule = &mut record.jobs.schedule;
     let upkeep = &mut record.jobs.repository;
     report.verify_failure = failed.map(Failed::report);
-    note_integrity(report, findings, failed);
+    record_integrity(report, findings, failed);
 
     match failed {
         Some(Failed::Other(_)) => {
@@ -144,8 +154,8 @@ fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed
             return;
         }
         Some(Failed::Repository(_)) => {
-            // Make a new backup due at once, but only the first time. A store that damages every backup would otherwise
-            // get one after another.
+            // Forgetting the last backup makes a new one due at once. Do that only the first time, or a store that
+            // damages every backup would get one backup after another.
             if !upkeep.was_damaged {
                 schedule.backup.completed = None;
             }
@@ -197,7 +207,7 @@ async fn verify(
 
     let aside = Image::Aside(volume.id);
     let began = Instant::now();
-    let filled = fill(volume, &repository, &backup, aside, "verifying").await;
+    let filled = restore_to_image(volume, &repository, &backup, aside, "verifying").await;
 
     // Backups share most of their data. So after damage, test whether the last verified backup is affected too.
     if let Err(Failed::Repository(_)) = filled {
@@ -205,8 +215,9 @@ async fn verify(
         let last_proven =
             record.report.backups.iter().rfind(|other| other.proof.is_some() && other.id != backup.id);
         if let Some(proven) = last_proven {
-            let earlier = fill(volume, &repository, proven, aside, "verifying an earlier backup").await;
-            findings.invalidates_all = matches!(earlier, Err(Failed::Repository(_)));
+            let earlier =
+                restore_to_image(volume, &repository, proven, aside, "verifying an earlier backup").await;
+            findings.has_shared_damage = matches!(earlier, Err(Failed::Repository(_)));
         }
     }
 
@@ -268,7 +279,8 @@ async fn choose_backup(
             Ok(backup)
         }
         Err(lost_id) => {
-            let error = Failed::Repository(format!("backup {} is gone from the repository", short(&lost_id)));
+            let error =
+                Failed::Repository(format!("backup {} is gone from the repository", short_id(&lost_id)));
             findings.backup = Some(lost_id);
             Err(error)
         }
@@ -279,7 +291,7 @@ async fn choose_backup(
 fn affected_backups(volume: &Volume, verified: &Backup, findings: &Findings) -> Vec<String> {
     let mut ids = Vec::new();
     for backup in &volume.record().report.backups {
-        let shares_damage = findings.invalidates_all && backup.proof.is_some();
+        let shares_damage = findings.has_shared_damage && backup.proof.is_some();
         if backup.id == verified.id || shares_damage {
             ids.push(backup.id.clone());
         }
@@ -297,14 +309,15 @@ async fn check(
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     let aside = Image::Aside(volume.id);
-    let name = short(&backup.id);
+    let name = short_id(&backup.id);
     let context = &volume.context;
     volume.set_activity(Some("verifying, checking the file system".into()));
 
-    let has_guest = writer(volume).is_some_and(|writer| writer.spec.microvm.is_some());
-    let microvm = if has_guest || context.pool.is_marked(aside) { Some(volume.microvm()) } else { None };
+    let app_runs_in_microvm = model_writer(volume).is_some_and(|writer| writer.spec.microvm.is_some());
+    let needs_microvm = app_runs_in_microvm || context.pool.is_marked(aside);
+    let microvm = if needs_microvm { Some(volume.microvm()) } else { None };
     let owned_volume = Arc::clone(volume);
-    if microvm.is_some() {
+    if needs_microvm {
         let given = background(move || Ok(owned_volume.context.pool.give_to_guest(aside))).await?;
         given.map_err(|error| pool_failure(name, error))?;
         let checked = check_in_guest(volume, cancel).await;
@@ -363,7 +376,7 @@ fn command_failure(name: &str, what: &str, error: OneOffError) -> Failed {
 
 /// The instance that runs the commands of a volume, else the last that started with it. Of a shared volume the last one
 /// may be of a failed release, or gone with its secrets.
-fn writer(volume: &Volume) -> Option<Writer> {
+fn model_writer(volume: &Volume) -> Option<Writer> {
     let plan = volume.context.plans.borrow().clone();
     if let Some(id) = snapshots_and_commands::writer(volume)
         && let Some(plan) = &plan
@@ -374,8 +387,8 @@ fn writer(volume: &Volume) -> Option<Writer> {
     volume.record().writer.clone()
 }
 
-/// Runs `command` with the image and settings of the volume's [`writer`]. The restored copy at `data` takes the place
-/// of the volume.
+/// Runs `command` with the image and settings of the volume's [`model_writer`]. The restored copy at `data` takes the
+/// place of the volume.
 async fn run_command(
     volume: &Volume,
     command: Vec<String>,
@@ -383,11 +396,13 @@ async fn run_command(
     microvm: Option<MicroVm>,
     cancel: &CancellationToken,
 ) -> Result<(), OneOffError> {
-    let Some(Writer { id, mut spec }) = writer(volume) else {
+    let Some(Writer { id, mut spec }) = model_writer(volume) else {
         return Err(not_run(&"no instance has used the volume yet, so its image is unknown"));
     };
-    // The app may have moved to microVMs since the caller chose a container, because the file system check is slow.
-    if microvm.is_none() && (spec.microvm.is_some() || volume.plan.borrow().microvm.is_some()) {
+
+    // The caller chose a container before the slow check of the file system. The app may have moved to microVMs since.
+    let runs_in_container = microvm.is_none();
+    if runs_in_container && (spec.microvm.is_some() || volume.plan.borrow().microvm.is_some()) {
         return Err(not_run(&"its app has moved to microVMs meanwhile"));
     }
 
@@ -416,6 +431,7 @@ async fn run_command(
     let has_references = !spec.secret_names.is_empty();
     let command = if has_references { command.iter().map(|word| escape(word)).collect() } else { command };
 
+    // The command gets only the restored volume. A microVM gets it as a whole disk, so it is not shared.
     spec.volumes.retain(|mount| mount.volume == volume.id);
     if microvm.is_some() {
         for mount in &mut spec.volumes {

@@ -46,7 +46,7 @@ pub(crate) struct Attachment {
     /// In the order of the specification.
     claims: Vec<Claim>,
     /// The directories that its container has.
-    bound: Vec<Option<u64>>,
+    bound_inodes: Vec<Option<u64>>,
     /// The instance's volumes have a snapshot from before their files pass to a new owner.
     has_snapshot: bool,
 }
@@ -59,7 +59,7 @@ impl Attachment {
             claim.is_shared =
                 spec.volumes.iter().any(|mount| mount.volume == claim.volume.id && mount.sharing.is_some());
         }
-        Self { writer, claims, bound: Vec::new(), has_snapshot: false }
+        Self { writer, claims, bound_inodes: Vec::new(), has_snapshot: false }
     }
 
     /// The instance that has the volumes.
@@ -178,18 +178,23 @@ impl Attachment {
         let mut binds = Vec::new();
         for (claim, mount) in self.claims.iter().zip(&self.writer.spec.volumes) {
             if claim.is_exclusive() && is_too_small(&claim.volume) {
-                let grown =
-                    claim.volume.on_thread(|volume| volume.operate(|life| life.grow(Load::Idle))).await;
+                let grown = claim
+                    .volume
+                    .run_blocking(|volume| volume.with_lifecycle(|lifecycle| lifecycle.grow(Load::Idle)))
+                    .await;
                 if let Err(error) = grown {
                     tracing::warn!(volume = %mount.volume, %error, "cannot grow the volume; size unchanged");
                 }
             }
 
             let is_guest = self.writer.spec.microvm.is_some();
-            if let Err(error) = claim.arrange(self.storage(&claim.volume)).await {
+            if let Err(error) = claim.move_to_storage(self.storage(&claim.volume)).await {
                 tracing::warn!(volume = %mount.volume, %error, "cannot move the volume; its commits may be slower");
             }
-            if is_guest || claim.mount_for_container().await? {
+
+            // A guest mounts its disk itself. For a container the host mounts the volume, if that is possible yet.
+            let is_available = is_guest || claim.mount_for_container().await?;
+            if is_available {
                 binds.push(Bind { source: self.source(claim), mount: mount.clone() });
             }
 
@@ -202,14 +207,15 @@ impl Attachment {
             }
         }
 
-        self.bound = self.inodes();
+        // Remember which directories were bound, so that `is_outdated` can tell if one is replaced.
+        self.bound_inodes = self.inodes();
         Ok(binds)
     }
 
     /// Whether a container that was created while another instance had the volumes has to be created again: a volume
     /// has to be unmounted to grow or to move, or its directory was replaced.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.volumes().any(|volume| self.waits_for_unmount(volume)) || self.bound != self.inodes()
+        self.volumes().any(|volume| self.waits_for_unmount(volume)) || self.bound_inodes != self.inodes()
     }
 
     fn waits_for_unmount(&self, volume: &Volume) -> bool {
@@ -257,10 +263,11 @@ impl Attachment {
                 tracing::warn!(volume = %volume.id, release, error, "the release starts without a snapshot");
             }
 
-            let writer = runs_commands(spec, volume.id).then(|| self.writer.clone());
+            // Only an instance that runs the volume's commands is recorded as its writer.
+            let new_writer = runs_commands(spec, volume.id).then(|| self.writer.clone());
             let stored = volume.update(|record| {
-                if writer.is_some() {
-                    record.writer = writer;
+                if let Some(new_writer) = new_writer {
+                    record.writer = Some(new_writer);
                 }
                 record.jobs.mark_used(SystemClock.now());
             });
@@ -307,7 +314,8 @@ impl Attachment {
     /// Marks the instance as ready on each of its volumes. If it took a volume over from another instance, this records
     /// how long the handover lasted.
     pub(crate) fn ready(&self) {
-        // Both loops return `false` from `send_if_modified`, which changes the state without waking its watchers.
+        // First the shared volumes. Returning `false` to `send_if_modified` changes the state without waking its
+        // watchers.
         for volume in self.volumes().filter(|volume| runs_commands(&self.writer.spec, volume.id)) {
             volume.state.send_if_modified(|state| {
                 if let Some(Holder::Shared { is_ready, .. }) = &mut state.holder {
@@ -317,11 +325,12 @@ impl Attachment {
             });
         }
 
+        // Then the volumes that this instance has for itself, again without waking the watchers.
         for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
             let mut handover_start = None;
             volume.state.send_if_modified(|state| {
                 state.holder = Some(Holder::Ready);
-                handover_start = state.handed_over.take();
+                handover_start = state.handover_began.take();
                 false
             });
             volume.jobs.upload_wanted.notify_one();
@@ -345,7 +354,7 @@ impl Attachment {
         for volume in self.volumes() {
             if volume.plan.borrow().writer.is_some_and(|next| next != self.writer.id) {
                 volume.state.send_if_modified(|state| {
-                    state.handed_over.get_or_insert_with(Instant::now);
+                    state.handover_began.get_or_insert_with(Instant::now);
                     false
                 });
             }

@@ -138,7 +138,7 @@ impl Lifecycle<'_> {
     }
 
     /// Reports damage of a volume that exists.
-    pub(crate) fn damaged(&self, why: &str) -> Result<(), RecordError> {
+    pub(crate) fn record_damage(&self, why: &str) -> Result<(), RecordError> {
         self.record.update(|record| {
             if record.report.condition != Condition::Deleted {
                 record.report.condition = Condition::Damaged(error_text(&why));
@@ -178,10 +178,10 @@ impl Lifecycle<'_> {
     /// Compares the record with a volume that should exist.
     fn inspect(&self) -> Result<Next, StepError> {
         match self.storage.size(self.id) {
-            Ok(None) => self.damaged(Condition::MISSING)?,
+            Ok(None) => self.record_damage(Condition::MISSING)?,
             // The volume may be written while it is read here. Mounts and the kernel find damage.
             Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
-            Err(holdfast_pool::Error::Damaged(why)) => self.damaged(&why)?,
+            Err(holdfast_pool::Error::Damaged(why)) => self.record_damage(&why)?,
             Err(error) => return Err(error.into()),
             Ok(Some(size)) => self.record.update(|record| {
                 record.report.condition = Condition::Ready;
@@ -227,7 +227,7 @@ impl Lifecycle<'_> {
                 record.report.grow_error = Some(waits_to_grow(size));
                 record.grows_when_idle = Some(size);
             })?,
-            Err(holdfast_pool::Error::Damaged(why)) if load == Load::Idle => self.damaged(&why)?,
+            Err(holdfast_pool::Error::Damaged(why)) if load == Load::Idle => self.record_damage(&why)?,
             Err(error) => {
                 self.record.update(|record| {
                     record.report.grow_error = Some(error_text(&error));

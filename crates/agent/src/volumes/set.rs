@@ -84,9 +84,11 @@ impl Volumes {
         // Add the volumes that are new in this plan.
         let mut unreadable = BTreeMap::new();
         for (&id, planned) in &plan.volumes {
-            if self.get(id).is_none()
-                && let Err(error) = self.add(id, planned)
-            {
+            let is_known = self.get(id).is_some();
+            if is_known {
+                continue;
+            }
+            if let Err(error) = self.add(id, planned) {
                 unreadable.insert(id, error.to_string());
             }
         }
@@ -255,6 +257,7 @@ impl Volumes {
             }
         }
 
+        // If the pool cannot be measured, report no room, and the error as the reason why volumes are unsupported.
         let (room, unsupported) = match pool.room() {
             Ok(room) => (room, pool.unsupported()),
             Err(error) => (ByteSize::default(), pool.unsupported().or_else(|| Some(error_text(&error)))),
@@ -287,7 +290,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
             return Some(Usage { free, activity, memory_wait, ..Usage::default() });
         }
         Condition::Damaged(_) => {}
-        Condition::Ready => note_pool_errors(volume),
+        Condition::Ready => check_pool_errors(volume),
     }
 
     let is_guest_written = pool.is_marked(volume.id);
@@ -303,10 +306,11 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         }
         if space.errors > 0 {
             let why = format!("the kernel of its microVM has found errors in it ({})", space.errors);
-            volume.note_damage(why);
+            volume.mark_damaged(why);
         }
     }
 
+    // Store a sample of the usage from time to time, from which the daily growth is calculated.
     if record.samples.is_due(now)
         && let Err(error) = volume.update_blocking(|record| record.samples.add(now, used))
     {
@@ -326,9 +330,9 @@ fn inspect(volume: &Volume) -> Option<Usage> {
 }
 
 /// Damage of the file system stops the volume for good. A fault of the pool counts only while it lasts.
-fn note_pool_errors(volume: &Volume) {
+fn check_pool_errors(volume: &Volume) {
     match volume.context.pool.errors(volume.id) {
-        Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.note_damage(why),
+        Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.mark_damaged(why),
         Ok(fault) => {
             let fault = fault.map(|fault| fault.to_string());
             volume.state.send_if_modified(|state| {

@@ -148,7 +148,10 @@ fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
     }
 
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
-    bookkeeping.last = in_pool.iter().map(|(number, _)| *number).fold(bookkeeping.last, u32::max);
+
+    // The last number never decreases, so that the number of a deleted snapshot is not used again.
+    let highest_in_pool = in_pool.iter().map(|(number, _)| *number).max().unwrap_or(0);
+    bookkeeping.last = bookkeeping.last.max(highest_in_pool);
 }
 
 #[cfg(test)]

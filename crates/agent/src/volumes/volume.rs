@@ -84,7 +84,7 @@ pub(crate) struct State {
     /// Why the pool cannot be written now.
     pub(super) pool_fault: Option<String>,
     /// When an instance got its stop signal to make way for another, until another is ready.
-    pub(super) handed_over: Option<Instant>,
+    pub(super) handover_began: Option<Instant>,
 }
 
 /// Who may write to a volume.
@@ -165,7 +165,7 @@ impl Volume {
         self: &Arc<Self>,
         change: impl FnOnce(&mut Record) -> T + Send + 'static,
     ) -> Result<T, RecordError> {
-        self.on_thread(|volume| volume.update_blocking(change)).await
+        self.run_blocking(|volume| volume.update_blocking(change)).await
     }
 
     /// The same, for threads that may block.
@@ -184,7 +184,7 @@ impl Volume {
     }
 
     /// Whether a planned volume is still to be made from this snapshot. Then it must be kept.
-    pub(crate) fn is_source(&self, number: u32) -> bool {
+    pub(crate) fn is_snapshot_needed(&self, number: u32) -> bool {
         let origin = Some(Origin::Snapshot { volume: self.id, number });
         let plan = self.context.plans.borrow();
         plan.iter().flat_map(|plan| plan.volumes.values()).any(|planned| planned.origin == origin)
@@ -229,7 +229,7 @@ impl Volume {
         }
 
         if self.context.pool.is_plain(Image::Wal(self.id)) {
-            claim.arrange(Storage::Pooled).await?;
+            claim.move_to_storage(Storage::Pooled).await?;
         }
         if self.context.pool.is_marked(self.id) {
             claim.give_to_guest().await.map_err(ClaimError::Unusable)?;
@@ -282,6 +282,7 @@ impl Volume {
             return Some(self.error(Reason::VolumeUnavailable, "was replaced by a restore"));
         }
 
+        // The damage is either in the record already, or was found so recently that it is only in memory.
         let damage = match condition {
             Condition::Damaged(why) => Some(why),
             _ => damage.as_ref(),
@@ -292,7 +293,8 @@ impl Volume {
             return Some(self.error(Reason::VolumeDamaged, &text));
         }
 
-        if record.held_for.is_some_and(|upgrade| self.is_active(upgrade)) {
+        // An upgrade holds this volume back for as long as the new volume that is made from it is active.
+        if record.held_for.is_some_and(|new_volume| self.is_active(new_volume)) {
             return Some(self.error(Reason::VolumeUnavailable, "is being upgraded"));
         }
         let fault = pool_fault?;
@@ -340,7 +342,7 @@ impl Volume {
     }
 
     /// Runs a step of its life, one at a time. Blocks.
-    pub(crate) fn operate<T>(&self, step: impl FnOnce(&Lifecycle<'_>) -> T) -> T {
+    pub(crate) fn with_lifecycle<T>(&self, step: impl FnOnce(&Lifecycle<'_>) -> T) -> T {
         let _turn = self.operation.lock();
         let plan = self.plan.borrow().clone();
         let storage = &self.context.pool;
@@ -364,12 +366,12 @@ impl Volume {
             return Ok(());
         }
 
-        self.state.send_if_modified(|state| state.handed_over.take().is_some());
+        self.state.send_if_modified(|state| state.handover_began.take().is_some());
         pool.unmount(self.id)
     }
 
     /// Stops its use for ever. The worker reports that.
-    pub(super) fn note_damage(&self, why: String) {
+    pub(super) fn mark_damaged(&self, why: String) {
         self.state.send_if_modified(|state| {
             let is_new = state.damage.is_none();
             state.damage.get_or_insert(why);
@@ -378,7 +380,7 @@ impl Volume {
     }
 
     /// Runs something that blocks. It is completed also if the caller is cancelled.
-    pub(crate) async fn on_thread<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
@@ -413,7 +415,7 @@ impl Volume {
 
         let Err(error) = how(&self.context.pool) else { return Ok(()) };
         if let holdfast_pool::Error::Damaged(why) = &error {
-            self.note_damage(why.clone());
+            self.mark_damaged(why.clone());
         }
 
         let label = self.plan.borrow().label.clone();
@@ -450,16 +452,16 @@ impl Claim {
 
     /// Mounts the volume, unless it is mounted.
     pub(super) async fn mount(&self) -> Result<(), StartError> {
-        self.volume.on_thread(|volume| volume.attach(|pool| pool.mount(volume.id).map(drop))).await
+        self.volume.run_blocking(|volume| volume.attach(|pool| pool.mount(volume.id).map(drop))).await
     }
 
     /// Moves the volume into the pool or out of it, unless another instance may have it.
-    pub(super) async fn arrange(&self, storage: Storage) -> Result<(), holdfast_pool::Error> {
+    pub(super) async fn move_to_storage(&self, storage: Storage) -> Result<(), holdfast_pool::Error> {
         if !self.is_held || self.volume.context.pool.is_arranged(self.volume.id, storage) {
             return Ok(());
         }
         let is_shared = self.is_shared;
-        let arranged = self.volume.on_thread(move |volume| {
+        let arranged = self.volume.run_blocking(move |volume| {
             let _turn = volume.operation.lock();
             let pool = &volume.context.pool;
             if is_shared && pool.is_mounted(volume.id) { Ok(()) } else { pool.arrange(volume.id, storage) }
@@ -474,14 +476,14 @@ impl Claim {
             if !self.is_held {
                 return Ok(false);
             }
-            self.volume.on_thread(|volume| volume.attach(|pool| pool.trust(volume.id))).await?;
+            self.volume.run_blocking(|volume| volume.attach(|pool| pool.trust(volume.id))).await?;
         }
         self.mount().await.map(|()| true)
     }
 
     /// Takes the volume from the host, and lets QEMU open it.
     pub(super) async fn give_to_guest(&self) -> Result<(), StartError> {
-        self.volume.on_thread(|volume| volume.attach(|pool| pool.give_to_guest(volume.id))).await
+        self.volume.run_blocking(|volume| volume.attach(|pool| pool.give_to_guest(volume.id))).await
     }
 
     /// Whether the plan names this instance for this kind of claim, and no other claim is in its way.

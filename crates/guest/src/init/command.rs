@@ -193,7 +193,7 @@ fn confine(Process { user, capabilities, rlimits, .. }: &Process) -> io::Result<
 impl Running {
     /// Sends its output until `wait` has returned and no output is left, and returns its exit code. It is killed if the
     /// connection ends.
-    pub(super) fn attend(
+    pub(super) fn relay_until_exit(
         mut self,
         stream: &TcpStream,
         wait: impl FnOnce(Pid) -> u8 + Send,
@@ -248,14 +248,15 @@ impl Running {
 
             // `ready_outputs` has one flag for each output that is still open, in the same order.
             let mut ready_outputs = ready_outputs.iter();
-            for (output, frame) in self.outputs.iter_mut().zip([Frame::Stdout, Frame::Stderr]) {
+            for (output, to_frame) in self.outputs.iter_mut().zip([Frame::Stdout, Frame::Stderr]) {
                 let Some(file) = output else { continue };
                 if ready_outputs.next() != Some(&true) {
                     continue;
                 }
                 match file.read(&mut chunk) {
                     Ok(length @ 1..) => {
-                        stream.write_all(&protocol::encode(&frame(chunk[..length].into())))?
+                        let frame = to_frame(chunk[..length].into());
+                        stream.write_all(&protocol::encode(&frame))?;
                     }
                     // The output has ended. A pipe signals this with a length of zero, and a terminal with an error.
                     _ => *output = None,
@@ -299,7 +300,7 @@ fn wait_traced(pid: Pid, mut on_exit: impl FnMut()) -> u8 {
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::Interrupted, "it is a child"),
             Ok(()) if libc::WIFEXITED(status) => return libc::WEXITSTATUS(status) as u8,
             Ok(()) if libc::WIFSIGNALED(status) => return 128 + libc::WTERMSIG(status) as u8,
-            Ok(()) if programs::is_at_fault(status) => {
+            Ok(()) if programs::is_fault_signal(status) => {
                 trace(libc::PTRACE_DETACH, pid, libc::WSTOPSIG(status))
             }
             Ok(()) => {

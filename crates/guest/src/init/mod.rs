@@ -234,18 +234,19 @@ impl Guest {
 
         let (mut running, tcp_tables) = start_app(app, command)?;
         let pid = running.pid;
-        let at = Instant::now();
+        let started_at = Instant::now();
         let process = rustix::process::pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from)?;
-        let started = self.started.get_or_init(|| Started { app, pid, process, at, volumes });
+        let started = self.started.get_or_init(|| Started { app, pid, process, at: started_at, volumes });
         self.register(stream, command, &mut running)?;
         if let Some(sampler) = self.sampler.get() {
             sampler.unpark();
         }
 
+        // Relay the app's output until it exits. The survivors are the names of the processes that outlive it.
         let mut survivors = Vec::new();
-        let code = running.attend(stream, |pid| {
-            let (code, names) = command::wait_for_app(pid);
-            survivors = names;
+        let code = running.relay_until_exit(stream, |pid| {
+            let (code, survivor_names) = command::wait_for_app(pid);
+            survivors = survivor_names;
             code
         })?;
 
@@ -256,13 +257,13 @@ impl Guest {
         for disk in started.volumes.values() {
             let _ = disks::freeze(&disk.top);
         }
-        self.linger(&tcp_tables);
+        self.wait_for_unsent_data(&tcp_tables);
         protocol::send(stream, &Reply::Sample(Box::new(last_sample)))?;
         Ok(protocol::send(stream, &Reply::Exited(code))?)
     }
 
     /// Waits at most [`LINGER`] for the connections of the host and of the app to deliver their rest.
-    fn linger(&self, tcp_tables: &[File; 2]) {
+    fn wait_for_unsent_data(&self, tcp_tables: &[File; 2]) {
         let ended = Instant::now();
         // The app's own connections stay open: the one that it was started on, and one for input.
         let has_input = lock(&self.commands).values().any(Option::is_some);
@@ -291,7 +292,7 @@ impl Guest {
         let running = on_own_thread(|| start_beside_app(started, command, group));
         let ended = running.and_then(|mut running| {
             self.register(stream, command, &mut running)?;
-            let code = running.attend(stream, command::wait);
+            let code = running.relay_until_exit(stream, command::wait);
             lock(&self.commands).remove(&command.name);
             code
         });

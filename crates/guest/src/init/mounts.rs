@@ -92,11 +92,13 @@ fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
             "nosuid" => flags |= MountFlags::NOSUID,
             "noexec" => flags |= MountFlags::NOEXEC,
             "nodev" => flags |= MountFlags::NODEV,
+            // These options need no flag here.
             "bind" | "rw" | "exec" | "relatime" | "strictatime" => {}
             other => fs_options.push(other),
         }
     }
 
+    // Inspect the directory that the mount will hide, before a missing one is created below.
     let hidden_dir = fs::metadata(target).ok();
     match &source {
         Some(source) if !source.is_dir => make_file(target)?,

@@ -53,7 +53,8 @@ pub(super) fn enter(network: Option<Network>, sysctl: &BTreeMap<String, String>)
         attribute(libc::IFLA_IFNAME, b"eth0\0"),
     ];
     let (_, index_before_move) = find(protocol::APP_MAC)?;
-    set_link(index_before_move, 0, &move_and_rename.concat())?;
+    let no_flags = 0;
+    set_link(index_before_move, no_flags, &move_and_rename.concat())?;
     enter_namespace(&app_namespace)?;
 
     let index = index_of("eth0")?;

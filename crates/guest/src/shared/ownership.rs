@@ -40,7 +40,7 @@ pub struct Ownership {
 }
 
 /// Notes that files are copied into a volume, so that they pass to its first owner. One that has had an owner keeps it.
-pub fn note_copy(top: &File) {
+pub fn mark_as_copied_into(top: &File) {
     let _has_an_owner = fs::fsetxattr(top, LAST, &[0; 8], XattrFlags::CREATE);
 }
 
@@ -149,9 +149,9 @@ fn pass_below(top: &File, from: Owner, to: Owner) -> io::Result<()> {
 
         let stat = fs::fstat(&file)?;
         if stat.st_uid == from.uid {
-            let group = (stat.st_gid == from.gid).then(|| Gid::from_raw(to.gid));
+            let new_group = if stat.st_gid == from.gid { Some(Gid::from_raw(to.gid)) } else { None };
             let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
-            fs::chownat(&file, c"", Some(Uid::from_raw(to.uid)), group, flags)?;
+            fs::chownat(&file, c"", Some(Uid::from_raw(to.uid)), new_group, flags)?;
         }
 
         if FileType::from_raw_mode(stat.st_mode) == FileType::Directory && dir_stack.len() < DEPTH_MAX {

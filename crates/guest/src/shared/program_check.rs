@@ -134,10 +134,15 @@ fn missing_loader(root: &Path, file: &File, start: &[u8]) -> Option<PathBuf> {
     // The type of the program header that names the loader. This and all offsets below are from elf(5).
     const PT_INTERP: [u8; 4] = 3_u32.to_le_bytes();
 
-    let is_64_bit = start.get(4) == Some(&2);
+    const CLASS_OFFSET: usize = 4;
+    const CLASS_64_BIT: u8 = 2;
+
+    let is_64_bit = start.get(CLASS_OFFSET) == Some(&CLASS_64_BIT);
     if !is_64_bit {
         return None;
     }
+
+    // `number_at` takes the offset of a field, and then its width in bytes.
     let table_offset = number_at(start, 32, 8)?;
     let header_size = number_at(start, 54, 2)?;
     let header_count = number_at(start, 56, 2)?;

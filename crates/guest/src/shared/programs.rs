@@ -50,7 +50,7 @@ fn file_name(path: &str) -> String {
 
 /// Whether this status of `waitpid` is that of a traced process at a fault. Its tracer must then leave: a fault does not
 /// kill a process 1 that is traced, which repeats the instruction for ever.
-pub const fn is_at_fault(status: i32) -> bool {
+pub const fn is_fault_signal(status: i32) -> bool {
     matches!(status >> 8, libc::SIGSEGV | libc::SIGBUS | libc::SIGILL | libc::SIGFPE)
 }
 

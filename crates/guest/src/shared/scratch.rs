@@ -22,8 +22,8 @@ pub fn written(scratch: &Path) -> (u64, String) {
 
     while let Some(dir) = pending_dirs.pop_front() {
         let mut dir_size = 0;
-        let readable_entries = std::fs::read_dir(scratch.join(&dir)).into_iter().flatten().flatten();
-        for entry in readable_entries {
+        let Ok(entries) = std::fs::read_dir(scratch.join(&dir)) else { continue };
+        for entry in entries.flatten() {
             entry_count += 1;
             let path = dir.join(entry.file_name());
             // `metadata` does not follow symbolic links.

@@ -47,6 +47,8 @@ impl<'a> Throwaway<'a> {
     /// caller must call [`Self::remove`] afterwards, even if this fails.
     pub(super) async fn start(&self, serving: &InstanceSpec) -> Result<(), Error> {
         let context = &self.volume.context;
+
+        // The instance only idles. The steps of the import are executed inside it.
         let tool = self.volume.tool(self.disk, "the import", &["sleep", "infinity"]);
         let spec = InstanceSpec {
             image: serving.image.clone(),
@@ -66,6 +68,7 @@ impl<'a> Throwaway<'a> {
 
         let reserved = self.volume.reserve(&spec, Work::Transfer, &CancellationToken::new()).await;
         let reservation = reserved.map_err(|error| Error::Start(error.to_string()))?;
+        // Keep the reservation in `self`, so that it outlives this call.
         let reservation = self.reservation.get_or_init(|| reservation);
 
         let data = self.create_disk(&spec).await?;
@@ -84,7 +87,7 @@ impl<'a> Throwaway<'a> {
     async fn create_disk(&self, spec: &InstanceSpec) -> Result<PathBuf, holdfast_pool::Error> {
         let disk = self.disk;
         let is_for_guest = spec.microvm.is_some();
-        let created = self.volume.on_thread(move |volume| {
+        let created = self.volume.run_blocking(move |volume| {
             let pool = &volume.context.pool;
             let volume_size = volume.plan.borrow().size;
             pool.create(disk, disk_size(volume_size, pool.room()?))?;
@@ -110,7 +113,7 @@ impl<'a> Throwaway<'a> {
         if let Err(error) = volume.context.one_offs.remove(volume.tool_id(disk)).await {
             tracing::warn!(volume = %volume.id, %error, "cannot remove the instance of an import");
         }
-        if let Err(error) = volume.on_thread(move |volume| volume.context.pool.delete(disk)).await {
+        if let Err(error) = volume.run_blocking(move |volume| volume.context.pool.delete(disk)).await {
             tracing::warn!(volume = %volume.id, %error, "cannot remove the disk of an import");
         }
     }

@@ -42,12 +42,12 @@ fn may_start(spec: &InstanceSpec) -> bool {
 
 impl Supervisor {
     /// Whether the instance is a run.
-    pub(super) fn is_once(&self) -> bool {
-        self.wanted().is_some_and(|spec| spec.run.is_some()) || self.is_marked()
+    pub(super) fn is_task_run(&self) -> bool {
+        self.wanted().is_some_and(|spec| spec.run.is_some()) || self.has_start_mark()
     }
 
     /// Whether it is a run whose program may have been started.
-    pub(super) fn is_marked(&self) -> bool {
+    pub(super) fn has_start_mark(&self) -> bool {
         self.mark().is_some()
     }
 
@@ -55,7 +55,7 @@ impl Supervisor {
     pub(super) async fn run_once(&mut self, presence: Presence) {
         let run = match self.last_report() {
             Some(Change::Ended(_) | Change::Failed { .. } | Change::Stopped | Change::Collected) => None,
-            _ if self.was_running() || self.is_marked() => Some(self.resume(presence).await),
+            _ if self.was_running() || self.has_start_mark() => Some(self.resume(presence).await),
             _ => self.start_once().await,
         };
         if let Some(run) = run {
@@ -188,14 +188,14 @@ impl Supervisor {
     async fn finish(&self, run: Run) {
         let runtime = &self.shared.runtime;
         let id = self.id;
-        let mut mark = self.mark().unwrap_or_else(Mark::now);
+        let mut start_mark = self.mark().unwrap_or_else(Mark::now);
         let spec = self.shared.started_with(id).map(|started| started.spec);
-        let build = spec.as_ref().filter(|spec| spec.builds_for().is_some());
+        let build_spec = spec.as_ref().filter(|spec| spec.builds_for().is_some());
 
         // The timeout counts from the stored start time, so a restart of the agent does not extend it.
         let timeout = spec.as_ref().and_then(|spec| spec.run).map_or(Task::TIMEOUT, |run| run.timeout);
-        let deadline = mark.at + timeout.as_ms();
-        let time_left = Duration::from_millis(deadline.saturating_sub(since_boot()));
+        let deadline_since_boot = start_mark.at + timeout.as_ms();
+        let time_left = Duration::from_millis(deadline_since_boot.saturating_sub(since_boot()));
 
         let mut build_failure = None;
         let revoked = OptionFuture::from(run.volumes.as_ref().map(Attachment::revoked));
@@ -206,26 +206,27 @@ impl Supervisor {
             () = self.told_to_stop() => Some("stopped".to_owned()),
             () = tokio::time::sleep(time_left) => Some(format!("stopped at its timeout of {timeout}")),
             Some(why) = revoked => Some(format!("stopped: {}", why.detail)),
-            why = self.serve_build(&run, &mut build_failure), if build.is_some() => Some(why),
+            why = self.serve_build(&run, &mut build_failure), if build_spec.is_some() => Some(why),
         };
 
         // Store the reason before stopping the program, so that it survives a restart of the agent.
         if interrupted.is_some() {
-            mark.interrupted = interrupted;
-            if let Err(error) = self.store_mark(&mark).await {
+            start_mark.interrupted = interrupted;
+            if let Err(error) = self.store_mark(&start_mark).await {
                 tracing::warn!(instance = %id, %error, "cannot record why it is stopped");
             }
             runtime.stop(id).await;
         }
 
-        let survived_kills = self.status.lock().oom_kills;
-        let has_lacked_memory = survived_kills.max(runtime.usage(id).oom_kills) > 0;
-        let mut exit = runtime.exit(id, survived_kills).await;
+        let survived_oom_kills = self.status.lock().oom_kills;
+        let current_oom_kills = runtime.usage(id).oom_kills;
+        let has_lacked_memory = survived_oom_kills > 0 || current_oom_kills > 0;
+        let mut exit = runtime.exit(id, survived_oom_kills).await;
 
         // A builder's exit code tells the user little, so replace it with the most specific known cause.
         let has_failure_code = !exit.is_clean() && exit.code.is_some();
-        if has_failure_code && let Some(build) = build {
-            let cause = if let Some(why) = mark.interrupted.take() {
+        if has_failure_code && let Some(build_spec) = build_spec {
+            let cause = if let Some(why) = start_mark.interrupted.take() {
                 why
             } else if run.cache.is_none() {
                 // Only a build that was adopted after a restart has no cache.
@@ -234,7 +235,7 @@ impl Supervisor {
                 format!(
                     "it needed more than its {} of memory; a build gets what its host and quota have left, up to the \
                      agent's --build-memory",
-                    build.memory
+                    build_spec.memory
                 )
             } else {
                 build_failure.unwrap_or(exit.detail)
@@ -243,7 +244,7 @@ impl Supervisor {
         }
 
         let code = exit.code.map(|code| code.0);
-        let (outcome, detail) = match (code, mark.interrupted) {
+        let (outcome, detail) = match (code, start_mark.interrupted) {
             (None, _) if self.shared.journal.is_new_boot() => {
                 (Outcome::Unknown, "its host went down while it ran".to_owned())
             }

@@ -16,7 +16,7 @@ use crate::runtime::{
 };
 use holdfast_agent_host::{cleanup::remove_tree, paths::InstancePaths};
 use holdfast_guest::shared::{
-    ownership::{Role, note_copy},
+    ownership::{Role, mark_as_copied_into},
     seed::Seed,
     volume_root::{Owner, UNFINISHED, VolumeRoot, copy_tree},
 };
@@ -75,13 +75,14 @@ pub(crate) fn prepare(
             ..volume_root(&bind, root, spec, user)?
         };
 
-        // The volume's settings are now validated, but it must not be changed while another instance may have it.
+        // `volume_root` has validated the settings. Stop there while another instance may still write to the volume.
         if access == Access::Waiting {
             continue;
         }
 
         let path = &bind.mount.path;
         let dir = prepare_shared(&volume, &sharing, access).map_err(|error| unavailable(path, &error))?;
+        // A volume whose files need a new owner is left out until it has a snapshot.
         let Some(dir) = dir else { continue };
         let source = if sharing.subdir.is_some() {
             let target = paths.staged_mounts.join(format!("subdir-{index}"));
@@ -109,6 +110,7 @@ fn prepare_shared(volume: &VolumeRoot<'_>, sharing: &Sharing, access: Access) ->
     let lock = File::open(volume.dir.parent().expect("it is in the volume's file system"))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
 
+    // If the manifest names a folder to fill the volume from, copy it in while the volume has no files.
     let mut dir = open_dir(CWD, volume.dir)?;
     if let Some(seed) = &volume.seed
         && dirs_without_files(&dir)?.is_some()
@@ -127,6 +129,8 @@ fn prepare_shared(volume: &VolumeRoot<'_>, sharing: &Sharing, access: Access) ->
     }
 
     let is_unowned = is_new || owner_of(&dir)? == Owner::ROOT;
+
+    // `dirs_without_files` returns `None` as soon as it finds a file.
     let empty_dirs = dirs_without_files(&dir)?;
     let has_files = empty_dirs.is_none();
     let role = if sharing.is_first { Role::First } else { Role::Other };
@@ -155,7 +159,9 @@ fn prepare_shared(volume: &VolumeRoot<'_>, sharing: &Sharing, access: Access) ->
         {
             let staging_dir = volume.dir.with_file_name(UNFINISHED);
             let filled = fill(&content, &staging_dir, &dir);
-            remove_tree(&staging_dir).and(filled)?;
+            // Remove the staging directory even if the copy has failed.
+            remove_tree(&staging_dir)?;
+            filled?;
             if is_unowned {
                 dir.set_permissions(fs::metadata(content)?.permissions())?;
             }
@@ -179,7 +185,7 @@ fn fill_from_folder(top: &VolumeRoot<'_>, seed: &Seed, sharing: &Sharing, dir: &
     let filled = seed.write(&new, owner).and_then(|()| move_into(&new, dir));
     remove_tree(&new).and(filled)?;
     if owner == Owner::ROOT && dirs_without_files(dir)?.is_none() {
-        note_copy(dir);
+        mark_as_copied_into(dir);
     }
     Ok(())
 }

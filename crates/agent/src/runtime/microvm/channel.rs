@@ -43,10 +43,10 @@ pub(super) async fn open(namespace: &Namespace, request: &Request) -> io::Result
     stream.read_exact(&mut header).await?;
     let mut payload = vec![0; protocol::length(header, protocol::FROM_GUEST_BYTES)?];
     stream.read_exact(&mut payload).await?;
-    protocol::parse::<Reply>(&payload)?.done().map(|()| stream)
+    protocol::parse::<Reply>(&payload)?.into_result().map(|()| stream)
 }
 
-fn blocking(stream: TcpStream) -> io::Result<Arc<std::net::TcpStream>> {
+fn into_blocking(stream: TcpStream) -> io::Result<Arc<std::net::TcpStream>> {
     let stream = stream.into_std()?;
     stream.set_nonblocking(false).map(|()| Arc::new(stream))
 }
@@ -91,7 +91,7 @@ impl GuestExec {
 
         // The threads below use blocking sockets.
         let stream = open(namespace, &Request::Exec(command)).await?;
-        let connection = blocking(stream)?;
+        let connection = into_blocking(stream)?;
         if has_terminal && let Some(streams) = &mut streams {
             let connection = Arc::clone(&connection);
             streams.resize = Some(Box::new(move |size| send_resize(&connection, size)));
@@ -108,8 +108,9 @@ impl GuestExec {
         // The input has a connection and a thread of its own.
         if let Some(stdin) = stdin {
             let stream = send(namespace, &Request::Input(exec.name.to_owned())).await?;
-            let input = blocking(stream)?;
-            // Reset the connection if the agent is killed, so that the command does not take its input for complete.
+            let input = into_blocking(stream)?;
+            // With a linger time of zero, the connection is reset if the agent is killed. The command can then tell
+            // that its input is incomplete.
             SockRef::from(&*input).set_linger(Some(Duration::ZERO))?;
             started.connections.push(Arc::clone(&input));
             thread().spawn(move || {

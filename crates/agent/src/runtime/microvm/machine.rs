@@ -50,7 +50,7 @@ const KERNEL: &str = "console=ttyS0 quiet reboot=t panic=-1 oops=panic pci=off c
 /// What a machine is made of, besides the specification of its container.
 pub(super) struct Machine {
     pub(super) hypervisor: Arc<Hypervisor>,
-    pub(super) own: InstancePaths,
+    pub(super) paths: InstancePaths,
     pub(super) spec: Arc<InstanceSpec>,
     pub(super) root_disk: PathBuf,
     pub(super) volumes: Vec<Bind>,
@@ -126,7 +126,7 @@ impl Machine {
 
     /// Describes a volume for the guest, which mounts and prepares it.
     fn guest_volume(&self, bind: &Bind, user: &Identity) -> Result<Volume, StartError> {
-        let owners = bind_mounts::volume_root(bind, &self.own.root, &self.spec, user)?.owners;
+        let owners = bind_mounts::volume_root(bind, &self.paths.root, &self.spec, user)?.owners;
         let path = bind.mount.path.clone();
         let has_folder = self.spec.folders.iter().any(|folder| folder.path == path);
         let seed = has_folder.then(|| Path::new(protocol::FILES).join(path.trim_start_matches('/')));
@@ -136,11 +136,11 @@ impl Machine {
     /// Converts a container's `config.json` into the description from which the guest starts the app.
     fn app(&self, config: &Value, volumes: Vec<Volume>) -> io::Result<App> {
         let mut app = App {
-            hostname: part(&config["hostname"])?,
-            process: part(&config["process"])?,
-            mounts: part(&config["mounts"])?,
-            read_only: part(&config["linux"]["readonlyPaths"])?,
-            sysctl: part(&config["linux"]["sysctl"])?,
+            hostname: parse_part(&config["hostname"])?,
+            process: parse_part(&config["process"])?,
+            mounts: parse_part(&config["mounts"])?,
+            read_only: parse_part(&config["linux"]["readonlyPaths"])?,
+            sysctl: parse_part(&config["linux"]["sysctl"])?,
             memory: self.spec.memory.bytes(),
             pids: self.spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS),
             volumes,
@@ -168,6 +168,8 @@ impl Machine {
                 source: PathBuf::new(),
                 options: Vec::new(),
             });
+
+            // A tool runs without the init program that a container's command is wrapped in.
             app.process.args.retain(|word| word != INIT && word != "--");
         }
 
@@ -179,12 +181,12 @@ impl Machine {
 
     /// Where the guest has the source of a bind mount.
     fn in_guest(&self, Mount { source, destination, .. }: &Mount) -> io::Result<PathBuf> {
-        let files = files::source(&self.own, "");
+        let files = files::source(&self.paths, "");
         Ok(if let Some(index) = self.volumes.iter().position(|bind| bind.source == *source) {
             Volume::mount_point(index).join("data")
         } else if let Ok(path) = source.strip_prefix(&files) {
             Path::new(protocol::FILES).join(path)
-        } else if let Ok(name) = source.strip_prefix(&self.own.bundle) {
+        } else if let Ok(name) = source.strip_prefix(&self.paths.bundle) {
             // No file of a manifest is below this.
             fs::create_dir_all(files.join("proc"))?;
             fs::copy(source, files.join("proc").join(name))?;
@@ -199,24 +201,25 @@ impl Machine {
     /// Writes the files from which the shim starts the microVM, and creates the guest's scratch disk. The files may hold
     /// secrets, so they go into a tmpfs.
     fn write(&self, app: App) -> io::Result<()> {
-        let memory_dir = &self.own.secrets;
-        let files = files::source(&self.own, "");
-        let dir = memory_dir.join(SHIM_DIR);
-        let scratch = self.own.disk.join("guest");
+        let tmpfs_dir = &self.paths.secrets;
+        let files = files::source(&self.paths, "");
+        let dir = tmpfs_dir.join(SHIM_DIR);
+        let scratch = self.paths.disk.join("guest");
         for path in [&dir, &scratch, &files] {
             fs::create_dir_all(path)?;
         }
         if let Some(network) = app.network {
-            fs::write(memory_dir.join(RULES), rules(network))?;
+            fs::write(tmpfs_dir.join(RULES), rules(network))?;
         }
         if self.hypervisor.config.emulate {
-            fs::write(memory_dir.join(EMULATED), "")?;
+            fs::write(tmpfs_dir.join(EMULATED), "")?;
         }
 
         // The app's files reach the guest as one archive.
         archive::pack(&File::open(&files)?, Path::new(""), &mut File::create(dir.join(shim::FILES))?)?;
         fs::remove_dir_all(files)?;
 
+        // The shim tells the guest when one of these disks grows. A tool's disk is not watched.
         let mut growing_volumes = BTreeMap::new();
         if !self.is_tool {
             for index in 0..self.volumes.len() {
@@ -258,7 +261,8 @@ impl Machine {
         let wanted_cpus = if self.spec.builds_for().is_some() {
             BUILD_CPUS
         } else {
-            self.spec.cpu.get().div_ceil(1000) as usize
+            let millicores = self.spec.cpu.get();
+            millicores.div_ceil(1000) as usize
         };
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cpus = wanted_cpus.clamp(1, cores.min(CPUS_MAX));
@@ -316,7 +320,7 @@ impl Machine {
 
     /// Rewrites a container's `config.json` so that it runs the shim and QEMU instead of the app.
     fn confine(&self, config: &mut Value) -> io::Result<()> {
-        let root = self.own.bundle.join("root");
+        let root = self.paths.bundle.join("root");
         fs::create_dir(&root)?;
         fs::set_permissions(&root, Permissions::from_mode(0o755))?;
         config["root"] = json!({"path": root, "readonly": true});
@@ -374,8 +378,8 @@ impl Machine {
         mounts.extend(["/usr", "/lib", "/lib64"].map(|dir| bind_mount(dir.as_ref(), dir, "ro")));
         mounts.extend([
             bind_mount(&self.hypervisor.config.dir, "/boot", "ro"),
-            bind_mount(&self.own.secrets.join(SHIM_DIR), shim::DIR, "rw"),
-            bind_mount(&self.own.disk.join("guest"), "/var/tmp", "rw"),
+            bind_mount(&self.paths.secrets.join(SHIM_DIR), shim::DIR, "rw"),
+            bind_mount(&self.paths.disk.join("guest"), "/var/tmp", "rw"),
             bind_mount(&self.root_disk, "/disks/root", "ro"),
         ]);
         if let Some(dir) = &self.config {
@@ -394,7 +398,7 @@ fn machine_failed(error: io::Error) -> StartError {
 }
 
 /// Reads a part of a `config.json`.
-fn part<T: serde::de::DeserializeOwned>(value: &Value) -> io::Result<T> {
+fn parse_part<T: serde::de::DeserializeOwned>(value: &Value) -> io::Result<T> {
     Ok(T::deserialize(value)?)
 }
 

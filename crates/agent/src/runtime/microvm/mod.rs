@@ -90,7 +90,7 @@ impl MicroVms {
         Runtimes { instances: Arc::new(instances), one_offs }
     }
 
-    fn in_memory(&self, id: InstanceId, name: &str) -> PathBuf {
+    fn tmpfs_path(&self, id: InstanceId, name: &str) -> PathBuf {
         self.containers.paths.instance(id).secrets.join(name)
     }
 
@@ -99,13 +99,13 @@ impl MicroVms {
         if let Ok(container) = self.containers.get(id) {
             let has_guest = *container
                 .has_guest
-                .get_or_init(|| self.in_memory(id, machine::SHIM_DIR).try_exists().unwrap_or(true));
+                .get_or_init(|| self.tmpfs_path(id, machine::SHIM_DIR).try_exists().unwrap_or(true));
             if !has_guest {
                 return None;
             }
         }
 
-        let dir = self.in_memory(id, machine::SHIM_DIR);
+        let dir = self.tmpfs_path(id, machine::SHIM_DIR);
         if dir.exists() { Some(read_status(&dir).unwrap_or_default()) } else { None }
     }
 
@@ -124,7 +124,7 @@ impl MicroVms {
     }
 
     /// Waits until a guest has started its app, or has ended.
-    async fn booted(&self, id: InstanceId) -> Result<Status, Failure> {
+    async fn wait_for_boot(&self, id: InstanceId) -> Result<Status, Failure> {
         let process = self.containers.hold(id).ok();
         let boot = async {
             loop {
@@ -199,7 +199,8 @@ impl Runtime for MicroVms {
             return self.containers.create(id, parts).await;
         }
 
-        // The probe finds out whether this host supports microVMs, so it skips `prepare`, which requires that support.
+        // Holdfast's own tools run from a built-in image. One of them is the probe that finds out whether this host
+        // supports microVMs. The probe skips `prepare`, which fails until that support is known.
         let is_tool = parts.image.layers == [self.hypervisor.tools()];
         let is_probe = is_tool && id == support::PROBE;
         if !is_probe {
@@ -208,7 +209,7 @@ impl Runtime for MicroVms {
 
         let machine = Machine {
             hypervisor: Arc::clone(&self.hypervisor),
-            own: self.containers.paths.instance(id),
+            paths: self.containers.paths.instance(id),
             spec: Arc::clone(&parts.spec),
             root_disk: parts.image.disk.clone(),
             volumes: parts.volumes.clone(),
@@ -232,13 +233,13 @@ impl Runtime for MicroVms {
         }
 
         // Load the rules that forward traffic between the container's interface and the guest.
-        let rules = self.in_memory(id, machine::RULES);
+        let rules = self.tmpfs_path(id, machine::RULES);
         let tools = &self.containers.tools;
         if rules.exists() {
             let namespace = self.namespace(id).map_err(|error| StartError::io("its process", &error))?;
             let nft = [&*tools.nft.to_string_lossy(), "-f", &rules.to_string_lossy()];
-            let joined = tools.in_namespace(namespace.pid(), &nft, "").await;
-            joined.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
+            let loaded = tools.in_namespace(namespace.pid(), &nft, "").await;
+            loaded.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?;
 
             // Flush the host's neighbor cache, which still maps the guest's addresses to the container's MAC address.
             let flushed =
@@ -249,11 +250,13 @@ impl Runtime for MicroVms {
         let tenant = Tenant::of(spec);
         let _turn = self.boots.take(tenant.holders()).await;
         self.containers.start(id, spec).await?;
+
+        // The program of an attached run starts only when its client has connected, so there is no boot to wait for.
         if spec.attached().is_some() {
             return Ok(());
         }
 
-        let Err(Failure { cause, text }) = self.booted(id).await else { return Ok(()) };
+        let Err(Failure { cause, text }) = self.wait_for_boot(id).await else { return Ok(()) };
         if cause == Cause::RootDisk
             && let Some(image) = self.images.cached(&spec.image.digest)
         {
@@ -394,7 +397,7 @@ impl Runtime for MicroVms {
         let Some((id, _)) = self.writer(volume) else { return Ok(None) };
         let request = Request::Freeze(volume.to_string());
         let freeze = async {
-            let status = self.booted(id).await.map_err(io::Error::other)?;
+            let status = self.wait_for_boot(id).await.map_err(io::Error::other)?;
             let (process, link) = self.link(id, &status)?;
             // A guest that has ended closes nothing, and the next release waits for this snapshot.
             tokio::select! {
@@ -415,7 +418,7 @@ impl Runtime for MicroVms {
 
     fn start_notes(&self, id: InstanceId) -> Vec<String> {
         let mut notes = Vec::new();
-        if self.in_memory(id, machine::EMULATED).exists() {
+        if self.tmpfs_path(id, machine::EMULATED).exists() {
             notes.push("its microVM is emulated: that is slow, and promises no isolation".to_owned());
         }
         notes.extend(self.containers.start_notes(id));
