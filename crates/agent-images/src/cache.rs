@@ -62,9 +62,9 @@ pub struct Cache {
     /// Limits concurrent pulls.
     pub slots: TenantPool,
     /// The number of the next temporary file.
-    pub next: AtomicU64,
-    pub started: AtomicU64,
-    pub failed: AtomicU64,
+    pub next_scratch_number: AtomicU64,
+    pub pulls_started: AtomicU64,
+    pub pulls_failed: AtomicU64,
 }
 
 impl Cache {
@@ -77,12 +77,14 @@ impl Cache {
     }
 
     /// A new path for a temporary file or directory.
-    pub fn scratch(&self, what: &str) -> PathBuf {
-        self.dir.join("tmp").join(format!("{what}-{}", self.next.fetch_add(1, Ordering::Relaxed)))
+    pub fn scratch_path(&self, what: &str) -> PathBuf {
+        self.dir
+            .join("tmp")
+            .join(format!("{what}-{}", self.next_scratch_number.fetch_add(1, Ordering::Relaxed)))
     }
 
     /// Starts to download a blob, or returns the running download.
-    pub fn download(
+    pub fn start_download(
         &self,
         key: &Digest,
         blob: &Descriptor,
@@ -142,7 +144,7 @@ impl Cache {
             record.reference.clone_from(&known.reference);
             record.add_origins(known.origins.all());
         }
-        record.write(&self.records(), &self.scratch("record"))?;
+        record.write(&self.records(), &self.scratch_path("record"))?;
         Ok(state.add(&self.dir, record, layers, SystemTime::now()))
     }
 
@@ -163,7 +165,7 @@ impl Cache {
 
     /// Renames a directory before it is deleted, so that there is no incomplete one under its name.
     pub fn remove(&self, dir: &Path) -> io::Result<()> {
-        let gone = self.scratch("gone");
+        let gone = self.scratch_path("gone");
         match fs::rename(dir, &gone) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
@@ -209,14 +211,14 @@ impl Cache {
     pub fn disk_usage(&self) -> String {
         let dir = self.dir.display();
         let used = whole_mib(self.state.lock().stored().disk);
-        let free = match self.free() {
+        let free = match self.free_space() {
             Ok(free) => whole_mib(free).to_string(),
             Err(_) => "little".to_owned(),
         };
         format!(", and {dir} has {free} left; images use {used} there (see: holdfast images)")
     }
 
-    pub fn free(&self) -> io::Result<ByteSize> {
+    pub fn free_space(&self) -> io::Result<ByteSize> {
         let disk = rustix::fs::statvfs(&self.dir)?;
         Ok(ByteSize::from_bytes(disk.f_bavail.saturating_mul(disk.f_frsize)))
     }
@@ -228,7 +230,7 @@ fn whole_mib(size: ByteSize) -> ByteSize {
 
 impl Cache {
     /// Reads the content of the cache, and deletes incomplete parts.
-    pub fn read(&self) -> io::Result<()> {
+    pub fn load_from_disk(&self) -> io::Result<()> {
         let mut state = State::default();
         self.retain_complete("layers", |path| {
             let Some(layer) = Layer::find(path.to_owned()) else { return false };
@@ -256,7 +258,7 @@ impl Cache {
             let path = entry?.path();
             if !is_complete(&path) {
                 tracing::warn!(path = %path.display(), "deleting incomplete image cache content");
-                let gone = self.scratch("gone");
+                let gone = self.scratch_path("gone");
                 fs::rename(&path, &gone)?;
                 remove_tree(&gone)?;
             }
@@ -294,6 +296,7 @@ impl State {
 
     /// Returns the disk usage of the whole cache and of its largest images.
     pub fn stored(&self) -> StoredImages {
+        // Count the images that use each layer. A layer with a single user is part of that image's `own` size.
         let mut users_by_layer = BTreeMap::<&Path, usize>::new();
         for layer in self.images.values().flat_map(|cached| &cached.image.pinned_layers) {
             *users_by_layer.entry(&layer.dir).or_default() += 1;
@@ -345,6 +348,8 @@ fn bytes_of<'a>(layers: impl Iterator<Item = &'a Arc<Layer>>) -> u64 {
 
 impl State {
     /// Adds an image whose layers are all unpacked. If the image is already cached, only its origins are extended.
+    ///
+    /// The origins of an image or layer record who has pulled it, and so decide who may use the cached copy.
     pub fn add(
         &mut self,
         dir: &Path,
@@ -421,11 +426,11 @@ pub fn open(dir: &Path, registries: Registries) -> io::Result<Cache> {
         sync: Mutex::default(),
         installing: Mutex::default(),
         slots: TenantPool::new("image pulls", IMAGE_PULLS),
-        next: AtomicU64::new(0),
-        started: AtomicU64::new(0),
-        failed: AtomicU64::new(0),
+        next_scratch_number: AtomicU64::new(0),
+        pulls_started: AtomicU64::new(0),
+        pulls_failed: AtomicU64::new(0),
     };
-    cache.read()?;
+    cache.load_from_disk()?;
     Ok(cache)
 }
 

@@ -47,7 +47,7 @@ impl Budget {
     }
 
     /// Counts the disk space of a file or directory.
-    pub fn stored(&mut self, size: u64) {
+    pub fn count_disk_space(&mut self, size: u64) {
         self.disk += size.div_ceil(DISK_BLOCK) * DISK_BLOCK;
     }
 
@@ -73,7 +73,7 @@ impl Budget {
     }
 
     /// Counts one more file, directory, link or other entry.
-    pub fn file(&mut self) -> Result<(), PullError> {
+    pub fn count_entry(&mut self) -> Result<(), PullError> {
         self.files += 1;
         if self.files > IMAGE_FILES {
             return Err(PullError::Image(format!("it has more than {} files", IMAGE_FILES)));
@@ -87,7 +87,7 @@ impl Budget {
 
         let is_check_due = self.written / ROOM_CHECK_BYTES > previous_checks;
         if is_check_due && let Some(room) = &self.room {
-            room.unpack(self.written);
+            room.set_unpacked_bytes(self.written);
             room.check()?;
         }
         Ok(())

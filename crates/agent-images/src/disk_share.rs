@@ -42,13 +42,13 @@ impl Room {
     }
 
     /// Counts downloads before they start.
-    pub(crate) fn download(&self, bytes: u64) -> Result<(), PullError> {
+    pub(crate) fn reserve_download(&self, bytes: u64) -> Result<(), PullError> {
         self.downloads.store(bytes, Relaxed);
         self.check()
     }
 
     /// Counts the layer that is being unpacked; zero after it is installed.
-    pub(crate) fn unpack(&self, bytes: u64) {
+    pub(crate) fn set_unpacked_bytes(&self, bytes: u64) {
         self.unpacked.store(bytes, Relaxed);
     }
 

@@ -126,7 +126,7 @@ impl Download {
         if self.ended.clone().wait_for(|ended| *ended).await.is_err() {
             return Err(PullError::Interrupted("the download has failed".into()));
         }
-        self.failed()
+        self.check_not_failed()
     }
 
     /// Whether it has failed.
@@ -135,7 +135,7 @@ impl Download {
     }
 
     /// The error, if it has failed.
-    pub fn failed(&self) -> Result<(), PullError> {
+    pub fn check_not_failed(&self) -> Result<(), PullError> {
         match &mut self.content.state.lock().end {
             Some(End::Failed(error, text)) => {
                 Err(error.take().unwrap_or_else(|| PullError::Interrupted(text.clone())))

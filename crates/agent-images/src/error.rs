@@ -115,7 +115,7 @@ impl PullError {
     }
 
     /// Adds the compressed size of the layers, in bytes, if the disk is full.
-    pub fn for_layers(self, packed: u64) -> Self {
+    pub fn with_download_size(self, packed: u64) -> Self {
         let shift = if packed < 1 << 20 { 10 } else { 20 };
         match self {
             Self::Disk(source) | Self::Fetch(FetchError::Store { source, .. }) if is_full(&source) => {

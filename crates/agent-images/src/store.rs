@@ -50,7 +50,7 @@ impl ImageStore {
     /// The directory cannot be created, read or cleaned.
     pub fn open(dir: &Path, registries: impl Into<Registries>) -> Result<Self, OpenError> {
         open(dir, registries.into())
-            .map(|store| Self { cache: Arc::new(store), tenant: None })
+            .map(|cache| Self { cache: Arc::new(cache), tenant: None })
             .map_err(|source| OpenError { path: dir.to_owned(), source })
     }
 
@@ -113,11 +113,11 @@ impl ImageStore {
             return Ok(());
         }
 
-        let store = self.cache.clone();
+        let cache = self.cache.clone();
         let image = image.clone();
         let task = holdfast_agent_host::blocking::blocking(move || {
             let _held = (turn, slot);
-            make_disk(&store, &image, &tenant)
+            make_disk(&cache, &image, &tenant)
         });
         task.await.map_err(|error| error.about(pinned))
     }
@@ -152,8 +152,8 @@ impl ImageStore {
     /// The number of pulls.
     pub fn pulls(&self) -> Pulls {
         Pulls {
-            started: self.cache.started.load(Ordering::Relaxed),
-            failed: self.cache.failed.load(Ordering::Relaxed),
+            started: self.cache.pulls_started.load(Ordering::Relaxed),
+            failed: self.cache.pulls_failed.load(Ordering::Relaxed),
         }
     }
 
@@ -165,10 +165,10 @@ impl ImageStore {
     /// Starts a pull in a task of its own, and returns a future that all callers can share.
     fn start(&self, key: PullKey, slot: Slot, room: Option<Arc<Room>>) -> Pull {
         let task = tokio::spawn(run_pull(self.cache.clone(), key.clone(), slot, room));
-        let store = self.cache.clone();
+        let cache = self.cache.clone();
         async move {
             task.await.unwrap_or_else(|error| {
-                store.state.lock().pulls.remove(&key);
+                cache.state.lock().pulls.remove(&key);
                 Err(PullError::Interrupted(format!("background task failed: {error}")).about(&key.image))
             })
         }
@@ -192,74 +192,75 @@ impl ImageStore {
     /// # Errors
     /// The disk failed. Some images may be evicted already.
     pub fn evict_unused(&self, keep: &BTreeSet<Digest>, extent: Evict) -> Result<ByteSize, io::Error> {
-        let store = &self.cache;
+        let cache = &self.cache;
         let now = SystemTime::now();
+        // The images in `keep` count as used now.
         for digest in keep {
-            if let Some(cached) = store.state.lock().images.get_mut(digest) {
+            if let Some(cached) = cache.state.lock().images.get_mut(digest) {
                 cached.last_used = now;
-                record::touch(&store.records(), digest, now);
+                record::touch(&cache.records(), digest, now);
             }
         }
 
-        let mut freed = store.blobs.evict(&|| self.has_enough_space(extent))?.bytes();
+        let mut freed = cache.blobs.evict(&|| self.has_enough_space(extent))?.bytes();
         if !self.has_enough_space(extent) {
-            freed += store.remove_partial_downloads()?;
+            freed += cache.remove_partial_downloads()?;
         }
 
         loop {
-            freed += store.remove_unused_layers()?;
+            freed += cache.remove_unused_layers()?;
 
             // Normally an image must have been unused for the whole TTL. While space is short, the cutoff lies in
             // the future, so that any unused image qualifies.
             let ttl = Duration::from(IMAGE_UNUSED_TTL);
             let cutoff = if self.has_enough_space(extent) { now - ttl } else { now + ttl };
-            let Some(oldest) = store.state.lock().take_oldest(keep, cutoff) else { break };
+            let Some(oldest) = cache.state.lock().take_oldest(keep, cutoff) else { break };
 
-            fs::remove_file(record::path(&store.records(), &oldest.digest)).or_else(ok_if_missing)?;
+            fs::remove_file(record::path(&cache.records(), &oldest.digest)).or_else(ok_if_missing)?;
             fs::remove_file(&oldest.disk).or_else(ok_if_missing)?;
             freed += oldest.disk_bytes();
             tracing::info!(digest = %oldest.digest, "evicted an unused image");
         }
 
         // Make all layers durable. The previous agent may have exited before it synced its newest layers.
-        store.sync();
+        cache.sync();
         Ok(ByteSize::from_bytes(freed))
     }
 
     fn has_enough_space(&self, extent: Evict) -> bool {
         extent == Evict::AsNeeded
-            && self.cache.free().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
+            && self.cache.free_space().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
     }
 }
 
 /// Makes the root disk of an image, within the tenant's share of the disk. Blocks.
-fn make_disk(store: &Arc<Cache>, image: &UnpackedImage, tenant: &Tenant) -> Result<(), PullError> {
-    let room = Arc::new(Room::new(store.clone(), tenant.app()));
-    store.state.lock().rooms.push(Arc::downgrade(&room));
-    room.download(image.pinned_layers.iter().map(|layer| layer.marker.disk.bytes()).sum())?;
+fn make_disk(cache: &Arc<Cache>, image: &UnpackedImage, tenant: &Tenant) -> Result<(), PullError> {
+    let room = Arc::new(Room::new(cache.clone(), tenant.app()));
+    cache.state.lock().rooms.push(Arc::downgrade(&room));
+    room.reserve_download(image.pinned_layers.iter().map(|layer| layer.marker.disk.bytes()).sum())?;
 
     image.disk_app.get_or_init(|| tenant.app().to_owned());
-    root_disk::make(image, &store.scratch("disk"))?;
+    root_disk::make(image, &cache.scratch_path("disk"))?;
     image.measure_disk();
     Ok(())
 }
 
 /// Pulls an image and adds it to the cache. Holds the slot and the room until then.
 async fn run_pull(
-    store: Arc<Cache>,
+    cache: Arc<Cache>,
     key: PullKey,
     slot: Slot,
     room: Option<Arc<Room>>,
 ) -> Result<Arc<UnpackedImage>, ImageError> {
     let PullKey { image, access, login } = &key;
-    store.started.fetch_add(1, Ordering::Relaxed);
-    let pull_result = match pull::pull(&store, image, access, login.clone(), room.as_ref()).await {
-        Ok((record, layers)) => store.add(record, layers).map_err(PullError::from),
+    cache.pulls_started.fetch_add(1, Ordering::Relaxed);
+    let pull_result = match pull::pull(&cache, image, access, login.clone(), room.as_ref()).await {
+        Ok((record, layers)) => cache.add(record, layers).map_err(PullError::from),
         Err(error) => Err(error),
     };
 
     {
-        let mut state = store.state.lock();
+        let mut state = cache.state.lock();
         state.pulls.remove(&key);
         state.progress.remove(&image.digest);
     }
@@ -267,21 +268,21 @@ async fn run_pull(
     drop(room);
 
     let result = pull_result.map_err(|error| {
-        store.failed.fetch_add(1, Ordering::Relaxed);
+        cache.pulls_failed.fetch_add(1, Ordering::Relaxed);
         let mut error = error.about(image);
         if error.kind == ImageErrorKind::DiskFull {
-            error.explain(&store.disk_usage());
+            error.explain(&cache.disk_usage());
         }
         error
     });
-    tokio::spawn(sync_later(store));
+    tokio::spawn(sync_later(cache));
     result
 }
 
 /// Makes new layers durable after a delay, because the instances that start now need the disk first.
-async fn sync_later(store: Arc<Cache>) {
+async fn sync_later(cache: Arc<Cache>) {
     tokio::time::sleep(IMAGE_SYNC_DELAY.into()).await;
-    if let Err(error) = tokio::task::spawn_blocking(move || store.sync()).await {
+    if let Err(error) = tokio::task::spawn_blocking(move || cache.sync()).await {
         tracing::error!(%error, "syncing layers has failed");
     }
 }

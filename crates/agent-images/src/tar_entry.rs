@@ -43,7 +43,7 @@ pub struct Member {
 pub struct Members<'a> {
     stream: Stream<'a>,
     /// The remaining bytes of the current member, and the padding after it.
-    left: u64,
+    remaining_bytes: u64,
     padding: u64,
 }
 
@@ -75,14 +75,14 @@ const SIZE: Range<usize> = 124..136;
 const MTIME: Range<usize> = 136..148;
 
 /// A number in a header. A blank field is zero, as in most readers.
-fn number<N: Default>(header: &Header, field: Range<usize>, read: std::io::Result<N>) -> Option<N> {
+fn header_number<N: Default>(header: &Header, field: Range<usize>, read: std::io::Result<N>) -> Option<N> {
     let blank = header.as_bytes()[field].iter().all(|byte| matches!(byte, 0 | b' '));
     if blank { Some(N::default()) } else { read.ok() }
 }
 
 impl<'a> Members<'a> {
     pub fn new(stream: Stream<'a>) -> Self {
-        Self { stream, left: 0, padding: 0 }
+        Self { stream, remaining_bytes: 0, padding: 0 }
     }
 
     pub fn budget(&mut self) -> &mut crate::decompress::Budget {
@@ -96,7 +96,7 @@ impl<'a> Members<'a> {
 
     /// The next bytes of the current member; empty only at its end.
     pub fn take(&mut self) -> Result<Bytes, PullError> {
-        let limit = usize::try_from(self.left).unwrap_or(usize::MAX);
+        let limit = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX);
         if limit == 0 {
             return Ok(Bytes::new());
         }
@@ -104,7 +104,7 @@ impl<'a> Members<'a> {
         if bytes.is_empty() {
             return Err(malformed("it ends in the middle of a file"));
         }
-        self.left -= bytes.len() as u64;
+        self.remaining_bytes -= bytes.len() as u64;
         Ok(bytes)
     }
 
@@ -115,9 +115,9 @@ impl<'a> Members<'a> {
             self.skip()?;
             let Some(header) = self.header()? else { return Ok(None) };
             let kind = header.entry_type();
-            let size = number(&header, SIZE, header.entry_size())
+            let size = header_number(&header, SIZE, header.entry_size())
                 .ok_or_else(|| malformed("a size is not a number"))?;
-            self.begin(size);
+            self.begin_content(size);
             match kind {
                 EntryType::GNULongName => extended.path = Some(self.text(IMAGE_PATH)?),
                 EntryType::GNULongLink => extended.link = Some(self.text(IMAGE_PATH)?),
@@ -133,14 +133,14 @@ impl<'a> Members<'a> {
         Err(malformed("too many extended headers before one file"))
     }
 
-    fn begin(&mut self, size: u64) {
-        self.left = size;
+    fn begin_content(&mut self, size: u64) {
+        self.remaining_bytes = size;
         self.padding = (BLOCK as u64 - size % BLOCK as u64) % BLOCK as u64;
     }
 
     fn skip(&mut self) -> Result<(), PullError> {
         let padding = std::mem::take(&mut self.padding);
-        self.stream.budget.announce(self.left.saturating_add(padding))?;
+        self.stream.budget.announce(self.remaining_bytes.saturating_add(padding))?;
         while !self.take()?.is_empty() {}
         // Some tools, such as `umoci insert`, omit the last padding and the end mark. Like other readers, this one
         // treats it as the end.
@@ -178,11 +178,11 @@ impl<'a> Members<'a> {
     }
 
     fn whole(&mut self, limit: usize) -> Result<Vec<u8>, PullError> {
-        if self.left > limit as u64 {
+        if self.remaining_bytes > limit as u64 {
             return Err(malformed("an extended header or a name is too long"));
         }
-        let mut bytes = Vec::with_capacity(self.left as usize);
-        while self.left > 0 {
+        let mut bytes = Vec::with_capacity(self.remaining_bytes as usize);
+        while self.remaining_bytes > 0 {
             bytes.extend(self.take()?);
         }
         Ok(bytes)
@@ -217,17 +217,19 @@ impl<'a> Members<'a> {
         };
 
         // Only files have content. Like other tar readers, we ignore the size in the header of any other member.
-        let size_in_header = self.left;
+        let size_in_header = self.remaining_bytes;
         let size = if kind == Kind::File { extended.size.unwrap_or(size_in_header) } else { 0 };
-        self.begin(size);
+        self.begin_content(size);
 
         let link = extended.link.or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned));
-        let mode = number(header, MODE, header.mode()).ok_or_else(|| malformed("a mode is not a number"))?;
-        let mtime = extended.mtime.or(number(header, MTIME, header.mtime())).unwrap_or(0);
+        let mode =
+            header_number(header, MODE, header.mode()).ok_or_else(|| malformed("a mode is not a number"))?;
+        let mtime = extended.mtime.or(header_number(header, MTIME, header.mtime())).unwrap_or(0);
+        // The time is capped at what fits in 32 bits.
         let seconds = i64::from(u32::try_from(mtime).unwrap_or(u32::MAX));
         let attributes = Attributes {
-            uid: owner_id(extended.uid.or(number(header, UID, header.uid())))?,
-            gid: owner_id(extended.gid.or(number(header, GID, header.gid())))?,
+            uid: owner_id(extended.uid.or(header_number(header, UID, header.uid())))?,
+            gid: owner_id(extended.gid.or(header_number(header, GID, header.gid())))?,
             mode: mode & 0o7777,
             modified: Timespec { tv_sec: seconds, tv_nsec: 0 },
         };

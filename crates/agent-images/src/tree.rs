@@ -154,7 +154,7 @@ impl Tree {
         self.root.own.as_ref().expect("the layer has a root").as_fd()
     }
 
-    fn top(&self) -> Dir {
+    fn root_dir(&self) -> Dir {
         let below = if self.is_opaque.get() { None } else { self.root.below.clone() };
         Dir { own: self.root.own.clone(), below }
     }
@@ -236,7 +236,7 @@ impl Tree {
     /// Deletes all entries of lower layers in a directory. Entries of this layer stay.
     ///
     /// If the path is a symbolic link in a lower layer, the link is replaced, not followed.
-    pub fn hide(&self, dirs: &[&[u8]], budget: &mut Budget) -> Result<(), PullError> {
+    pub fn hide_lower_entries(&self, dirs: &[&[u8]], budget: &mut Budget) -> Result<(), PullError> {
         let Some((name, above)) = dirs.split_last() else {
             self.is_opaque.set(true);
             self.has_opaque_dirs.set(true);
@@ -305,7 +305,7 @@ impl Tree {
     ) -> Result<Option<(Dir, usize)>, PullError> {
         let mut remaining: VecDeque<Vec<u8>> = dirs.iter().map(|part| part.to_vec()).collect();
         // The stack has the root first and the current directory last.
-        let mut stack = vec![self.top()];
+        let mut stack = vec![self.root_dir()];
         let mut followed_links = 0;
 
         while let Some(part) = remaining.pop_front() {
@@ -322,8 +322,9 @@ impl Tree {
             let current = stack.last().expect("the root is never removed");
             let name = c_name(&part);
             let may_create = budget.is_some();
+            // Only the first two cases reach the code below this `match`, which creates the directory.
             let in_lower_layers = match current.enter(&name)? {
-                // Only lower layers have this directory, so it is created in this layer too.
+                // Only lower layers have this directory.
                 Lookup::Dir(Dir { own: None, below }) if may_create => below,
                 // No layer has this directory.
                 Lookup::Nothing => None,
@@ -333,7 +334,8 @@ impl Tree {
                 }
                 Lookup::Link(target) => {
                     followed_links += 1;
-                    if followed_links > LINKS || remaining.len() > IMAGE_PATH {
+                    let is_link_chain_too_long = followed_links > LINKS || remaining.len() > IMAGE_PATH;
+                    if is_link_chain_too_long {
                         return Err(not_a_directory(&part));
                     }
 
@@ -352,7 +354,7 @@ impl Tree {
             // This layer lacks the directory, so create it.
             let Some(budget) = budget.as_deref_mut() else { return Ok(None) };
             check_depth(stack.len())?;
-            budget.file()?;
+            budget.count_entry()?;
             let parent = current.own.as_deref().expect("its parents were created");
             let created = make_dir(parent, &name, in_lower_layers.as_deref())?;
             stack.push(Dir { own: Some(Rc::new(created)), below: in_lower_layers });
@@ -390,7 +392,7 @@ impl Dir {
                     Lookup::Dir(Dir { own: Some(child), below })
                 }
                 FileType::Symlink => Lookup::Link(read_link(own, name)?),
-                // Devices are not unpacked, so this is a whiteout.
+                // A character device is a whiteout, the mark of a deleted entry. Real devices are never unpacked.
                 FileType::CharacterDevice => Lookup::Nothing,
                 _ => Lookup::Other,
             });
@@ -444,7 +446,7 @@ fn copy(from: &OwnedFd, to: &Entry, budget: &mut Budget) -> Result<(), PullError
     let dir = &to.dir;
     let name = &to.name;
     let stat = fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    budget.file()?;
+    budget.count_entry()?;
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Symlink => {
             fs::symlinkat(&fs::readlinkat(from, name, Vec::new())?, dir, name)?;

@@ -31,7 +31,7 @@ pub fn layer(
 ) -> Result<bool, PullError> {
     let mut members = Members::new(Stream::new(packed, budget)?);
     while let Some(member) = members.next()? {
-        members.budget().file()?;
+        members.budget().count_entry()?;
         members.budget().owner(member.attributes.uid);
         members.budget().owner(member.attributes.gid);
         unpack(&tree, &member, &mut members)?;
@@ -47,14 +47,14 @@ fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(),
     match whiteout::read(&parts)? {
         Whiteout::No => {}
         Whiteout::Ignored => return Ok(()),
-        Whiteout::Opaque => return tree.hide(parent, members.budget()),
+        Whiteout::Opaque => return tree.hide_lower_entries(parent, members.budget()),
         Whiteout::Name(name) => return tree.remove(parent, name, members.budget()),
     }
 
     // An empty path names the root directory.
     if parts.is_empty() {
         return match member.kind {
-            Kind::Directory => set_dir(tree.root(), c".", member),
+            Kind::Directory => set_dir_attributes(tree.root(), c".", member),
             _ => Err(PullError::Image("it replaces its own root directory".into())),
         };
     }
@@ -64,13 +64,13 @@ fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(),
             let entry = tree.entry(&parts, members.budget())?;
             tree.directory(&entry)?;
             // Sizes are rounded up, so this counts one disk block.
-            members.budget().stored(1);
-            set_dir(&entry.dir, &entry.name, member)
+            members.budget().count_disk_space(1);
+            set_dir_attributes(&entry.dir, &entry.name, member)
         }
-        Kind::File => file(tree, &tree.entry(&parts, members.budget())?, member, members),
-        Kind::Symlink => symlink(tree, &tree.entry(&parts, members.budget())?, member),
-        Kind::HardLink => hard_link(tree, &parts, member, members.budget()),
-        Kind::Pipe => pipe(tree, &tree.entry(&parts, members.budget())?, member),
+        Kind::File => create_file(tree, &tree.entry(&parts, members.budget())?, member, members),
+        Kind::Symlink => create_symlink(tree, &tree.entry(&parts, members.budget())?, member),
+        Kind::HardLink => create_hard_link(tree, &parts, member, members.budget()),
+        Kind::Pipe => create_pipe(tree, &tree.entry(&parts, members.budget())?, member),
         Kind::Device => {
             tracing::debug!(path = %String::from_utf8_lossy(&member.path), "skipping a device in an image");
             Ok(())
@@ -78,18 +78,27 @@ fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(),
     }
 }
 
-fn set_dir(dir: impl rustix::fd::AsFd, name: &std::ffi::CStr, member: &Member) -> Result<(), PullError> {
+fn set_dir_attributes(
+    dir: impl rustix::fd::AsFd,
+    name: &std::ffi::CStr,
+    member: &Member,
+) -> Result<(), PullError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     member.attributes.set(fs::openat(dir, name, flags, Mode::empty())?)
 }
 
-fn file(tree: &Tree, entry: &Entry, member: &Member, members: &mut Members<'_>) -> Result<(), PullError> {
+fn create_file(
+    tree: &Tree,
+    entry: &Entry,
+    member: &Member,
+    members: &mut Members<'_>,
+) -> Result<(), PullError> {
     members.budget().announce(member.size)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let handle =
         tree.replace(entry, || fs::openat(&entry.dir, &entry.name, flags, Mode::RUSR | Mode::WUSR))?;
     let mut file = File::from(handle);
-    members.budget().stored(member.size);
+    members.budget().count_disk_space(member.size);
     loop {
         match members.take()? {
             bytes if bytes.is_empty() => break,
@@ -99,7 +108,7 @@ fn file(tree: &Tree, entry: &Entry, member: &Member, members: &mut Members<'_>) 
     member.attributes.set(&file)
 }
 
-fn symlink(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {
+fn create_symlink(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {
     if member.link.is_empty() || member.link.len() >= IMAGE_PATH || member.link.contains(&0) {
         return Err(PullError::Image("it has a symbolic link with an invalid path".into()));
     }
@@ -109,7 +118,12 @@ fn symlink(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError>
 }
 
 /// Creates a hard link. If its target is a symbolic link, that is linked itself.
-fn hard_link(tree: &Tree, parts: &[&[u8]], member: &Member, budget: &mut Budget) -> Result<(), PullError> {
+fn create_hard_link(
+    tree: &Tree,
+    parts: &[&[u8]],
+    member: &Member,
+    budget: &mut Budget,
+) -> Result<(), PullError> {
     let Some(target) = tree.file_entry(&tree::parts(&member.link)?, budget)? else {
         return Err(missing_target(member));
     };
@@ -145,7 +159,7 @@ fn missing_target(link: &Member) -> PullError {
     PullError::Image(format!("it has a hard link to {target:?}, which is not a file in it"))
 }
 
-fn pipe(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {
+fn create_pipe(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {
     tree.replace(entry, || fs::mkfifoat(&entry.dir, &entry.name, Mode::RUSR | Mode::WUSR))?;
     member.attributes.set_pipe(entry)
 }

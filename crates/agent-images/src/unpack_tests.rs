@@ -393,9 +393,9 @@ fn rejects_excessive_depth_and_entry_count() {
     assert_wording!("long file name", refusal(&[file(&part, "")]));
     let mut budget = Budget::default();
     for _ in 0..IMAGE_FILES {
-        budget.file().expect("within the limit");
+        budget.count_entry().expect("within the limit");
     }
-    assert!(budget.file().expect_err("too many").to_string().contains("1000000 files"));
+    assert!(budget.count_entry().expect_err("too many").to_string().contains("1000000 files"));
 }
 
 #[test]

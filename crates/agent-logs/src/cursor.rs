@@ -31,7 +31,7 @@ struct OpenFile {
 impl OpenFile {
     fn of(part: &Part) -> io::Result<Self> {
         let file = File::open(&part.path)?;
-        let is_compressed = part.compressed.is_some();
+        let is_compressed = part.uncompressed_size.is_some();
         Ok(Self { number: part.number, file, is_compressed, decoder: None, is_closed: is_compressed })
     }
 
@@ -91,11 +91,11 @@ pub struct Cursor {
     files: Vec<OpenFile>,
     /// The index of the file that is read.
     current: usize,
-    /// The position of the first byte of `raw`.
-    at: Position,
-    raw: Vec<u8>,
+    /// The position of the first byte of `buffer`.
+    position: Position,
+    buffer: Vec<u8>,
     /// Where to stop.
-    until: Option<Position>,
+    stop_at: Option<Position>,
     /// Whether files after the start position were already deleted.
     has_gap: bool,
 }
@@ -114,9 +114,9 @@ impl Cursor {
             log,
             files: Vec::new(),
             current: 0,
-            at: from,
-            raw: Vec::new(),
-            until: None,
+            position: from,
+            buffer: Vec::new(),
+            stop_at: None,
             has_gap: false,
         };
         cursor.open_files(since)?;
@@ -128,8 +128,9 @@ impl Cursor {
             // The requested file is gone or was skipped, so reading begins with the next file. That is a gap, unless
             // the caller asked for the start of the log.
             Some(first) => {
-                cursor.has_gap = from.file > 0;
-                cursor.at = Position { file: first.number, offset: 0 };
+                let is_from_start_of_log = from.file == 0;
+                cursor.has_gap = !is_from_start_of_log;
+                cursor.position = Position { file: first.number, offset: 0 };
             }
             None => {}
         }
@@ -141,7 +142,7 @@ impl Cursor {
         let next = self.log.instance.as_ref().and_then(|own| Some(fs::metadata(&own.log_next).ok()?.ino()));
         self.files.clear();
         self.current = 0;
-        for part in parts(&self.log.dir)?.iter().filter(|part| part.number >= self.at.file) {
+        for part in parts(&self.log.dir)?.iter().filter(|part| part.number >= self.position.file) {
             let opened = OpenFile::of(part)?;
             let found = opened.file.metadata()?;
             let is_old = since.is_some_and(|since| (found.mtime() + 1) * 1000 < since.as_ms() as i64);
@@ -156,7 +157,7 @@ impl Cursor {
 
     /// The position of the next record.
     pub fn position(&self) -> Position {
-        self.at
+        self.position
     }
 
     /// Whether some of the log after the start position was already deleted.
@@ -176,8 +177,8 @@ impl Cursor {
     }
 
     /// Sets where to stop; `None`: to follow the log.
-    pub fn set_end(&mut self, until: Option<Position>) {
-        self.until = until;
+    pub fn set_end(&mut self, stop_at: Option<Position>) {
+        self.stop_at = stop_at;
     }
 
     /// The number of files.
@@ -187,11 +188,11 @@ impl Cursor {
 
     /// Continues at the start of a file. The oldest is 0.
     pub fn seek_file(&mut self, file: usize) -> io::Result<()> {
-        self.raw.clear();
+        self.buffer.clear();
         self.current = file;
         if let Some(opened) = self.files.get_mut(file) {
             opened.seek(0)?;
-            self.at = Position { file: opened.number, offset: 0 };
+            self.position = Position { file: opened.number, offset: 0 };
         }
         Ok(())
     }
@@ -201,36 +202,36 @@ impl Cursor {
         let Some(file) = self.files.get_mut(self.current) else { return self.reopen() };
 
         // The buffer may already hold the beginning of a record.
-        let buffered = self.raw.len();
-        self.raw.resize(buffered + CHUNK, 0);
-        let count = match file.read(&mut self.raw[buffered..]) {
+        let buffered = self.buffer.len();
+        self.buffer.resize(buffered + CHUNK, 0);
+        let count = match file.read(&mut self.buffer[buffered..]) {
             Ok(count) => count,
             Err(error) => {
-                self.raw.truncate(buffered);
+                self.buffer.truncate(buffered);
                 return Err(error);
             }
         };
-        self.raw.truncate(buffered + count);
+        self.buffer.truncate(buffered + count);
 
         // Each record ends with a newline, so only the bytes up to the last newline are complete.
-        let complete_bytes = self.raw.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+        let complete_bytes = self.buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         if count == 0 && complete_bytes == 0 {
             return self.handle_end_of_file();
         }
 
         let mut consumed = 0;
-        for raw in self.raw[..complete_bytes].split_inclusive(|byte| *byte == b'\n') {
-            if self.until.is_some_and(|until| self.at >= until) {
+        for line in self.buffer[..complete_bytes].split_inclusive(|byte| *byte == b'\n') {
+            if self.stop_at.is_some_and(|stop_at| self.position >= stop_at) {
                 break;
             }
-            consumed += raw.len();
-            self.at.offset += raw.len() as u64;
-            let without_newline = &raw[..raw.len() - 1];
+            consumed += line.len();
+            self.position.offset += line.len() as u64;
+            let without_newline = &line[..line.len() - 1];
             if let Some(record) = Record::parse(without_newline) {
-                each(self.at, record);
+                each(self.position, record);
             }
         }
-        self.raw.drain(..consumed);
+        self.buffer.drain(..consumed);
 
         let has_stopped_early = consumed < complete_bytes;
         Ok(if has_stopped_early { Step::Ended } else { Step::More })
@@ -242,7 +243,7 @@ impl Cursor {
         if file.is_closed {
             return self.next_file();
         }
-        if self.until.is_some() {
+        if self.stop_at.is_some() {
             return Ok(Step::Ended);
         }
 
@@ -257,33 +258,33 @@ impl Cursor {
 
     fn next_file(&mut self) -> io::Result<Step> {
         // The monitor has ended before it completed the last record.
-        self.raw.clear();
+        self.buffer.clear();
         self.files[self.current].decoder = None;
         self.current += 1;
         match self.files.get_mut(self.current) {
             Some(next) => {
                 next.seek(0)?;
-                self.at = Position { file: next.number, offset: 0 };
+                self.position = Position { file: next.number, offset: 0 };
                 Ok(Step::More)
             }
             None => {
-                self.at = Position { file: self.at.file + 1, offset: 0 };
-                Ok(if self.until.is_some() { Step::Ended } else { Step::More })
+                self.position = Position { file: self.position.file + 1, offset: 0 };
+                Ok(if self.stop_at.is_some() { Step::Ended } else { Step::More })
             }
         }
     }
 
     /// Opens new files after the last one.
     fn reopen(&mut self) -> io::Result<Step> {
-        if self.until.is_some() {
+        if self.stop_at.is_some() {
             return Ok(Step::Ended);
         }
         let Some(log) = self.store.find(self.id, self.env) else { return Ok(Step::Ended) };
-        self.log = log.of(self.log.writer);
+        self.log = log.for_writer(self.log.writer);
         self.open_files(None)?;
         match self.files.first() {
             Some(first) => {
-                self.at = Position { file: first.number, offset: 0 };
+                self.position = Position { file: first.number, offset: 0 };
                 Ok(Step::More)
             }
             None if self.log.instance.is_none() => Ok(Step::Ended),

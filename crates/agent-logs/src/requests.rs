@@ -169,7 +169,7 @@ struct LogReader {
     lines: VecDeque<Line>,
     step: Step,
     /// Lines of this time or later are left out, in nanoseconds since 1970.
-    before: u64,
+    end_time_ns: u64,
     /// The number of last lines that it begins with.
     tail: usize,
     /// The number of lines to skip before the requested last ones.
@@ -193,27 +193,32 @@ impl LogReader {
         let env = requested_env.or(origin.as_ref().map(|origin| origin.env_id));
         let since = request.select.and_then(|select| select.since);
         let source = LogSource { store, id: request.instance, env };
-        let mut cursor = Cursor::open(source, log.of(writer), Position::default(), since)?;
+        let mut cursor = Cursor::open(source, log.for_writer(writer), Position::default(), since)?;
 
-        // A request for previous runs must stop where the current run begins. In the instance's output, which the
-        // monitor writes, that is a position. In the edge's access log it is a time in nanoseconds.
-        let mut end = cursor.end();
-        let mut before = u64::MAX;
+        let mut end_position = cursor.end();
+        let mut end_time_ns = u64::MAX;
+
+        // A request for previous runs must stop where the current run begins, if there is a current run.
         let wants_previous_runs = request.select.is_some_and(|select| select.previous);
-        if wants_previous_runs && let Some(store::Origin { run: Some(run_start), run_began, .. }) = origin {
+        if wants_previous_runs
+            && let Some(origin) = origin
+            && let Some(current_run_position) = origin.run
+        {
             match writer {
-                Writer::Monitor => end = run_start.min(end),
-                Writer::Edge => before = run_began.map_or(0, |began| began.as_ms() * 1_000_000),
+                // The instance's own output is cut at a position.
+                Writer::Monitor => end_position = current_run_position.min(end_position),
+                // The edge's access log is cut at a time.
+                Writer::Edge => end_time_ns = origin.run_began.map_or(0, |began| began.as_ms() * 1_000_000),
             }
         }
-        cursor.set_end(Some(end));
+        cursor.set_end(Some(end_position));
 
         let mut reader = Self {
             cursor,
             joiner: LineJoiner::default(),
             lines: VecDeque::new(),
             step: Step::More,
-            before,
+            end_time_ns,
             tail: 0,
             skip: 0,
             request,
@@ -246,9 +251,10 @@ impl LogReader {
     }
 
     fn read(&mut self, each: &mut dyn FnMut(Line)) -> io::Result<Step> {
-        let Self { cursor, joiner, request, before, .. } = self;
+        let Self { cursor, joiner, request, end_time_ns, .. } = self;
         cursor.step(&mut |_, record| {
-            if let Some(line) = joiner.join(record).filter(|line| line.at < *before && matches(request, line))
+            if let Some(line) =
+                joiner.join(record).filter(|line| line.at < *end_time_ns && matches(request, line))
             {
                 each(line);
             }

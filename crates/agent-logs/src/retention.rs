@@ -28,8 +28,8 @@ pub(crate) struct ArchivedLog {
 
 /// Returns the paths of the archived logs that should be deleted.
 ///
-/// The limits on the total size are divided by `share`.
-pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
+/// The limits on the total size are divided by `limit_divisor`, so a larger divisor frees more space.
+pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, limit_divisor: u64) -> Vec<PathBuf> {
     // Each process keeps only its newest logs, and only for the retention time.
     logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
     let cutoff = now.minus(LOG_RETENTION);
@@ -48,8 +48,8 @@ pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) ->
 
     // While the remaining logs are too large, the environment that uses the most space loses its oldest log. This
     // way a noisy instance does not evict the logs of other environments.
-    let host_limit = HOST_LOG_ARCHIVE_BYTES.bytes() / share;
-    let env_limit = ENV_LOG_ARCHIVE_BYTES.bytes() / share;
+    let host_limit = HOST_LOG_ARCHIVE_BYTES.bytes() / limit_divisor;
+    let env_limit = ENV_LOG_ARCHIVE_BYTES.bytes() / limit_divisor;
     loop {
         let host_size: u64 = envs.values().map(|logs| total_size(logs)).sum();
         let Some(largest_env) = envs.values_mut().max_by_key(|logs| total_size(logs)) else { return surplus };

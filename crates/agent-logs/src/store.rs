@@ -101,7 +101,7 @@ pub struct Part {
     pub number: u64,
     pub path: PathBuf,
     /// The size of the text, if the file is compressed.
-    pub compressed: Option<u64>,
+    pub uncompressed_size: Option<u64>,
 }
 
 /// Who writes a log. An instance has a log of each.
@@ -124,7 +124,7 @@ pub struct Log {
 
 impl Log {
     /// From the log that [`Store::find`] returns, that of this writer.
-    pub fn of(self, writer: Writer) -> Self {
+    pub fn for_writer(self, writer: Writer) -> Self {
         match writer {
             Writer::Monitor => self,
             Writer::Edge => {
@@ -192,7 +192,7 @@ impl Store {
             let _ = fs::remove_file(&own.log_next);
             OpenOptions::new().append(true).create(true).mode(0o600).open(&own.log)?;
         }
-        name_files(&own)?;
+        link_files(&own)?;
         end_lines(&own.log)?;
         let written = fs::metadata(&own.log)?;
         let file = parts(&own.logs)?.into_iter().find(|part| is_file(part, &written));
@@ -258,10 +258,10 @@ impl Store {
             return Ok(false);
         }
         if log.nlink() < 2 || !has_next {
-            name_files(&own)?;
+            link_files(&own)?;
         }
         if !is_known {
-            Self::adopt(&own)?;
+            Self::ensure_origin(&own)?;
             current.insert(id, log.ino());
         }
         self.rotated.lock().insert(id);
@@ -272,7 +272,7 @@ impl Store {
 
     /// Compresses files that the monitors do not write any more, and deletes the oldest.
     pub fn compress(&self) {
-        self.rotated.lock().extend(self.present());
+        self.rotated.lock().extend(self.existing_instances());
         self.compress_rotated();
     }
 
@@ -296,7 +296,7 @@ impl Store {
     }
 
     /// Creates the `origin.json` of an instance if it is missing, as after a full disk.
-    fn adopt(own: &InstancePaths) -> io::Result<()> {
+    fn ensure_origin(own: &InstancePaths) -> io::Result<()> {
         if origin(&own.logs).is_some() {
             return Ok(());
         }
@@ -307,7 +307,7 @@ impl Store {
     }
 
     /// Instances that are not deleted.
-    pub fn present(&self) -> Vec<InstanceId> {
+    pub fn existing_instances(&self) -> Vec<InstanceId> {
         names(&self.paths.instances).into_iter().filter_map(|name| name.parse().ok()).collect()
     }
 
@@ -320,19 +320,20 @@ impl Store {
 
         // Make sure that the log directory has the newest files and an `origin.json`.
         if instance.log.exists() {
-            name_files(&instance)?;
-            Self::adopt(&instance)?;
+            link_files(&instance)?;
+            Self::ensure_origin(&instance)?;
         }
 
         // A run that is still recorded as open ends now.
         let Some(mut origin) = origin(&instance.logs) else { return Ok(()) };
-        if origin.run.is_some() {
+        let has_open_run = origin.run.is_some();
+        if has_open_run {
             origin.run = None;
             origin.ended = Some((now, LogEnding::Stopped));
         }
         write_origin(&instance.logs, &origin)?;
 
-        let archived = self.archived(origin.env_id, id);
+        let archived = self.archive_dir(origin.env_id, id);
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -342,17 +343,18 @@ impl Store {
             fs::remove_dir_all(&archived)?;
         }
 
-        // Remove the current log file, whose content stays in `logs` under a second name. If the file were still here
-        // after a crash, it would be taken for a new log and would replace the archive.
+        // Remove the current log file. Its content is safe, because `link_files` gave it a hard link in `logs`. If the
+        // file were still here after a crash, it would be taken for a new log and would replace the archive.
         if instance.log.exists() {
             fs::remove_file(&instance.log)?;
         }
         fs::rename(&instance.logs, &archived)?;
-        compress(&archived, None, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
-        compress(&archived.join(ACCESS), None, INSTANCE_LOG_RETAINED_BYTES.bytes())
+        let live_instance = None;
+        compress(&archived, live_instance, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
+        compress(&archived.join(ACCESS), live_instance, INSTANCE_LOG_RETAINED_BYTES.bytes())
     }
 
-    fn archived(&self, env: EnvId, id: InstanceId) -> PathBuf {
+    fn archive_dir(&self, env: EnvId, id: InstanceId) -> PathBuf {
         self.paths.logs.join(env.to_string()).join(id.to_string())
     }
 
@@ -362,22 +364,22 @@ impl Store {
         let _held = self.current.lock();
         if own.log.exists() {
             // Readers find only files that have their second name.
-            let _ = name_files(&own);
-            let _ = Self::adopt(&own);
+            let _ = link_files(&own);
+            let _ = Self::ensure_origin(&own);
             let is_in_env = env.is_none_or(|env| origin(&own.logs).is_some_and(|found| found.env_id == env));
             if !is_in_env {
                 return None;
             }
             return Some(Log { dir: own.logs.clone(), instance: Some(own), writer: Writer::Monitor });
         }
-        let dir = self.archived(env?, id);
+        let dir = self.archive_dir(env?, id);
         dir.exists().then_some(Log { dir, instance: None, writer: Writer::Monitor })
     }
 
     /// Lists the logs of existing and deleted instances. With `env`, lists only the logs of that environment.
     pub fn list(&self, env: Option<EnvId>) -> Vec<KnownLog> {
         let mut logs = Vec::new();
-        for instance in self.present() {
+        for instance in self.existing_instances() {
             if let Some(origin) = origin(&self.paths.instance(instance).logs) {
                 logs.push(KnownLog { instance, origin, gone: false });
             }
@@ -406,9 +408,9 @@ impl Store {
     }
 
     /// The logs of all instances.
-    pub fn ids(&self) -> Vec<ListedLog> {
+    pub fn list_versions(&self) -> Vec<ListedLog> {
         let mut logs = Vec::new();
-        for id in self.present() {
+        for id in self.existing_instances() {
             let output = self.paths.instance(id);
             let access = access_paths(output.clone());
             for (writer, path) in [(Writer::Monitor, output.log), (Writer::Edge, access.log)] {
@@ -424,7 +426,7 @@ impl Store {
                 let Ok(id) = name.parse() else { continue };
                 let output = ListedLog { id, writer: Writer::Monitor, env: Some(env), version: (0, 0) };
                 logs.push(output);
-                if self.archived(env, id).join(ACCESS).exists() {
+                if self.archive_dir(env, id).join(ACCESS).exists() {
                     logs.push(ListedLog { writer: Writer::Edge, ..output });
                 }
             }
@@ -432,8 +434,8 @@ impl Store {
         logs
     }
 
-    /// Deletes logs of deleted instances that are too old or too large. `share`: divides the usual size limits.
-    pub fn evict(&self, now: Timestamp, share: u64) {
+    /// Deletes logs of deleted instances that are too old or too large. `limit_divisor` divides the size limits.
+    pub fn evict(&self, now: Timestamp, limit_divisor: u64) {
         let mut archived = Vec::new();
         for env in names(&self.paths.logs) {
             let dir = self.paths.logs.join(&env);
@@ -445,7 +447,7 @@ impl Store {
                 archived.push(ArchivedLog { env: env.clone(), process, path, size, ended });
             }
         }
-        for path in surplus(archived, now, share) {
+        for path in surplus(archived, now, limit_divisor) {
             if let Err(error) = fs::remove_dir_all(&path) {
                 tracing::warn!(path = %path.display(), %error, "an old log cannot be deleted");
             }
@@ -502,15 +504,16 @@ pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
         let name = entry?.file_name();
         let mut words = name.to_str().unwrap_or_default().split('.');
         let Some(number) = words.next().and_then(|word| word.parse().ok()) else { continue };
-        let compressed = match (words.next(), words.next()) {
+        let uncompressed_size = match (words.next(), words.next()) {
             (None, _) => None,
             (Some(size), Some("zst")) => size.parse().ok(),
             _ => continue,
         };
 
-        // During compression both files exist, and the compressed one counts.
-        let part = Part { number, path: dir.join(&name), compressed };
-        if compressed.is_some() || !parts.contains_key(&number) {
+        // During compression a plain and a compressed file have the same number. The compressed one is listed.
+        let is_compressed = uncompressed_size.is_some();
+        let part = Part { number, path: dir.join(&name), uncompressed_size };
+        if is_compressed || !parts.contains_key(&number) {
             parts.insert(number, part);
         }
     }
@@ -518,7 +521,7 @@ pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
 }
 
 /// Creates the second names of the monitor's current and next file, and the next file itself.
-fn name_files(own: &InstancePaths) -> io::Result<()> {
+fn link_files(own: &InstancePaths) -> io::Result<()> {
     let dir = &own.logs;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
 
@@ -581,11 +584,11 @@ fn compress(dir: &Path, live_instance: Option<&InstancePaths>, limit: u64) -> io
     let mut candidates = parts(dir)?;
     let mut open_inodes = BTreeSet::new();
     if let Some(instance) = live_instance {
-        // The instance's monitor may be about to switch to the newest file.
+        // Leave out the newest file, because the instance's monitor may be about to switch to it.
         candidates.pop();
 
-        // The monitor may switch files at any time. To miss no open file, look them up after listing the directory,
-        // and check the next file before the current one.
+        // Find the files that the monitor has open. At any time it may rename its next file to be the current one.
+        // Checking them in that same order, and after listing the directory, makes sure that neither is missed.
         for path in [&instance.log_next, &instance.log] {
             if let Ok(metadata) = fs::metadata(path) {
                 open_inodes.insert(metadata.ino());
@@ -604,7 +607,7 @@ fn compress(dir: &Path, live_instance: Option<&InstancePaths>, limit: u64) -> io
             continue;
         }
 
-        kept_bytes += match part.compressed {
+        kept_bytes += match part.uncompressed_size {
             Some(text_bytes) => text_bytes,
             None => compress_file(dir, &part, &metadata)?,
         };

@@ -216,7 +216,7 @@ async fn an_edge_writes_only_to_logs_that_exist() {
         () = access_log::listen(&store, network) => unreachable!("it listens forever"),
         refused = send_access(network, &lines) => assert_eq!(refused, 1),
     }
-    assert_eq!(store.present(), [ID]);
+    assert_eq!(store.existing_instances(), [ID]);
     let line = read_selected(&store, LogSelect { lines: true, ..select() }).await;
     let line: LogLine = serde_json::from_str(&line).expect("one line");
     assert_eq!((line.stream, line.text.as_str()), (LogStream::Access, "GET /"));

@@ -367,6 +367,8 @@ impl AddressPool {
         let file = &paths.instance_range;
         let stored = std::fs::read_to_string(file).ok().and_then(|text| text.trim().parse::<Ipv4Net>().ok());
 
+        // Load the stored addresses that lie in the stored range. The range is in use if one of their instances still
+        // has its network interface.
         let mut assigned = BTreeMap::new();
         for (id, env) in instances {
             if let Some(endpoint) = stored_endpoint(paths, *id)
@@ -378,7 +380,8 @@ impl AddressPool {
         let is_in_use = assigned.keys().any(|id| crate::veth::exists(&crate::veth::host_end(*id)));
         let has_instances = !instances.is_empty();
 
-        // Another agent may claim the chosen range first. Then the choice is repeated with the new routes.
+        // Choose a range and claim it. Another agent may claim it first, and then the choice is repeated with the new
+        // routes. A `refusal` explains why the configured range was not chosen.
         let (range, refusal) = loop {
             let routes = routes(tools).await?;
             let request = RangeRequest {
@@ -394,7 +397,8 @@ impl AddressPool {
                 tracing::error!("{refusal}");
             }
             let is_new = stored != Some(range);
-            if claim(tools, range, is_new).await? {
+            let is_claimed = claim(tools, range, is_new).await?;
+            if is_claimed {
                 break (range, refusal);
             }
         };
@@ -476,7 +480,7 @@ impl AddressPool {
             assigned.values().map(|(_, endpoint)| endpoint.address.to_bits()).collect();
         let next = taken.last().map_or(first, |highest| highest + 1);
         let above_highest = next..=last;
-        let from_start = first..next.min(last + 1);
+        let from_start = (first..=last).take_while(|bits| *bits < next);
         let mut candidates = above_highest.chain(from_start);
         let free = candidates.find(|bits| !taken.contains(bits)).ok_or(Exhausted(self.range))?;
         let address = Ipv4Addr::from_bits(free);

@@ -54,7 +54,7 @@ pub struct Network {
     paths: AgentPaths,
     policy: Mutex<Policy>,
     /// The addresses of instances that connections to service addresses may lead to. Locked during an update.
-    used: tokio::sync::Mutex<BTreeSet<IpAddr>>,
+    balanced_addresses: tokio::sync::Mutex<BTreeSet<IpAddr>>,
     draining: Mutex<BTreeSet<InstanceId>>,
     /// URLs of the control plane's servers.
     servers: Mutex<Vec<String>>,
@@ -93,15 +93,15 @@ impl Network {
             tools: tools.clone(),
             paths: paths.clone(),
             policy: Mutex::new(Policy { plan, ipv4_only, ..Policy::default() }),
-            used: tokio::sync::Mutex::default(),
+            balanced_addresses: tokio::sync::Mutex::default(),
             draining: Mutex::default(),
             servers: Mutex::default(),
             routes: Mutex::default(),
         };
 
-        // The previous agent may have sent connections to any instance, so all addresses count as used.
-        let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
-        *network.used.get_mut() = used;
+        // The previous agent may have sent connections to any instance, so all addresses count as targets.
+        let addresses = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
+        *network.balanced_addresses.get_mut() = addresses;
         Ok(network)
     }
 
@@ -171,7 +171,7 @@ impl Network {
 
     /// Updates the firewall, and looks for connections to instances that are no longer ready.
     pub async fn update(&self) {
-        let mut used = self.used.lock().await;
+        let mut used = self.balanced_addresses.lock().await;
         let table = self.table();
         if let Err(error) = self.firewall.apply(|| self.access()).await {
             return tracing::error!(%error, "cannot update the firewall and the service addresses");
@@ -190,8 +190,11 @@ impl Network {
         let removed = &*used - &serving;
         let still_connected =
             if removed.is_empty() { BTreeSet::new() } else { sweep_connections(removed).await };
-        *self.draining.lock() =
-            still_connected.iter().filter_map(|address| table.at(*address)).map(|entry| entry.id).collect();
+        *self.draining.lock() = still_connected
+            .iter()
+            .filter_map(|address| table.instance_at(*address))
+            .map(|entry| entry.id)
+            .collect();
         *used = &serving | &still_connected;
     }
 
@@ -328,7 +331,7 @@ impl Network {
 
     /// Whether the firewall was in force at the last check.
     pub fn is_firewalled(&self) -> bool {
-        self.firewall.in_force().is_ok()
+        self.firewall.check_in_force().is_ok()
     }
 
     fn interface(&self, address: Ipv6Addr, endpoint: Endpoint) -> InterfaceConfig {
@@ -368,7 +371,7 @@ async fn sweep_connections(removed: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
 
 /// Whether a grant would let the instances of an environment connect to this address.
 fn needs_grant(plan: &NodePlan, table: &Table, client_env: EnvId, address: IpAddr) -> bool {
-    let process = table.at(address).map(Entry::path);
+    let process = table.instance_at(address).map(Entry::path);
     let service = table
         .services
         .iter()

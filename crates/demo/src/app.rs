@@ -123,11 +123,11 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
             _ = terminate.recv() => break,
             accepted = plain.accept() => {
                 let no_tls = None;
-                take(&mut connections, &app, no_tls, accepted);
+                spawn_connection(&mut connections, &app, no_tls, accepted);
             }
             accepted = accept_secure(secure.as_ref()) => {
                 let tls = secure.as_ref().map(|(_, acceptor)| acceptor.clone());
-                take(&mut connections, &app, tls, accepted);
+                spawn_connection(&mut connections, &app, tls, accepted);
             }
             Some(_) = connections.join_next() => {}
         }
@@ -180,14 +180,14 @@ async fn accept_backlog(
 ) {
     let now = Duration::from_millis(1);
     while let Ok(accepted) = timeout(now, plain.accept()).await {
-        take(connections, app, None, accepted);
+        spawn_connection(connections, app, None, accepted);
     }
     while let Ok(accepted) = timeout(now, accept_secure(secure)).await {
-        take(connections, app, secure.map(|(_, acceptor)| acceptor.clone()), accepted);
+        spawn_connection(connections, app, secure.map(|(_, acceptor)| acceptor.clone()), accepted);
     }
 }
 
-fn take(
+fn spawn_connection(
     connections: &mut JoinSet<()>,
     app: &Arc<App>,
     acceptor: Option<TlsAcceptor>,
@@ -316,9 +316,9 @@ async fn answer(app: &App, request: &Request) -> (&'static str, Vec<u8>) {
 
     let path = request.path.split('?').next().unwrap_or("/");
     match path {
-        "/" => ("200 OK", name(app)),
+        "/" => ("200 OK", identity_page(app)),
         "/asks" => match timeout(UPSTREAM_TIMEOUT, call_upstreams()).await {
-            Ok(Ok(())) => ("200 OK", name(app)),
+            Ok(Ok(())) => ("200 OK", identity_page(app)),
             Ok(Err(error)) => ("502 Bad Gateway", format!("{error}\n").into_bytes()),
             Err(_) => {
                 ("504 Gateway Timeout", format!("no answer within {UPSTREAM_TIMEOUT:?}\n").into_bytes())
@@ -343,7 +343,7 @@ async fn answer(app: &App, request: &Request) -> (&'static str, Vec<u8>) {
     }
 }
 
-fn name(app: &App) -> Vec<u8> {
+fn identity_page(app: &App) -> Vec<u8> {
     format!("version={} host={} pid={}\n", app.version, app.host, std::process::id()).into_bytes()
 }
 

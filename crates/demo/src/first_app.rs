@@ -5,7 +5,7 @@ use crate::{
     secret::random_secret,
 };
 use holdfast_testkit::{
-    Builder, Cli, Failure, Outcome, Platform, Registry, get_from_host, wait_for, wait_for_interrupt,
+    Builder, Cli, Failure, OWNER, Outcome, Platform, Registry, get_from_host, wait_for, wait_for_interrupt,
 };
 use std::{
     fs,
@@ -33,7 +33,8 @@ pub fn run(binary: &Path, dir: &Path) -> Outcome {
     platform.start()?;
     let password = random_secret()?;
     let create_user = ["users", "create", USER, "--role", "owner"];
-    platform.cli_as("context", &create_user, &format!("{password}\n"))?.executed()?;
+    let stdin = format!("{password}\n");
+    platform.cli_as(OWNER, &create_user, &stdin)?.executed()?;
     let command_line = write_command_line(binary, &platform, &builder)?;
 
     heading("in examples/hello: holdfast apply --yes");

@@ -62,7 +62,7 @@ impl Scenario {
     }
 
     /// Ends a phase in which no request may fail.
-    fn record(&mut self, name: &str, why: &str) -> Outcome {
+    fn end_phase(&mut self, name: &str, why: &str) -> Outcome {
         self.summary.add(name, &self.site.take()?, 0, why.to_owned());
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Scenario {
         self.site.hosts.apply(&self.manifest("v2"), &[])?.executed()?;
         self.site.wait_spread()?;
         self.show(&["ps", "--app", "demo"])?;
-        self.record("deploy across hosts", "a rolling deploy")
+        self.end_phase("deploy across hosts", "a rolling deploy")
     }
 
     fn call_by_name(&mut self) -> Outcome {
@@ -145,7 +145,7 @@ impl Scenario {
         self.site.wait_full_strength(&[0, 1])?;
         self.show(&["nodes", "activate", "h2"])?;
         self.site.spread()?;
-        self.record("drain a host", "an instance leaves the routes when its replacement is ready")
+        self.end_phase("drain a host", "an instance leaves the routes when its replacement is ready")
     }
 
     fn kill_host(&mut self) -> Outcome {
@@ -209,7 +209,7 @@ impl Scenario {
     fn cut_power(&mut self) -> Outcome {
         heading("power cut of all three; h2 and h1 boot first, h0 with the server last");
         let all_instances = self.site.ready_on(&[0, 1, 2])?;
-        let instances_without_server = self.site.ready_on(&[1, 2])?;
+        let instances_on_h1_and_h2 = self.site.ready_on(&[1, 2])?;
         self.site.hosts.kill_all()?;
 
         let start = Instant::now();
@@ -222,7 +222,8 @@ impl Scenario {
             })?;
         }
         self.summary.cold_start_ms = ms(start);
-        self.site.wait_answers_from(1, &instances_without_server)?;
+        let edge_host = 1;
+        self.site.wait_answers_from(edge_host, &instances_on_h1_and_h2)?;
         println!("   the edge on h1 serves from both hosts, without a server");
 
         self.site.hosts.start(0)?;
@@ -231,11 +232,13 @@ impl Scenario {
         }
         self.site.wait_answering(UPSTREAM_PATH)?;
         let tally = self.site.take()?;
-        let why = "h2 and h1 wait for a server and start their instances, then h0 does";
-        self.summary.add_outage("power cut of all hosts", &tally, 2 * (BOOT_WAIT_S + START_S), why);
+        let allowed_outage_s = 2 * (BOOT_WAIT_S + START_S);
+        let justification = "h2 and h1 wait for a server and start their instances, then h0 does";
+        self.summary.add_outage("power cut of all hosts", &tally, allowed_outage_s, justification);
 
         pause("more load in this state", HOLD)?;
         self.summary.add_views(&self.site.hosts.json(&["views", "rebuild"])?);
-        self.record("after the power cut; views rebuilt", "the same instances run as before")
+        let justification = "the same instances run as before";
+        self.end_phase("after the power cut; views rebuilt", justification)
     }
 }

@@ -54,6 +54,7 @@ fn main() -> ExitCode {
     match run_selected() {
         Ok(violations) if violations.is_empty() => {
             println!("\nthe demo passed");
+            // Only the demo of the default app on one host comes in a short and a full version.
             let has_full_version = option("--app=").is_none() && option("--hosts=").as_deref() != Some("3");
             if has_full_version && !has_flag("--full") {
                 println!(
@@ -79,22 +80,33 @@ fn run_selected() -> Outcome<Vec<String>> {
     let keep = has_flag("--keep");
     let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
     let log = option("--log=").unwrap_or_else(|| "embedded".to_owned());
+    let app = option("--app=");
+    let hosts = option("--hosts=").unwrap_or_else(|| "1".to_owned());
 
-    match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
-        (None, "1") if log == "postgres" && runtime == "container" && !keep => {
-            run(keep, Runtime::Container, Log::Postgres)
+    // Only the plain demo, with the default app on one host, can use another log or runtime.
+    let is_plain = app.is_none() && hosts == "1";
+    match log.as_str() {
+        "embedded" => {}
+        "postgres" if is_plain && runtime == "container" && !keep => {
+            return run(keep, Runtime::Container, Log::Postgres);
         }
-        _ if log == "postgres" => {
-            Err(Failure("LOG=postgres works only without APP, HOSTS, RUNTIME and --keep".into()))
+        "postgres" => {
+            return Err(Failure("LOG=postgres works only without APP, HOSTS, RUNTIME and --keep".into()));
         }
-        _ if log != "embedded" => Err(Failure(format!("there is no log {log}; try LOG=postgres"))),
-        (None, "1") if runtime == "container" => run(keep, Runtime::Container, Log::Embedded),
-        (None, "1") if runtime == "microvm" => run(keep, Runtime::MicroVm, Log::Embedded),
-        _ if runtime == "microvm" => Err(Failure("RUNTIME=microvm works only without APP and HOSTS".into())),
-        _ if runtime != "container" => {
-            Err(Failure(format!("there is no runtime {runtime}; try RUNTIME=microvm")))
-        }
-        _ if keep => Err(Failure("--keep works only with the plain demo on one host".into())),
+        _ => return Err(Failure(format!("there is no log {log}; try LOG=postgres"))),
+    }
+    match runtime.as_str() {
+        "container" if is_plain => return run(keep, Runtime::Container, Log::Embedded),
+        "container" => {}
+        "microvm" if is_plain => return run(keep, Runtime::MicroVm, Log::Embedded),
+        "microvm" => return Err(Failure("RUNTIME=microvm works only without APP and HOSTS".into())),
+        _ => return Err(Failure(format!("there is no runtime {runtime}; try RUNTIME=microvm"))),
+    }
+    if keep {
+        return Err(Failure("--keep works only with the plain demo on one host".into()));
+    }
+
+    match (app.as_deref(), hosts.as_str()) {
         (None, "3") => run_on_hosts(),
         (Some("stack"), "1") => run_stack(1),
         (Some("stack"), "3") => run_stack(3),

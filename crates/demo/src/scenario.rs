@@ -213,7 +213,7 @@ impl Scenario {
     }
 
     /// Ends a phase and records its results.
-    fn record(&mut self, name: &str, allowed: u64, why: &str) -> Outcome {
+    fn end_phase(&mut self, name: &str, allowed: u64, why: &str) -> Outcome {
         self.load()?.settle()?;
         let tally = self.load()?.take();
         self.summary.add(name, &tally, allowed, why.to_owned());
@@ -282,7 +282,7 @@ impl Scenario {
     }
 
     /// Waits until both replicas are ready according to the control plane.
-    fn converged(&self) -> Outcome {
+    fn wait_converged(&self) -> Outcome {
         wait_for("both replicas to be ready, by the control plane", TIMEOUT, || {
             let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
             (status["converged"] == true).then_some(())
@@ -297,9 +297,9 @@ impl Scenario {
         self.summary.ready_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         println!("{}", indent(&receipt.stdout));
         println!("   every route answers after {} ms", self.summary.ready_ms);
-        self.converged()?;
+        self.wait_converged()?;
         self.load = Some(self.start_load(None)?);
-        self.record("deploy v1", 0, "the load begins when the first version answers")
+        self.end_phase("deploy v1", 0, "the load begins when the first version answers")
     }
 
     fn serve(&mut self) -> Outcome {
@@ -312,7 +312,7 @@ impl Scenario {
         }
 
         pause("2 s of load", Duration::from_secs(2))?;
-        self.record("requests by server name and by port", 0, "the platform is idle")
+        self.end_phase("requests by server name and by port", 0, "the platform is idle")
     }
 
     fn show_logs(&self) -> Outcome {
@@ -336,7 +336,7 @@ impl Scenario {
             return Err(Failure(format!("a broken deploy exited with {} and no reason", output.code)));
         }
         self.wait_only_version("v2")?;
-        self.record("broken v3 fails with its reason", 0, "v2 stays until v3 is ready, which it never is")
+        self.end_phase("broken v3 fails with its reason", 0, "v2 stays until v3 is ready, which it never is")
     }
 
     fn roll_back(&mut self) -> Outcome {
@@ -344,8 +344,8 @@ impl Scenario {
         let receipt = self.platform.cli(&["rollback", "1", "--app", "demo", "--yes"])?.executed()?;
         println!("{}", indent(&receipt.stdout));
         self.wait_only_version("v1")?;
-        self.converged()?;
-        self.record("roll back to v1", 0, "a rollback is a rolling deploy")
+        self.wait_converged()?;
+        self.end_phase("roll back to v1", 0, "a rollback is a rolling deploy")
     }
 
     fn kill_instance(&mut self) -> Outcome {
@@ -412,9 +412,10 @@ impl Scenario {
 
         self.load()?.settle()?;
         let after = self.platform.metrics()?;
+        // The edge counts the connections that an instance has closed first. The kill caused the increase.
         let cut = after.of_instance(CLOSED_FIRST, id).saturating_sub(before.of_instance(CLOSED_FIRST, id));
         let routes = if self.is_full() { 3 } else { 2 };
-        let (allowed, why) = match self.runtime {
+        let (allowed_failures, justification) = match self.runtime {
             Runtime::Container => (
                 cut,
                 format!(
@@ -426,9 +427,9 @@ impl Scenario {
                 "a dead guest closes nothing, so each client may lose its connection".to_owned(),
             ),
         };
-        println!("   {why}");
-        self.converged()?;
-        self.record(name, allowed, &why)
+        println!("   {justification}");
+        self.wait_converged()?;
+        self.end_phase(name, allowed_failures, &justification)
     }
 
     fn lose_server(&mut self) -> Outcome {
@@ -438,14 +439,14 @@ impl Scenario {
         self.platform.kill_hard(Role::Server);
         pause(&format!("{seconds} s without the server to pass"), self.outage)?;
         self.platform.start_server()?;
-        self.converged()?;
+        self.wait_converged()?;
         if self.platform.running() != before {
             return Err(Failure("an instance was restarted while the server was gone".into()));
         }
         let pids: Vec<u32> = before.iter().map(|running| running.main().pid).collect();
         println!("   the instances are the same processes as before: {pids:?}");
         let name = format!("no server for {seconds} s, and its restart");
-        self.record(&name, 0, "serving traffic does not need the server")
+        self.end_phase(&name, 0, "serving traffic does not need the server")
     }
 
     /// Kills every process, and checks that the agent and the edge bring the app back without a server.
@@ -468,7 +469,7 @@ impl Scenario {
         self.wait_responding(TIMEOUT)?;
         if self.is_full() {
             wait_for("an answer over HTTPS, with the certificate from disk", TIMEOUT, || {
-                self.https().served()
+                self.https().served_certificate()
             })?;
         }
         self.summary.cold_start_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -479,9 +480,10 @@ impl Scenario {
 
         self.load()?.settle()?;
         let tally = self.load()?.take();
-        let why = "agent and edge start, then the instances; a single host waits for no server";
-        let instances_s = if self.runtime == Runtime::MicroVm { microvms::START_S } else { START_S };
-        self.summary.add_outage("power cut", &tally, START_S + instances_s, why);
+        let justification = "agent and edge start, then the instances; a single host waits for no server";
+        let instance_start_s = if self.runtime == Runtime::MicroVm { microvms::START_S } else { START_S };
+        let allowed_outage_s = START_S + instance_start_s;
+        self.summary.add_outage("power cut", &tally, allowed_outage_s, justification);
 
         wait_for("both instances to run", TIMEOUT, || (self.instances().len() == 2).then_some(()))?;
         self.wait_expected_values()?;
@@ -489,19 +491,20 @@ impl Scenario {
         println!("   both instances have {values}, and no server is there to ask");
         pause("2 s of load without the server", Duration::from_secs(2))?;
         let allowed_failures = 0;
-        self.record("after the power cut, still no server", allowed_failures, "what is on disk is enough")
+        let justification = "what is on disk is enough";
+        self.end_phase("after the power cut, still no server", allowed_failures, justification)
     }
 
     fn rebuild_views(&mut self) -> Outcome {
         heading("the server is back; its state is rebuilt from its log of events, and compared");
         self.platform.start_server()?;
-        self.converged()?;
+        self.wait_converged()?;
         let rebuilt = self.platform.cli(&["views", "rebuild", "--json"])?.executed()?.json()?;
         self.summary.add_views(&rebuilt);
         if !self.is_full() {
             self.wait_for_enough_requests()?;
         }
-        self.record("server back, views rebuilt", 0, "replaying the log does not affect traffic")
+        self.end_phase("server back, views rebuilt", 0, "replaying the log does not affect traffic")
     }
 
     fn explain(&mut self) -> Outcome {
@@ -509,7 +512,7 @@ impl Scenario {
         let output = self.platform.cli(&["explain", "--app", "demo"])?.executed()?;
         println!("{}", indent(&output.stdout));
         self.wait_for_enough_requests()?;
-        self.record("explain", 0, "a read; the load goes on until enough requests are counted")
+        self.end_phase("explain", 0, "a read; the load goes on until enough requests are counted")
     }
 
     /// Prolongs the last phase on a slow machine.

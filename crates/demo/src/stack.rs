@@ -100,19 +100,14 @@ impl Stack<'_> {
         heading("release 2 adds a column, while customers order");
         self.deploy("2", "prod")?;
         load.settle()?;
-        let migrated = load.take();
+        let migration_tally = load.take();
         let allowed_failures = 0;
-        self.summary.add(
-            "a migration under load",
-            &migrated,
-            allowed_failures,
-            "it runs once, before any instance is replaced".into(),
-        );
-        expect(migrated.versions.len() == 2, "both releases should have answered")?;
-        expect(
-            databases.len() == 2 && databases == self.instances(&["db", "redis"])?,
-            "a database was replaced",
-        )?;
+        let justification = "it runs once, before any instance is replaced";
+        self.summary.add("a migration under load", &migration_tally, allowed_failures, justification.into());
+        expect(migration_tally.versions.len() == 2, "both releases should have answered")?;
+        let are_databases_unchanged =
+            databases.len() == 2 && databases == self.instances(&["db", "redis"])?;
+        expect(are_databases_unchanged, "a database was replaced")?;
 
         heading("the migration of release 3 fails");
         let before = self.instances(&["web", "worker"])?;
@@ -122,9 +117,15 @@ impl Stack<'_> {
             "the deploy should fail with its output",
         )?;
         expect(before == self.instances(&["web", "worker"])?, "an instance was replaced")?;
-        let failed = load.stop();
-        self.summary.add("a failed migration", &failed, allowed_failures, "release 2 keeps serving".into());
-        Ok(migrated.requests + failed.requests)
+        let failed_migration_tally = load.stop();
+        let justification = "release 2 keeps serving";
+        self.summary.add(
+            "a failed migration",
+            &failed_migration_tally,
+            allowed_failures,
+            justification.into(),
+        );
+        Ok(migration_tally.requests + failed_migration_tally.requests)
     }
 
     fn run_commands(&self, orders: u64) -> Outcome {
@@ -166,14 +167,15 @@ fn expect(holds: bool, otherwise: &str) -> Outcome {
 fn build_images(dir: &Path) -> Outcome {
     let layout = dir.join("image");
 
+    // The base image has the tag 0. It has the packages and the settings, but not the app.
     let command = ["gunicorn", "--bind", "0.0.0.0:8000", "django.core.wsgi:get_wsgi_application()"];
-    let command = command.map(|word| format!("--config.cmd={word}"));
-    let config = [
+    let command_flags = command.map(|word| format!("--config.cmd={word}"));
+    let mut config: Vec<&str> = command_flags.iter().map(String::as_str).collect();
+    config.extend([
         "--config.workingdir=/app",
         "--config.user=nobody",
         "--config.env=DJANGO_SETTINGS_MODULE=shop.settings",
-    ];
-    let config: Vec<&str> = command.iter().map(String::as_str).chain(config).collect();
+    ]);
     Debian { packages: &PACKAGES, files: &[], config: &config }.build(&layout, "0")?;
 
     fs::copy(format!("{EXAMPLE}/local.ini"), dir.join("local.ini")).map_err(image_failure)?;

@@ -29,7 +29,7 @@ pub fn run(binary: &Path, dir: &Path, summary: &mut Summary) -> Outcome {
     let numbers = site.deploy(DATABASE)?;
     let mut scenario = VolumeScenario { numbers, site, summary };
     scenario.show(&["list"])?;
-    scenario.record("volume: PostgreSQL takes numbers", "no faults are injected")?;
+    scenario.end_phase("volume: PostgreSQL takes numbers", "no faults are injected")?;
     scenario.redeploy()?;
     scenario.kill()?;
     scenario.cut_power()?;
@@ -52,7 +52,7 @@ impl VolumeScenario<'_> {
     }
 
     /// Ends a phase in which no write may fail.
-    fn record(&mut self, name: &str, why: &str) -> Outcome {
+    fn end_phase(&mut self, name: &str, why: &str) -> Outcome {
         self.check()?;
         self.summary.add(name, &self.numbers.take(), 0, why.to_owned());
         Ok(())
@@ -111,12 +111,12 @@ impl VolumeScenario<'_> {
         heading("a snapshot, while the client writes");
         self.site.wait_state(APP, "data", "in_use")?;
         self.show(&["snapshot", "data"])?;
-        self.record("volume: snapshot", "writers wait for a moment")?;
+        self.end_phase("volume: snapshot", "writers wait for a moment")?;
         heading("a backup, verified by a test restore");
         self.show(&["backup", "data"])?;
         self.show(&["verify", "data"])?;
         self.show(&["show", "data"])?;
-        self.record("volume: backup and test restore", "both read a snapshot")
+        self.end_phase("volume: backup and test restore", "both read a snapshot")
     }
 
     /// Returns the id of the old volume.
@@ -150,6 +150,6 @@ impl VolumeScenario<'_> {
         self.site.hosts.wait("its old instance to stop", || self.runs_on(0).ok())?;
         self.site.wait_state(APP, old, "fenced")?;
         self.show(&["list"])?;
-        self.record("volume: the old host returns, fenced", "no edge routes to the old copy")
+        self.end_phase("volume: the old host returns, fenced", "no edge routes to the old copy")
     }
 }

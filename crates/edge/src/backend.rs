@@ -35,7 +35,7 @@ pub struct Backends {
     wakers: BTreeMap<(EnvId, BTreeSet<Ipv6Addr>), Arc<Waker>>,
     routes: BTreeMap<RouteId, Arc<RouteCounters>>,
     /// By route and its `max_connections`.
-    requests: BTreeMap<(RouteId, u32), SharedPool<ClientAddress>>,
+    request_pools: BTreeMap<(RouteId, u32), SharedPool<ClientAddress>>,
     /// Instances that have left the plan, in the order in which they left.
     retired: Vec<InstanceId>,
 }
@@ -58,7 +58,7 @@ impl Backends {
             hosts: BTreeMap::new(),
             wakers: BTreeMap::new(),
             routes: BTreeMap::new(),
-            requests: BTreeMap::new(),
+            request_pools: BTreeMap::new(),
             retired: Vec::new(),
         }
     }
@@ -102,16 +102,16 @@ impl Backends {
 
     /// The shares of this route's requests, the same ones as in earlier tables with this limit.
     pub fn requests(&mut self, route: RouteId, limit: u32) -> SharedPool<ClientAddress> {
-        self.requests.entry((route, limit)).or_insert_with(|| route_pool(limit)).clone()
+        self.request_pools.entry((route, limit)).or_insert_with(|| route_pool(limit)).clone()
     }
 
-    /// Drops the state of the routes and instances that a new plan no longer has. `used` lists the plan's instances.
+    /// Drops the state of the routes and instances that a new plan no longer has.
     ///
     /// The counters of a removed instance are kept for the metrics until [`METRICS_RETIRED_INSTANCES_MAX`] other
     /// instances were removed after it, and for as long as it has an open connection.
-    pub fn forget_unused(&mut self, plan: &EdgePlan, used: &BTreeSet<InstanceId>) {
+    pub fn forget_unused(&mut self, plan: &EdgePlan, planned_instances: &BTreeSet<InstanceId>) {
         self.routes.retain(|route, _| plan.routes.contains_key(route));
-        self.requests.retain(|(id, limit), _| {
+        self.request_pools.retain(|(id, limit), _| {
             plan.routes.get(id).is_some_and(|route| route.http.max_connections == *limit)
         });
 
@@ -121,10 +121,10 @@ impl Backends {
         self.hosts.retain(|_, host| host.strong_count() > 0);
 
         // `retired` lists the removed instances, the oldest first. An instance that is back in the plan leaves it.
-        self.retired.retain(|instance| !used.contains(instance));
+        self.retired.retain(|instance| !planned_instances.contains(instance));
         let already_retired: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
         for (id, counters) in &self.instances {
-            let is_retired = !used.contains(id);
+            let is_retired = !planned_instances.contains(id);
             if is_retired && !already_retired.contains(id) {
                 self.retired.push(*id);
             }

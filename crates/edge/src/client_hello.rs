@@ -222,12 +222,17 @@ fn find_name(message: &[u8]) -> Result<HostName, Stop> {
         if is_whole && extensions.is_empty() {
             break;
         }
-        match extensions.extension() {
-            Ok((EXTENSION_SERVER_NAME, body)) if name.is_none() => name = Some(host_name(body)?),
-            Ok((EXTENSION_SERVER_NAME, _)) => return Err(Stop::Refused(Error::Malformed)),
-            Ok(_) => {}
-            Err(Stop::Short) if !is_whole && name.is_some() => break,
+        let (kind, body) = match extensions.extension() {
+            Ok(extension) => extension,
+            // The rest of the message has not arrived. The caller must wait for it only if we have no name yet.
+            Err(Stop::Short) if !is_whole => return name.ok_or(Stop::Short),
             Err(stop) => return Err(stop),
+        };
+        if kind == EXTENSION_SERVER_NAME {
+            if name.is_some() {
+                return Err(Stop::Refused(Error::Malformed));
+            }
+            name = Some(host_name(body)?);
         }
     }
     name.ok_or(Stop::Refused(Error::NoName))

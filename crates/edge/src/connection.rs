@@ -60,7 +60,7 @@ struct Hello {
 struct Connected {
     stream: TcpStream,
     open: OpenConnection,
-    lost: Lost,
+    host_lost: Lost,
     proxy_protocol: ProxyProtocol,
     route: Arc<RouteCounters>,
 }
@@ -150,6 +150,7 @@ async fn dispatch(
     // TLS itself and serves HTTP.
     let table = shared.active.table();
     let relayed_route = match (&hello, source) {
+        // The edge answers a CA's validation itself, whatever the route is.
         (Some(hello), _) if is_validation(shared, hello) => None,
         (Some(hello), _) => match table.by_name(&hello.name) {
             Some(Named::Passthrough(route)) => {
@@ -224,6 +225,7 @@ async fn pass_through(
 
     if let Some(hello) = hello {
         if hello.is_postgres {
+            // A PostgreSQL backend must first be asked for TLS, just as the client has asked the edge.
             let handshake = postgres::connect(&mut backend.stream, &first_bytes);
             let Ok(Some(())) = Box::pin(timeout(shared.config.hello_wait, handshake)).await else {
                 return Outcome::BackendsFailed;
@@ -234,16 +236,21 @@ async fn pass_through(
         first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
     }
 
-    let wait = shared.config.half_closed_wait;
-    let speakers = &backend.route.first_speakers;
+    let half_closed_wait = shared.config.half_closed_wait;
+    let first_speakers = &backend.route.first_speakers;
     let mut client_end = End { stream: client, usage };
     let mut backend_end = End { stream: backend.stream, usage };
     let ended_by = tokio::select! {
         biased;
         side = relay(
-            &mut client_end.stream, &mut backend_end.stream, first_bytes, wait, usage, |side| speakers.note(side)
+            &mut client_end.stream,
+            &mut backend_end.stream,
+            first_bytes,
+            half_closed_wait,
+            usage,
+            |side| first_speakers.record(side),
         ) => Some(side),
-        () = &mut backend.lost => None,
+        () = &mut backend.host_lost => None,
     };
 
     match ended_by {
@@ -284,6 +291,7 @@ async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -
         let received = CHUNK.with_borrow_mut(|chunk| {
             let room = &mut chunk[..reader.room()];
             let result = if is_first_read {
+                // `Read` is implemented for a shared reference to the socket.
                 let socket = SockRef::from(&*client);
                 (&*socket).read(room)
             } else {
@@ -338,7 +346,7 @@ async fn connect_when_awake(
         // Held until the connection is counted as open: `acked_means_unused` depends on it.
         let table = shared.active.table();
         let route = table.by_id(route).ok_or(Outcome::NoRoute)?;
-        if !hold.take(route.waker.as_ref()) {
+        if !hold.try_enter(route.waker.as_ref()) {
             drop(table);
             Box::pin(hold.wait()).await.map_err(|_| Outcome::NoBackend)?;
             continue;
@@ -367,8 +375,8 @@ async fn connect_any(shared: &EdgeState, route: &Route, has_hello: bool) -> Resu
             load_balancer::connect(shared, deadline, route, &backend.target, sends_first).await
         {
             let open = OpenConnection::new(Arc::clone(&backend.target.counters), Awaited::Connection);
-            let lost = backend.target.host.lost(Instant::now());
-            return Ok(Connected { stream, open, lost, proxy_protocol, route: Arc::clone(counters) });
+            let host_lost = backend.target.host.wait_until_lost(Instant::now());
+            return Ok(Connected { stream, open, host_lost, proxy_protocol, route: Arc::clone(counters) });
         }
     }
     Err(if route.backends.is_empty() { Outcome::NoBackend } else { Outcome::BackendsFailed })

@@ -84,7 +84,8 @@ impl Edge {
         link: Option<Arc<dyn ControlLink>>,
     ) -> Result<Self, StartError> {
         let plans = plan_store::open(Arc::clone(&disk), &config.data_dir)?;
-        let metrics_token = config.metrics.map(|_| TokenFile::open(Arc::clone(&disk), &config.data_dir));
+        let serves_metrics = config.metrics.is_some();
+        let metrics_token = serves_metrics.then(|| TokenFile::open(Arc::clone(&disk), &config.data_dir));
         let certificates = Arc::<Certificates>::default();
         let certificate_store = CertificateStore::open(disk, &config.data_dir, Arc::clone(&certificates));
 
@@ -109,9 +110,9 @@ impl Edge {
             slots: ConnectionPool::new("edge connections", config.max_connections),
             udp_sessions: ConnectionPool::new("UDP sessions", config.max_connections.min(udp::SESSIONS_MAX)),
             streams: Streams::new(config.max_connections),
-            bodies: Room::new(config.data_dir.clone(), config.buffer_bytes),
+            buffer_space: Room::new(config.data_dir.clone(), config.buffer_bytes),
             connections: TaskTracker::new(),
-            turn: AtomicUsize::new(0),
+            worker_turn: AtomicUsize::new(0),
             acceptors: TaskTracker::new(),
             abort: Signal::default(),
             ports: Ports::new(own_ports, plans.extra().clone()),

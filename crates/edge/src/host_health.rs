@@ -56,7 +56,8 @@ pub async fn watch(shared: Arc<EdgeState>) {
                     unknown.push(host);
                     continue;
                 };
-                if *host.locality.get_or_init(|| locality) == Locality::Remote {
+                let locality = *host.locality.get_or_init(|| locality);
+                if locality == Locality::Remote {
                     probes.spawn(probe(Arc::clone(&shared), Arc::downgrade(&host)));
                 }
             }
@@ -97,7 +98,7 @@ fn locality_of(prefix: u64, routes: &str) -> Option<Locality> {
 /// Probes a host for as long as a plan or a connection refers to it.
 async fn probe(shared: Arc<EdgeState>, host: Weak<Host>) {
     let mut pending_probes = FuturesUnordered::new();
-    let mut missed = 0_usize;
+    let mut missed_probes = 0_usize;
     let mut next_probe = Instant::now();
 
     loop {
@@ -110,19 +111,19 @@ async fn probe(shared: Arc<EdgeState>, host: Weak<Host>) {
 
         match result {
             Some(ProbeResult::Alive) => {
-                missed = 0;
+                missed_probes = 0;
                 if host.is_silent() {
                     host.readmit();
                     tracing::info!(host = %host.address(), "host answers again; its backends are re-admitted");
                 }
             }
             // A probe that we could not send says nothing about the host.
-            Some(ProbeResult::NotSent) => missed = 0,
+            Some(ProbeResult::NotSent) => missed_probes = 0,
             // This probe was already counted as missed when it was sent.
             Some(ProbeResult::NoAnswer) => {}
             // The next probe is due.
             None => {
-                if missed >= HOST_PROBES_MISSED && !host.is_silent() {
+                if missed_probes >= HOST_PROBES_MISSED && !host.is_silent() {
                     host.eject();
                     shared.meter.host_ejections.fetch_add(1, Relaxed);
                     tracing::warn!(host = %host.address(), "host does not answer; its backends are ejected");
@@ -131,16 +132,16 @@ async fn probe(shared: Arc<EdgeState>, host: Weak<Host>) {
                 // The host's firewall may drop packets for the host itself, and still forward those for instances.
                 // So after a miss its instances are probed too, each in turn.
                 pending_probes.push(probe_address(host.address().into()));
-                if missed > 0 {
+                if missed_probes > 0 {
                     let targets = host.targets();
                     if !targets.is_empty() {
-                        let target = &targets[missed % targets.len()];
+                        let target = &targets[missed_probes % targets.len()];
                         pending_probes.push(probe_address(target.address.ip()));
                     }
                 }
 
                 // A probe counts as missed until it is answered.
-                missed += 1;
+                missed_probes += 1;
                 next_probe = Instant::now() + Duration::from(HOST_PROBE_INTERVAL);
             }
         }

@@ -92,6 +92,7 @@ pub async fn accept(shared: Arc<EdgeState>, listener: TcpListener, source: Sourc
     let accept_loop = async {
         while let Ok(mut ready) = poll_fn(|context| listener.poll_read_ready(context)).await {
             match accept_one(&shared, listener.get_ref(), source) {
+                // The listener stays marked as ready while more clients wait, so that the next turn accepts at once.
                 Ok(()) if has_backlog(listener.get_ref()) => {}
                 Ok(()) => ready.clear_ready(),
                 Err(error) if is_about_one_connection(&error) => {}
@@ -149,16 +150,16 @@ fn has_backlog(listener: &Socket) -> bool {
 
 /// Spawns the task that serves an accepted connection, or closes the connection if the edge is over its limits.
 fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAddr) -> io::Result<()> {
-    shared.meter.accepted(source);
+    shared.meter.count_accepted(source);
     let env = match source {
         Source::Tcp(port) => shared.active.table().by_port(port).map(|route| route.env),
         Source::Tls | Source::Http => None,
     };
 
-    // Check the limits before the socket is registered with tokio, so that a refusal is cheap. Clients behind a load
-    // balancer share one address, so the check also considers whether this client has sent data.
+    // Check the limits before the socket is registered with tokio, so that a refusal is cheap. They go by address,
+    // but all clients behind a load balancer share one. So `admit` may also ask whether this client has sent data.
     let Some(permit) = shared.slots.admit(from.ip().into(), env, || has_sent_data(&socket)) else {
-        shared.meter.ended(Outcome::OverBound);
+        shared.meter.count_ended(Outcome::OverBound);
         return Ok(());
     };
 
@@ -175,7 +176,7 @@ fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAd
             () = shared.abort.raised() => Outcome::Stopped,
         };
         drop(permit);
-        shared.meter.ended(outcome);
+        shared.meter.count_ended(outcome);
     });
     Ok(())
 }

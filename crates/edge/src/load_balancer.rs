@@ -95,7 +95,7 @@ pub async fn connect(
     };
     let error = match result {
         Ok(Ok(stream)) => {
-            let is_readmitted = target.accepted();
+            let is_readmitted = target.record_accepted();
             if is_readmitted {
                 tracing::info!(instance = %target.counters.instance, address = %target.address, "backend re-admitted");
             }
@@ -111,7 +111,7 @@ pub async fn connect(
         return None;
     }
 
-    let is_newly_ejected = target.refused(shared.active.now_ms());
+    let is_newly_ejected = target.record_refused(shared.active.now_ms());
     if is_newly_ejected {
         shared.active.ejections.fetch_add(1, Relaxed);
         tracing::warn!(

@@ -33,14 +33,14 @@ pub struct Meter {
     /// Ports of the plan that are not listened on (yet).
     pub ports_waiting: AtomicU64,
     /// Whether the control plane answers: 1 or 0.
-    pub linked: AtomicU64,
+    pub control_linked: AtomicU64,
     /// When the control plane answered last, in the clock of the active table; 0: never since the start.
     pub answered_ms: AtomicU64,
 }
 
 impl Meter {
     /// Counts an accepted connection.
-    pub fn accepted(&self, source: Source) {
+    pub fn count_accepted(&self, source: Source) {
         let counter = match source {
             Source::Tls => &self.accepted_tls,
             Source::Tcp(_) => &self.accepted_tcp,
@@ -50,7 +50,7 @@ impl Meter {
     }
 
     /// Counts a request that got no route.
-    pub fn refused(&self, status: u16) {
+    pub fn count_refused(&self, status: u16) {
         if let Some(index) = REFUSALS.iter().position(|known| *known == status) {
             self.refused[index].fetch_add(1, Relaxed);
         }
@@ -70,7 +70,7 @@ impl Meter {
     }
 
     /// Counts a connection that has ended.
-    pub fn ended(&self, outcome: Outcome) {
+    pub fn count_ended(&self, outcome: Outcome) {
         self.ended[outcome as usize].fetch_add(1, Relaxed);
     }
 

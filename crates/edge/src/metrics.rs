@@ -60,7 +60,7 @@ pub fn render(shared: &EdgeState, audience: Audience) -> String {
     page.gauge("open_connections", "Connections being served.", shared.slots.used());
     page.gauge("udp_sessions", "Sessions of UDP routes.", shared.udp_sessions.used());
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
-    page.gauge("http_buffered_bytes", "Disk space that buffered bodies take.", shared.bodies.used());
+    page.gauge("http_buffered_bytes", "Disk space that buffered bodies take.", shared.buffer_space.used());
     page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
     if let Some((address, env)) = shared.slots.crowded_by()
         && audience == Audience::Operator
@@ -79,7 +79,7 @@ pub fn render(shared: &EdgeState, audience: Audience) -> String {
     page.gauge("plan_left_out", "Parts of the active plan that were rejected.", read(&meter.left_out));
     page.gauge("ports_waiting", "Ports of the plan that could not be opened.", read(&meter.ports_waiting));
 
-    page.gauge("control_linked", "Whether the control plane answers.", read(&meter.linked));
+    page.gauge("control_linked", "Whether the control plane answers.", read(&meter.control_linked));
     let help = "Backend ejections after failed connections.";
     page.counter("backend_ejections_total", help, read(&shared.active.ejections));
     let silent_ms = shared.active.now_ms().saturating_sub(read(&meter.answered_ms));

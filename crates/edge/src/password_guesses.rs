@@ -37,10 +37,10 @@ pub enum Ruling {
 pub struct Guesses {
     /// The number of the present window.
     window: u64,
-    total: u32,
+    total_failures: u32,
     /// It has at most [`ROUTE_GUESSES_MAX`] entries besides those of known clients.
     failures: BTreeMap<ClientAddress, Failures>,
-    known: BTreeSet<ClientAddress>,
+    known_clients: BTreeSet<ClientAddress>,
 }
 
 #[derive(Debug, Default)]
@@ -56,14 +56,15 @@ impl Guesses {
         let window = now_ms / GUESS_WINDOW_MS;
         if window > self.window {
             self.window = window;
-            self.total = 0;
+            self.total_failures = 0;
             self.failures.clear();
         }
 
         // The limit of the route does not apply to clients that have given the right password before.
         let is_client_over_limit =
             self.failures.get(&client).is_some_and(|failures| failures.count >= CLIENT_GUESSES_MAX);
-        let is_route_over_limit = self.total >= ROUTE_GUESSES_MAX && !self.known.contains(&client);
+        let is_route_over_limit =
+            self.total_failures >= ROUTE_GUESSES_MAX && !self.known_clients.contains(&client);
         if is_client_over_limit || is_route_over_limit {
             return Ruling::Limited;
         }
@@ -71,10 +72,10 @@ impl Guesses {
         match guess {
             Guess::Right => {
                 // Remember the client. If the list is full, forget another one.
-                if self.known.len() >= KNOWN_CLIENTS_MAX && !self.known.contains(&client) {
-                    self.known.pop_first();
+                if self.known_clients.len() >= KNOWN_CLIENTS_MAX && !self.known_clients.contains(&client) {
+                    self.known_clients.pop_first();
                 }
-                self.known.insert(client);
+                self.known_clients.insert(client);
                 Ruling::Admitted
             }
             Guess::Wrong(hash) => {
@@ -85,7 +86,7 @@ impl Guesses {
                 if !is_repeated {
                     failures.count += 1;
                     failures.last = hash;
-                    self.total = self.total.saturating_add(1);
+                    self.total_failures = self.total_failures.saturating_add(1);
                 }
                 Ruling::Refused
             }

@@ -236,7 +236,7 @@ async fn listen_on(shared: Arc<EdgeState>, port: u16, stop: CancellationToken) {
     let listener = listener::bind_with_retries(address, &stop, |_| ()).await;
     shared.meter.ports_waiting.fetch_sub(1, Relaxed);
     if let Some(listener) = listener {
-        let _open = shared.ports.opened(Transport::Tcp, port);
+        let _open = shared.ports.mark_open(Transport::Tcp, port);
         listener::accept(Arc::clone(&shared), listener, Source::Tcp(port), stop).await;
         tracing::info!(%address, "no longer listening");
     }
@@ -249,7 +249,7 @@ async fn listen_for_http(shared: Arc<EdgeState>, address: SocketAddr, stop: Canc
     let Some(listener) = binding.await else { return };
 
     let bound = listener.local_addr().unwrap_or(address);
-    let _open = shared.ports.opened(Transport::Tcp, bound.port());
+    let _open = shared.ports.mark_open(Transport::Tcp, bound.port());
     record_http_listener(&shared, &stop, Ok(bound));
     listener::accept(Arc::clone(&shared), listener, Source::Http, stop).await;
 }
@@ -332,7 +332,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => Some("no answer in time".into()),
         };
-        shared.meter.linked.store(u64::from(failure.is_none()), Relaxed);
+        shared.meter.control_linked.store(u64::from(failure.is_none()), Relaxed);
 
         // Reopen the stream of plans if it keeps lagging. Right after an outage, do so at the first sign of lag: the
         // stream is probably dead, and our old plan may route to instances that were replaced.

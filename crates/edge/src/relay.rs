@@ -65,11 +65,11 @@ pub async fn relay(
     usage: &ConnectionUsage,
     on_first_data: impl FnOnce(Side),
 ) -> Side {
-    let first_length = first_bytes.len() as u64;
+    let first_bytes_length = first_bytes.len() as u64;
     let mut relay = Relay {
         up: Direction::new(Side::Client, first_bytes),
         down: Direction::new(Side::Backend, Vec::new()),
-        first: None,
+        first_to_end: None,
         half_closed: None,
         half_closed_wait,
     };
@@ -81,7 +81,8 @@ pub async fn relay(
         let polled = relay.poll(context, client, backend);
 
         // `first_bytes` do not count as data from the client: they are only the PROXY header and the ClientHello.
-        if relay.up.carried > first_length && !usage.has_spoken() {
+        let has_client_sent_data = relay.up.total_sent > first_bytes_length;
+        if has_client_sent_data && !usage.has_spoken() {
             usage.begin_request();
         }
         if let Some(side) = relay.first_speaker()
@@ -101,14 +102,14 @@ pub async fn relay(
     })
     .await;
 
-    relay.first.unwrap_or(Side::Client)
+    relay.first_to_end.unwrap_or(Side::Client)
 }
 
 struct Relay {
     up: Direction,
     down: Direction,
     /// The side that ended the connection first.
-    first: Option<Side>,
+    first_to_end: Option<Side>,
     /// The timeout of the client after the backend has ended, and the bytes carried when it was set.
     half_closed: Option<(Pin<Box<Sleep>>, u64)>,
     half_closed_wait: Duration,
@@ -121,7 +122,7 @@ struct Direction {
     pending: Vec<u8>,
     sent: usize,
     /// The number of bytes sent.
-    carried: u64,
+    total_sent: u64,
     /// The source if it has closed, or the other side if it accepts no more data.
     ended_by: Option<Side>,
 }
@@ -149,9 +150,9 @@ impl Relay {
         backend: &mut TcpStream,
     ) -> Poll<()> {
         let down = self.down.poll(context, backend, client, self.up.stage);
-        self.first = self.first.or(self.down.ended_by);
+        self.first_to_end = self.first_to_end.or(self.down.ended_by);
         let up = self.up.poll(context, client, backend, self.down.stage);
-        self.first = self.first.or(self.up.ended_by);
+        self.first_to_end = self.first_to_end.or(self.up.ended_by);
         match (down, up) {
             (Poll::Ready(Err(Broken)), _) => {
                 reset(client);
@@ -170,9 +171,9 @@ impl Relay {
     /// The side whose data was carried first. If both have sent, it is the backend: its data was read before it got the
     /// client's.
     fn first_speaker(&self) -> Option<Side> {
-        if self.down.carried > 0 {
+        if self.down.total_sent > 0 {
             Some(Side::Backend)
-        } else if self.up.carried > 0 {
+        } else if self.up.total_sent > 0 {
             Some(Side::Client)
         } else {
             None
@@ -182,7 +183,7 @@ impl Relay {
     /// Ends the connection if the client is idle for too long after the backend has closed.
     fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let wait = self.half_closed_wait;
-        let carried = self.up.carried;
+        let carried = self.up.total_sent;
         let (timer, before) = self.half_closed.get_or_insert_with(|| (Box::pin(sleep(wait)), carried));
         while timer.as_mut().poll(context).is_ready() {
             if *before == carried {
@@ -197,7 +198,7 @@ impl Relay {
 
 impl Direction {
     fn new(source: Side, pending: Vec<u8>) -> Self {
-        Self { source, stage: Stage::Flowing, pending, sent: 0, carried: 0, ended_by: None }
+        Self { source, stage: Stage::Flowing, pending, sent: 0, total_sent: 0, ended_by: None }
     }
 
     /// Copies as much as possible now. Ready when this direction has ended. `other` is the stage of the opposite one.
@@ -240,7 +241,7 @@ impl Direction {
         match to.try_write(&self.pending[self.sent..]) {
             Ok(count) => {
                 self.sent += count;
-                self.carried += count as u64;
+                self.total_sent += count as u64;
                 if self.sent == self.pending.len() {
                     self.pending = Vec::new();
                     self.sent = 0;
@@ -266,29 +267,31 @@ impl Direction {
             // with `try_read`.
             let mut buffer = ReadBuf::new(scratch);
             if ready!(Pin::new(&mut *from).poll_read(context, &mut buffer)).is_err() {
-                return Poll::Ready(self.broken());
+                return Poll::Ready(self.mark_broken());
             }
             let data = buffer.filled();
 
-            // An empty read means that the source has closed.
+            let is_source_closed = data.is_empty();
+
+            // In this stage the destination accepts no more data, so the source's data is discarded until it closes.
             if self.stage == Stage::Dropping {
-                if data.is_empty() {
+                if is_source_closed {
                     self.stage = Stage::Done;
                 }
                 return Poll::Ready(Ok(()));
             }
-            if data.is_empty() {
+            if is_source_closed {
                 self.stage = Stage::Ending;
                 self.ended_by.get_or_insert(self.source);
                 return Poll::Ready(Ok(()));
             }
 
-            // If the source has already closed, `MSG_MORE` holds the data back so that our FIN shares its packet.
+            // If this is the source's last data, `MSG_MORE` holds it back so that our FIN can share its packet.
             let more = if has_closed(from) { libc::MSG_MORE } else { 0 };
             let flags = libc::MSG_NOSIGNAL | more;
             match to.try_io(Interest::WRITABLE, || socket2::SockRef::from(to).send_with_flags(data, flags)) {
                 Ok(count) => {
-                    self.carried += count as u64;
+                    self.total_sent += count as u64;
                     self.pending.extend_from_slice(&data[count..]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -300,7 +303,7 @@ impl Direction {
         })
     }
 
-    fn broken(&mut self) -> Result<(), Broken> {
+    fn mark_broken(&mut self) -> Result<(), Broken> {
         self.ended_by.get_or_insert(self.source);
         Err(Broken)
     }

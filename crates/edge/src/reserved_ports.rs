@@ -83,7 +83,7 @@ impl Ports {
     }
 
     /// Notes that a port is open.
-    pub fn opened(&self, transport: Transport, port: u16) -> Open<'_> {
+    pub fn mark_open(&self, transport: Transport, port: u16) -> Open<'_> {
         let open = &self.open[transport as usize];
         open.lock().insert(port);
         Open(open, port)
@@ -123,7 +123,7 @@ mod tests {
             let client = TcpStream::connect(address).expect("connected");
             assert!(ports.others(Transport::Tcp).contains(&address.port()));
             assert!(!ports.others(Transport::Tcp).contains(&client.local_addr().expect("connected").port()));
-            let open = ports.opened(Transport::Tcp, address.port());
+            let open = ports.mark_open(Transport::Tcp, address.port());
             assert!(!ports.others(Transport::Tcp).contains(&address.port()));
             drop(open);
             assert!(ports.others(Transport::Tcp).contains(&address.port()));

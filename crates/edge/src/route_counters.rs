@@ -11,7 +11,7 @@ pub struct FirstSpeakers(AtomicU8);
 
 impl FirstSpeakers {
     /// Notes it for one connection.
-    pub fn note(&self, side: Side) {
+    pub fn record(&self, side: Side) {
         self.0.fetch_or(1 << side as u8, Relaxed);
     }
 
@@ -58,10 +58,10 @@ mod tests {
     fn assumes_client_first_until_a_backend_sends_first() {
         let speakers = FirstSpeakers::default();
         assert!(!speakers.is_client());
-        speakers.note(Side::Client);
+        speakers.record(Side::Client);
         assert!(speakers.is_client());
-        speakers.note(Side::Backend);
-        speakers.note(Side::Client);
+        speakers.record(Side::Backend);
+        speakers.record(Side::Client);
         assert!(!speakers.is_client());
     }
 }

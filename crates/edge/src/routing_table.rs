@@ -232,7 +232,8 @@ impl Table {
                 table.left_out.push(LeftOut::Reserved { route: *id, matches: route.matches.clone() });
                 continue;
             }
-            if !taken.insert(&route.matches) {
+            let is_first_claim = taken.insert(&route.matches);
+            if !is_first_claim {
                 table.left_out.push(LeftOut::Duplicate { route: *id, matches: route.matches.clone() });
                 continue;
             }

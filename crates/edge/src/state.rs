@@ -25,10 +25,10 @@ pub(crate) struct EdgeState {
     pub slots: ConnectionPool,
     pub udp_sessions: ConnectionPool,
     pub streams: Streams,
-    pub bodies: Arc<Room>,
+    pub buffer_space: Arc<Room>,
     pub connections: TaskTracker,
     /// Counts connections, to choose the worker of each.
-    pub turn: AtomicUsize,
+    pub worker_turn: AtomicUsize,
     /// The tasks that accept connections. Each may add connections until it has ended.
     pub acceptors: TaskTracker,
     /// Raised when the edge begins to stop.
@@ -55,7 +55,7 @@ impl EdgeState {
     /// The runtime for a new connection, if the edge has workers.
     pub fn next_worker(&self) -> Option<&tokio::runtime::Handle> {
         let workers = &self.config.workers;
-        let turn = self.turn.fetch_add(1, Relaxed);
+        let turn = self.worker_turn.fetch_add(1, Relaxed);
         if workers.is_empty() {
             return None;
         }

@@ -72,12 +72,12 @@ impl Target {
     }
 
     /// Notes that it accepted a connection. Returns whether it was ejected until now.
-    pub fn accepted(&self) -> bool {
+    pub fn record_accepted(&self) -> bool {
         self.ejected_until.load(Relaxed) != 0 && self.ejected_until.swap(0, Relaxed) != 0
     }
 
     /// Notes that it refused a connection. Returns whether it was healthy until now.
-    pub fn refused(&self, now_ms: u64) -> bool {
+    pub fn record_refused(&self, now_ms: u64) -> bool {
         self.counters.refused.fetch_add(1, Relaxed);
         self.ejected_until.swap(now_ms + BACKEND_EJECT.as_ms(), Relaxed) == 0
     }
@@ -168,7 +168,7 @@ impl Host {
 
     /// Waits until a stream that began at `opened` is to be closed. The client of a young one probably waits for a
     /// response, and had better try again now. An old one may be hard to replace, and survives a short outage.
-    pub fn lost(self: &Arc<Self>, opened: Instant) -> Lost {
+    pub fn wait_until_lost(self: &Arc<Self>, opened: Instant) -> Lost {
         if self.is_local() {
             return Lost(None);
         }
@@ -215,7 +215,7 @@ pub(crate) enum Locality {
     Remote,
 }
 
-/// Ready when a stream to a silent host is to be closed. See [`Host::lost`].
+/// Ready when a stream to a silent host is to be closed. See [`Host::wait_until_lost`].
 pub struct Lost(Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>);
 
 impl Future for Lost {
@@ -247,13 +247,13 @@ mod tests {
         let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
         let eject = BACKEND_EJECT.as_ms();
         assert_eq!(target.admit(10), Admission::Healthy);
-        assert!(target.refused(10));
+        assert!(target.record_refused(10));
         assert_eq!(target.admit(10 + eject - 1), Admission::Ejected);
         assert_eq!(target.admit(10 + eject), Admission::Trial);
         assert_eq!(target.admit(10 + eject), Admission::Ejected, "one trial at a time");
-        assert!(!target.refused(20 + eject), "it was ejected already");
+        assert!(!target.record_refused(20 + eject), "it was ejected already");
         assert_eq!(target.admit(20 + 2 * eject), Admission::Trial);
-        assert!(target.accepted());
+        assert!(target.record_accepted());
         assert_eq!(target.admit(20 + 2 * eject), Admission::Healthy);
     }
 
@@ -261,7 +261,7 @@ mod tests {
     fn an_unfinished_trial_connection_is_repeated() {
         let counters = Arc::new(InstanceCounters::new(InstanceId::from_u128(1), Arc::default()));
         let target = Target::new("[::1]:1".parse().expect("an address"), counters, Arc::default());
-        target.refused(0);
+        target.record_refused(0);
         let now = BACKEND_EJECT.as_ms();
         assert_eq!(target.admit(now), Admission::Trial);
         assert_eq!(target.admit(now + BACKEND_CONNECT.as_ms() + 1), Admission::Trial);
@@ -271,7 +271,9 @@ mod tests {
     async fn only_old_streams_survive_brief_host_outage() {
         let host = Arc::new(Host::new(1));
         let grace = Duration::from(HOST_EJECT_GRACE_PERIOD);
-        let is_lost = |opened| timeout(Duration::from_millis(20), host.lost(opened)).map(|lost| lost.is_ok());
+        let is_lost = |opened| {
+            timeout(Duration::from_millis(20), host.wait_until_lost(opened)).map(|lost| lost.is_ok())
+        };
         host.eject();
         let far = Instant::now() + 1000 * grace;
         *host.silent_since.lock() = Some(far);
@@ -280,6 +282,6 @@ mod tests {
         assert!(!is_lost(far + grace).await, "it was opened in spite of the silence");
         let past = Instant::now() - 2 * grace;
         *host.silent_since.lock() = Some(past);
-        timeout(10 * grace, host.lost(past - 2 * grace)).await.expect("the silence has lasted");
+        timeout(10 * grace, host.wait_until_lost(past - 2 * grace)).await.expect("the silence has lasted");
     }
 }

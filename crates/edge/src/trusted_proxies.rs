@@ -60,7 +60,8 @@ impl Peer {
         let is_tcp = matches!(source, Source::Tcp(_));
         let is_required =
             matches!(source, Source::Tcp(port) if shared.config.proxy_protocol_ports.contains(&port));
-        let may_have_header = peer.is_proxy && (is_required || !is_tcp);
+        let port_accepts_header = if is_tcp { is_required } else { true };
+        let may_have_header = peer.is_proxy && port_accepts_header;
         if !may_have_header {
             return Ok(peer);
         }
@@ -71,9 +72,11 @@ impl Peer {
         match header? {
             None if is_required => Err(Outcome::NotTls),
             Some(Header { addresses: Some((client, to)), has_tls, .. }) => {
+                // A remote proxy must not pass off a client as local to this machine.
                 let client = canonical(client);
+                let is_credible = may_speak_for(from.ip(), client.ip());
                 Ok(Self {
-                    from: if may_name(from.ip(), client.ip()) { client } else { from },
+                    from: if is_credible { client } else { from },
                     to: Some(to),
                     // Most load balancers do not report that they terminated TLS, so port 443 counts as TLS too.
                     has_tls: peer.has_tls || has_tls || to.port() == 443,
@@ -129,7 +132,7 @@ fn may_be_instance(shared: &EdgeState, address: IpAddr) -> bool {
 }
 
 /// Whether a proxy can speak of this client. Its loopback is not the edge's, whose clients get `localhost` routes.
-pub fn may_name(proxy: IpAddr, client: IpAddr) -> bool {
+pub fn may_speak_for(proxy: IpAddr, client: IpAddr) -> bool {
     proxy.is_loopback() || !client.is_loopback()
 }
 

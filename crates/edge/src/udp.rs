@@ -96,7 +96,7 @@ pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationTo
     shared.meter.ports_waiting.fetch_sub(1, Relaxed);
     let Some(socket) = socket else { return };
 
-    let _open = shared.ports.opened(Transport::Udp, number);
+    let _open = shared.ports.mark_open(Transport::Udp, number);
     let port = Arc::new(Port { shared: Arc::clone(&shared), number, socket });
     let mut sessions = Sessions::default();
     let mut buffer = vec![0; DATAGRAM_BYTES];

@@ -187,7 +187,7 @@ pub struct Hold {
 
 impl Hold {
     /// Holds the waker that the route has now. Returns whether instances may be tried; otherwise call [`Hold::wait`].
-    pub fn take(&mut self, waker: Option<&Arc<Waker>>) -> bool {
+    pub fn try_enter(&mut self, waker: Option<&Arc<Waker>>) -> bool {
         let status = waker.map(Waker::enter);
         if let Some(before) = std::mem::replace(&mut self.waker, waker.cloned()) {
             before.leave();
@@ -227,7 +227,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.take(None);
+        self.try_enter(None);
     }
 }
 
@@ -277,7 +277,7 @@ mod tests {
 
         let waker = Arc::new(Waker::new(ENV, vec![host]));
         let mut hold = Hold::default();
-        hold.take(Some(&waker));
+        hold.try_enter(Some(&waker));
 
         let (mut edge, _) = impostor.accept().await.expect("a connection");
         let _closed_already = edge.write_u8(WakeAnswer::PoolFull as u8).await;
@@ -293,7 +293,7 @@ mod tests {
 
         let waker = Arc::new(Waker::new(ENV, vec![host]));
         let mut hold = Hold::default();
-        hold.take(Some(&waker));
+        hold.try_enter(Some(&waker));
 
         let (mut edge, _) = agent.accept().await.expect("a connection");
         assert_eq!(edge.read_u128().await.expect("an environment"), ENV.as_u128());

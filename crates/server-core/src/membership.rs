@@ -189,7 +189,8 @@ fn next_change(
         }
     }
 
-    // Standbys get their votes only if there are enough of them to make the number of voters odd.
+    // Standbys get their votes only in a group that leaves an odd number of voters: one joins an even number of voters,
+    // and two join an odd number.
     let standbys_needed = if status.voters.len().is_multiple_of(2) { 1 } else { 2 };
     if standbys.len() < standbys_needed {
         return None;

@@ -41,7 +41,7 @@ pub struct Proposal {
 #[derive(Clone, Debug)]
 pub struct Decided {
     /// The head that the log must have.
-    pub expected: EventId,
+    pub expected_head: EventId,
     /// The encoded events; empty if nothing is written.
     pub batch: Batch,
     /// The decoded events.
@@ -55,7 +55,7 @@ pub struct Decided {
 /// The single writer. See the module documentation.
 #[derive(Clone, Debug)]
 pub struct Sequencer {
-    overlay: State,
+    pending_state: State,
     epoch: Epoch,
 }
 
@@ -68,17 +68,17 @@ struct SealedEvent {
 impl Sequencer {
     /// Continues from `durable` in this epoch.
     pub fn new(durable: State, epoch: Epoch) -> Self {
-        Self { overlay: durable, epoch }
+        Self { pending_state: durable, epoch }
     }
 
     /// Discards uncommitted decisions and continues from `durable`.
     pub fn reset(&mut self, durable: State) {
-        self.overlay = durable;
+        self.pending_state = durable;
     }
 
     /// The time of the newest decided event.
     pub fn time(&self) -> Timestamp {
-        self.overlay.at
+        self.pending_state.at
     }
 
     /// Decides proposals in order until the batch is full.
@@ -90,10 +90,9 @@ impl Sequencer {
         now: Timestamp,
         random: impl Fn() -> u128,
     ) -> Decided {
-        let expected = self.overlay.head;
-        let state_before = self.overlay.clone();
+        let state_before = self.pending_state.clone();
         // The log's time never goes back, except by an explicit correction.
-        let mut now = now.max(self.overlay.at);
+        let mut now = now.max(self.pending_state.at);
 
         let proposals = proposals.into_iter().take(BATCH_COMMANDS);
         let (capacity, _) = proposals.size_hint();
@@ -116,27 +115,28 @@ impl Sequencer {
                 cause: proposal.cause,
                 random: random(),
             };
-            let (events, outcome) = match handle(&self.overlay, &proposal.command, &context) {
+            let (events, outcome) = match handle(&self.pending_state, &proposal.command, &context) {
                 Handled::Decided { events, outcome } => (events, outcome),
                 Handled::Repeated(earlier) => {
                     // The client has resent a request, and gets the answer of the first attempt.
                     answers.push(repeated(earlier.verdict, earlier.event));
                     continue;
                 }
+                // This kind of rejection leaves no trace in the log.
                 Handled::Rejected(rejection) => {
                     answers.push(refused(&rejection, None));
                     continue;
                 }
             };
 
-            let sealed_events = match self.write(events, &context) {
+            let sealed_events = match self.apply_and_encode(events, &context) {
                 Ok(sealed_events) => sealed_events,
                 Err(rejection) => {
                     // Undo the command's changes by replaying the batch up to here. This is rare, so it is cheaper
                     // than copying the state before every command.
-                    self.overlay = state_before.clone();
+                    self.pending_state = state_before.clone();
                     for envelope in &envelopes {
-                        self.overlay.apply(envelope);
+                        self.pending_state.apply(envelope);
                     }
                     answers.push(refused(&rejection, None));
                     continue;
@@ -144,11 +144,11 @@ impl Sequencer {
             };
 
             let has_events = !sealed_events.is_empty();
-            let last_event = has_events.then_some(self.overlay.head);
+            let last_event = has_events.then_some(self.pending_state.head);
 
             // An event may have corrected the log's time. The next command continues from the corrected time.
             if has_events {
-                now = self.overlay.at;
+                now = self.pending_state.at;
             }
 
             // Add the events to the batch. The answer to a client's request also lists the events that it caused.
@@ -162,24 +162,33 @@ impl Sequencer {
                 envelopes.push(envelope);
             }
 
+            // A decided command can still be a refusal. Unlike the rejections above, it is recorded with its events, so
+            // that a resent request gets the same answer.
             let answer = match outcome {
-                Ok(done) => Answer::Executed { done, event: self.overlay.head, replayed: false, caused },
+                Ok(done) => {
+                    Answer::Executed { done, event: self.pending_state.head, replayed: false, caused }
+                }
                 Err(rejection) => refused(&rejection, last_event),
             };
             answers.push(answer);
         }
 
         let batch = Batch::new(encoded_events);
-        Decided { expected, batch, envelopes, answers, state: self.overlay.clone() }
+        let expected_head = state_before.head;
+        Decided { expected_head, batch, envelopes, answers, state: self.pending_state.clone() }
     }
 
     /// Applies and encodes the events of one command. On an error the uncommitted state must be restored.
-    fn write(&mut self, events: Vec<Event>, context: &Context) -> Result<Vec<SealedEvent>, Rejection> {
+    fn apply_and_encode(
+        &mut self,
+        events: Vec<Event>,
+        context: &Context,
+    ) -> Result<Vec<SealedEvent>, Rejection> {
         let mut sealed_events = Vec::with_capacity(events.len());
         let mut command_bytes = 0;
         let epoch = self.epoch;
 
-        for envelope in self.overlay.record(events, |state, event| seal(state, epoch, event, context)) {
+        for envelope in self.pending_state.record(events, |state, event| seal(state, epoch, event, context)) {
             let bytes = codec::encode(&envelope);
             command_bytes += bytes.len();
             if bytes.len() > EVENT_BYTES || command_bytes > limits::BATCH_BYTES / 2 {

@@ -76,7 +76,7 @@ pub fn round(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Violation> {
     let starts = 3 + machine.random.below(4);
     for _ in 0..starts {
         let Some((wal, state)) = machine.start()? else { continue };
-        machine.live(wal, state)?;
+        machine.run_process(wal, state)?;
     }
 
     // The last start has no faults: every acknowledged write must be present.
@@ -192,7 +192,7 @@ impl Machine {
     }
 
     /// Runs the process from its start to its end: it takes random actions until it is stopped, is killed or fails.
-    fn live(&mut self, mut wal: Wal, state: State) -> Result<(), Violation> {
+    fn run_process(&mut self, mut wal: Wal, state: State) -> Result<(), Violation> {
         self.plan_faults();
         let mut sequencer = Sequencer::new(state.clone(), wal.head().epoch);
         let mut durable = state;
@@ -251,7 +251,8 @@ impl Machine {
         let mut entries = Vec::new();
         let mut answers = Vec::new();
         let mut new_state = durable.clone();
-        for _ in 0..=self.random.below(3) {
+        let batch_count = 1 + self.random.below(3);
+        for _ in 0..batch_count {
             let proposals = workload::proposals(&new_state, &self.random, self.now, &mut self.sent);
             let decided = sequencer.decide(&proposals, self.now, || self.random.u128());
             assert_eq!(decided.answers.len(), proposals.len(), "so few proposals fit one batch");
@@ -265,8 +266,9 @@ impl Machine {
         match wal.append(&entries) {
             Ok(()) => {
                 wal.commit();
-                self.history.acked = wal.head().event;
-                self.tally.acked += new_state.head.get() - durable.head.get();
+                self.history.last_acked_event = wal.head().event;
+                let new_event_count = new_state.head.get() - durable.head.get();
+                self.tally.acked += new_event_count;
                 *durable = new_state;
                 for (proposal, outcome) in answers {
                     if proposal.request.is_some() && in_log(&outcome) {

@@ -44,9 +44,9 @@ pub struct Answered {
 #[derive(Debug, Default)]
 pub struct History {
     /// Every event that was ever read, in order. These must never change.
-    pub read: Vec<Record>,
+    pub events_read: Vec<Record>,
     /// The last event of the last append that was acknowledged.
-    pub acked: EventId,
+    pub last_acked_event: EventId,
     /// Requests that were answered.
     pub answered: Vec<Answered>,
     /// The newest snapshot whose save was acknowledged.
@@ -56,7 +56,7 @@ pub struct History {
 impl History {
     /// Records the result of a read of the whole log.
     pub fn saw(&mut self, records: &[Record]) {
-        let known = self.read.len();
-        self.read.extend_from_slice(&records[known.min(records.len())..]);
+        let known = self.events_read.len();
+        self.events_read.extend_from_slice(&records[known.min(records.len())..]);
     }
 }

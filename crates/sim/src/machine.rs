@@ -33,7 +33,7 @@ pub(crate) struct Machine {
     /// The previous plan, which may be delivered again.
     pub earlier_plan: Option<NodePlan>,
     /// The stored plan of its edge.
-    pub routes: EdgePlan,
+    pub edge_plan: EdgePlan,
     /// The running processes.
     pub processes: BTreeMap<InstanceId, Process>,
     pub sleepers: sleeping::Sleepers,
@@ -57,7 +57,7 @@ pub(crate) struct Link {
     /// Until this time, lease renewals and reports are delivered, but responses and plans are dropped.
     pub deaf_until: Timestamp,
     /// When the lease is renewed next.
-    pub renews: Timestamp,
+    pub next_renewal: Timestamp,
 }
 
 /// A running instance.
@@ -97,7 +97,7 @@ impl Machine {
             clock_ahead: 0,
             plan: None,
             earlier_plan: None,
-            routes: EdgePlan::default(),
+            edge_plan: EdgePlan::default(),
             processes: BTreeMap::new(),
             sleepers: Default::default(),
             disks: BTreeMap::new(),
@@ -115,7 +115,7 @@ impl Machine {
 
     /// Whether its edge would send connections to an instance.
     pub(crate) fn routes_to(&self, instance: InstanceId) -> bool {
-        self.routes.routes.values().flat_map(|route| &route.backends).any(|to| to.instance == instance)
+        self.edge_plan.routes.values().flat_map(|route| &route.backends).any(|to| to.instance == instance)
     }
 
     pub(crate) fn lose_power(&mut self, until: Timestamp) {
@@ -186,6 +186,7 @@ impl Machine {
             }
 
             let stage = if let Some(run) = wanted.spec.run {
+                // The run has no outcome yet.
                 self.runs.insert(id, None);
                 Stage::Running { until: random_time_within(now, 15, random).min(now.plus(run.timeout)) }
             } else {

@@ -112,7 +112,7 @@ fn print_timeline(timeline: &[String], lines: usize) {
 }
 
 /// Runs one cluster round with only these faults and prints its timeline. Returns whether it failed.
-fn only(seed: u64, text: &str) -> Result<bool, String> {
+fn run_with_selected_faults(seed: u64, text: &str) -> Result<bool, String> {
     let numbers = text.split(',').filter(|number| !number.is_empty()).map(str::parse);
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
     let troubles = troubles.map_err(|_| format!("ONLY must be comma-separated numbers, not {text:?}"))?;
@@ -211,7 +211,7 @@ fn run_from_environment() -> Result<bool, String> {
     let count = number("SEEDS", 2000)?;
     let first_seed = number("FROM", 0)?;
     if let Ok(faults) = std::env::var("ONLY") {
-        return only(first_seed, &faults);
+        return run_with_selected_faults(first_seed, &faults);
     }
 
     let kind = std::env::var("KIND").unwrap_or_default();

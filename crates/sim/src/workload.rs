@@ -37,12 +37,14 @@ pub(crate) fn proposals(
     sent: &mut Vec<Proposal>,
 ) -> Vec<Proposal> {
     let mut proposals = Vec::new();
-    if state.cluster.is_empty() {
+    let is_cluster_new = state.cluster.is_empty();
+    if is_cluster_new {
         let command = begin(random);
         proposals.push(Proposal { command, actor: Actor::System, judged: None, request: None, cause: None });
     }
 
-    for _ in 0..=random.below(6) {
+    let request_count = 1 + random.below(6);
+    for _ in 0..request_count {
         // A client without a response resends its request.
         if !sent.is_empty() && random.percent(15) {
             proposals.push(sent[random.below(sent.len() as u64) as usize].clone());
@@ -60,6 +62,7 @@ pub(crate) fn proposals(
         proposals.push(proposal);
     }
 
+    // Now and then, the system lets the log forget the requests that are older than a day.
     if random.percent(5) {
         let to = now.minus(DurationMs::from_secs(24 * 3600));
         let command = Command::Request(RequestCommand::MoveHorizon { to });

@@ -72,7 +72,7 @@ mod load;
 pub use load::{Load, Routes, Tally};
 
 mod platform;
-pub use platform::{Cli, Platform, Role};
+pub use platform::{Cli, OWNER, Platform, Role};
 
 pub mod net;
 

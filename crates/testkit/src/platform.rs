@@ -17,7 +17,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name of the owner's context, the default of the command line here.
-const OWNER: &str = "context";
+pub const OWNER: &str = "context";
 
 /// One of the three processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

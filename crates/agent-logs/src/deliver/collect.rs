@@ -45,7 +45,7 @@ struct Offset {
 }
 
 impl Offsets {
-    fn of(&mut self, writer: Writer) -> &mut BTreeMap<InstanceId, Offset> {
+    fn for_writer(&mut self, writer: Writer) -> &mut BTreeMap<InstanceId, Offset> {
         match writer {
             Writer::Monitor => &mut self.instances,
             Writer::Edge => &mut self.access,
@@ -86,21 +86,21 @@ pub(super) struct Collector {
     /// How much was delivered.
     pub(super) offsets: Offsets,
     /// The version of each log that was read to its end.
-    finished: HashMap<(InstanceId, Writer), (u64, u64)>,
+    fully_read_versions: HashMap<(InstanceId, Writer), (u64, u64)>,
     /// The last log in the previous batch. The next one starts with its successor.
-    last: Option<(InstanceId, Writer)>,
+    last_read_log: Option<(InstanceId, Writer)>,
 }
 
 impl Collector {
     pub(super) fn new(store: Arc<Store>, offsets: Offsets) -> Self {
-        Self { store, offsets, finished: HashMap::new(), last: None }
+        Self { store, offsets, fully_read_versions: HashMap::new(), last_read_log: None }
     }
 
     /// Collects the next batch of undelivered lines. Reads one log after the other until the batch is full.
     pub(super) fn batch(&mut self) -> Batch {
         let mut batch = Batch::default();
         let mut offsets = self.offsets.clone();
-        let mut logs = self.store.ids();
+        let mut logs = self.store.list_versions();
 
         // Forget the offsets of logs that no longer exist.
         offsets.instances.retain(|id, _| logs.iter().any(|log| log.id == *id));
@@ -109,14 +109,14 @@ impl Collector {
         // A new receiver does not get the logs of instances that were deleted before its first batch.
         if !offsets.has_begun {
             for log in logs.iter().filter(|log| log.is_archived()) {
-                offsets.of(log.writer).insert(log.id, Offset { done: true, ..Offset::default() });
+                offsets.for_writer(log.writer).insert(log.id, Offset { done: true, ..Offset::default() });
             }
             offsets.has_begun = true;
         }
 
         // The logs take turns: this batch starts with the log that follows the last log of the previous batch.
         logs.sort_by_key(|log| (log.id, log.writer));
-        if let Some(last) = self.last {
+        if let Some(last) = self.last_read_log {
             let start = logs.partition_point(|log| (log.id, log.writer) <= last);
             logs.rotate_left(start);
         }
@@ -124,8 +124,10 @@ impl Collector {
         let mut size = 0;
         for log in logs {
             let ListedLog { id, writer, env, version } = log;
-            let offset = offsets.of(writer).get(&id).copied().unwrap_or_default();
-            let is_unchanged = !log.is_archived() && self.finished.get(&(id, writer)) == Some(&version);
+            let offset = offsets.for_writer(writer).get(&id).copied().unwrap_or_default();
+            // A log has nothing new if an earlier batch has read this very version of it to the end.
+            let is_unchanged =
+                !log.is_archived() && self.fully_read_versions.get(&(id, writer)) == Some(&version);
             if offset.done || is_unchanged {
                 continue;
             }
@@ -133,14 +135,14 @@ impl Collector {
                 break;
             }
 
-            self.last = Some((id, writer));
+            self.last_read_log = Some((id, writer));
             match self.read_share(id, writer, env, offset.next, &mut batch) {
                 Ok(ReadProgress { size: added, next, step }) => {
                     size += added;
                     let done = step == Step::Ended && log.is_archived();
-                    offsets.of(writer).insert(id, Offset { next, done });
+                    offsets.for_writer(writer).insert(id, Offset { next, done });
                     if step == Step::Idle {
-                        self.finished.insert((id, writer), version);
+                        self.fully_read_versions.insert((id, writer), version);
                     }
                 }
                 Err(error) => {
@@ -170,7 +172,7 @@ impl Collector {
         let is_instance_deleted = log.instance.is_none();
 
         let source = LogSource { store: Arc::clone(&self.store), id, env };
-        let mut cursor = Cursor::open(source, log.of(writer), from, None)?;
+        let mut cursor = Cursor::open(source, log.for_writer(writer), from, None)?;
         if cursor.has_gap() {
             batch.gaps += 1;
             batch.push(id, &origin, gap_line());

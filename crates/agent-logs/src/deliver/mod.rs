@@ -109,7 +109,8 @@ pub async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Delivery>) {
 
         // Retry until the receiver accepts the batch. `stalled` holds the time of the first failure, or 0.
         while let Err(error) = send(&sender, &to, &batch.entries, &delivery).await {
-            if delivery.stalled.load(Relaxed) == 0 {
+            let is_first_failure = delivery.stalled.load(Relaxed) == 0;
+            if is_first_failure {
                 tracing::warn!(to = %to, %error, "logs cannot be delivered; retrying");
                 delivery.stalled.store(SystemClock.now().as_ms(), Relaxed);
             }

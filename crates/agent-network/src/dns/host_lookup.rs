@@ -160,7 +160,7 @@ impl Upstream<'_> {
                 }
                 None => {
                     let answer = self.ask(bytes).await?;
-                    if !matches!(nameservers::code(&answer), RCODE::NameError | RCODE::Refused) {
+                    if !matches!(nameservers::response_code(&answer), RCODE::NameError | RCODE::Refused) {
                         return Ok(answer);
                     }
                     negative_answer = Some(answer);
@@ -182,13 +182,14 @@ impl Upstream<'_> {
 
     async fn presence_of(&self, PresenceQuery { real, made_up }: &PresenceQuery) -> Option<Presence> {
         let answer = self.ask(real).await.ok()?;
-        match nameservers::code(&answer) {
+        match nameservers::response_code(&answer) {
             RCODE::NoError => {}
             RCODE::NameError => return Some(Presence::Absent),
             _ => return None,
         }
         let is_wildcard = self.ask(made_up).await.is_ok_and(|other| {
-            nameservers::code(&other) == RCODE::NoError && ipv4_addresses(&other) == ipv4_addresses(&answer)
+            nameservers::response_code(&other) == RCODE::NoError
+                && ipv4_addresses(&other) == ipv4_addresses(&answer)
         });
         Some(if is_wildcard { Presence::Absent } else { Presence::Present })
     }

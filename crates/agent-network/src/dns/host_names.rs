@@ -26,7 +26,7 @@ pub(super) enum Presence {
 pub(super) struct Remembered {
     pub(super) presence: Presence,
     /// Whether the caller is to ask the nameservers again. Only one caller in each interval is.
-    pub(super) is_due: bool,
+    pub(super) needs_recheck: bool,
 }
 
 /// The last answer about each name, and when the nameservers were last asked.
@@ -38,11 +38,11 @@ impl HostNames {
     pub(super) fn recall(&self, name: &str) -> Option<Remembered> {
         let mut names = self.0.lock();
         let (presence, checked) = names.get_mut(name)?;
-        let is_due = checked.elapsed() >= Duration::from(RECHECK_INTERVAL);
-        if is_due {
+        let needs_recheck = checked.elapsed() >= Duration::from(RECHECK_INTERVAL);
+        if needs_recheck {
             *checked = Instant::now();
         }
-        Some(Remembered { presence: *presence, is_due })
+        Some(Remembered { presence: *presence, needs_recheck })
     }
 
     /// Records an answer, and returns what counts from now on. Without an answer the previous one stays: a nameserver

@@ -100,7 +100,8 @@ pub(super) async fn forward(
     // Start with the preferred server. If there are few servers, try them more than once, because packets get lost.
     let attempts = servers.len().max(RESOLVER_UPSTREAMS);
     for attempt in first..first + attempts {
-        if refusals.len() >= servers.len() {
+        let have_all_refused = refusals.len() >= servers.len();
+        if have_all_refused {
             break;
         }
 
@@ -109,7 +110,7 @@ pub(super) async fn forward(
         let Some(mut answer) = ask(server, question, protocol).await else { continue };
 
         // Another nameserver may know the name.
-        if matches!(code(&answer), RCODE::ServerFailure | RCODE::Refused) {
+        if matches!(response_code(&answer), RCODE::ServerFailure | RCODE::Refused) {
             refusals.push(answer);
             continue;
         }
@@ -161,7 +162,7 @@ const TRUNCATED: u8 = 0x02;
 const RESPONSE: u8 = 0x80;
 
 /// The response code of an answer from [`forward`].
-pub(super) fn code(answer: &[u8]) -> RCODE {
+pub(super) fn response_code(answer: &[u8]) -> RCODE {
     u16::from(answer[3] & 0x0f).into()
 }
 

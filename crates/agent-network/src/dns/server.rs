@@ -122,7 +122,7 @@ pub(super) struct Server {
     udp: tokio::net::UdpSocket,
     tcp: tokio::net::TcpListener,
     /// The address of the resolver.
-    own: IpAddr,
+    own_address: IpAddr,
     files: Mutex<Files>,
     preferred: nameservers::Preferred,
     host_names: HostNames,
@@ -159,7 +159,7 @@ impl Server {
         let slots = open_files.saturating_sub(RESOLVER_OWN_FILES).clamp(1, RESOLVER_QUERIES_MAX);
 
         Ok(Self {
-            own: udp.local_addr()?.ip(),
+            own_address: udp.local_addr()?.ip(),
             udp: tokio::net::UdpSocket::from_std(udp)?,
             tcp: tokio::net::TcpListener::from_std(tcp)?,
             files: Mutex::new(files),
@@ -211,7 +211,7 @@ impl Server {
     /// Answers all queries of a connection: the C library sends those for both address families on the same one.
     async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
         let table = self.files.lock().table.read();
-        let tenant = table.at(from).map_or_else(|| Tenant::unknown(from), Entry::tenant);
+        let tenant = table.instance_at(from).map_or_else(|| Tenant::unknown(from), Entry::tenant);
         drop(table);
         let Some(_slot) = self.admit(&tenant) else { return Ok(()) };
         let idle = Duration::from(RESOLVER_IDLE);
@@ -248,9 +248,10 @@ impl Server {
             conf = files.resolv_conf.read();
         }
 
-        // Only instances may query names, and only the agent may query the status.
-        let Some(client) = table.at(from) else {
-            if from == self.own && question.is_status() {
+        // Only instances may query names. The agent, which sends from the resolver's address, may query the status.
+        let Some(client) = table.instance_at(from) else {
+            let is_from_agent = from == self.own_address;
+            if is_from_agent && question.is_status() {
                 return Some(question.answer_text(&self.report(&conf.servers)));
             }
             return Some(question.refuse(RCODE::Refused));
@@ -288,7 +289,7 @@ impl Server {
 
     /// The nameservers to ask. The host may use this resolver too, which must not query itself.
     fn nameservers(&self, conf: &ResolvConf) -> Vec<SocketAddr> {
-        conf.servers.iter().copied().filter(|server| server.ip() != self.own).collect()
+        conf.servers.iter().copied().filter(|server| server.ip() != self.own_address).collect()
     }
 
     /// Finds out whether the host's nameservers know the name in `question`. Results are cached.
@@ -301,11 +302,13 @@ impl Server {
         conf: &ResolvConf,
     ) -> Option<Presence> {
         let name = question.name();
-        let remembered = self.host_names.recall(&name);
-        let previous = remembered.map(|remembered| remembered.presence);
-        if remembered.is_some_and(|remembered| !remembered.is_due) {
-            return previous;
+        let cached = self.host_names.recall(&name);
+        if let Some(cached) = cached
+            && !cached.needs_recheck
+        {
+            return Some(cached.presence);
         }
+        let previous = cached.map(|cached| cached.presence);
 
         // Ask the nameservers in a separate task, which caches the result even if this query stops waiting for it.
         let queries = conf.presence_queries(question)?;
@@ -334,7 +337,7 @@ impl Server {
     fn own_answer(&self, table: &Table, client: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
         if let Some(address) = question.address() {
             let name = table.name_of(client, address);
-            if name.is_none() && !is_local(address, self.own) {
+            if name.is_none() && !is_local(address, self.own_address) {
                 return None;
             }
             return Some(question.answer_name(name.as_deref()));

@@ -147,6 +147,7 @@ impl ResolverSupervisor {
 
         let mut backoff = Backoff::restart();
         let mut running = helper.find();
+        // Take over the sockets of a running resolver, so that its successor can use them without a gap.
         let mut sockets = running.as_ref().and_then(|process| Sockets::of(process.pid()).ok());
         loop {
             // Watch a resolver of our own version until it exits. A resolver of another version is replaced at once.
@@ -211,6 +212,7 @@ impl ResolverSupervisor {
 
             let mut error = None;
             if let Some(report) = &report {
+                // The report has a running total, so only an increase means that nameservers are failing now.
                 let unanswered = report.silent;
                 if previous_unanswered.is_some_and(|previous| unanswered > previous) {
                     error = Some(no_nameserver_answers(report));
@@ -232,7 +234,9 @@ impl ResolverSupervisor {
             }
             *self.status.lock() = Status { report, error };
 
-            if timeout(Duration::from(AGENT_RECONCILE), process.ended()).await.is_ok() {
+            // Wait for the next interval, or until the process ends.
+            let has_ended = timeout(Duration::from(AGENT_RECONCILE), process.ended()).await.is_ok();
+            if has_ended {
                 return;
             }
         }

@@ -181,7 +181,7 @@ impl Table {
     }
 
     /// The instance with this address.
-    pub fn at(&self, address: IpAddr) -> Option<&Entry> {
+    pub fn instance_at(&self, address: IpAddr) -> Option<&Entry> {
         self.instances.iter().find(|entry| entry.addresses.contains(&address))
     }
 
@@ -191,14 +191,16 @@ impl Table {
     pub fn find(&self, client: &Entry, name: &str) -> Lookup {
         let name = name.trim_end_matches('.');
         let own_app = client.app.as_str();
-        if let Some(addresses) = self.named(client, own_app, name) {
+        if let Some(addresses) = self.resolve_short_name(client, own_app, name) {
             return Lookup::Addresses(addresses);
         }
+        // The bare name `internal` exists, but has no addresses.
         if name == TOP {
             return Lookup::Addresses(Vec::new());
         }
 
-        // A name such as `_grpclb._tcp.db` asks for special records of `db`. Our own names have no such records.
+        // A name such as `_grpclb._tcp.db` asks for special records of its owner `db`. If the owner is one of our own
+        // names, the answer is negative, because those have no such records.
         let owner = owner_of(name);
         let asks_for_special_records = owner != name && owner != TOP;
         if asks_for_special_records && self.find(client, owner) != Lookup::Foreign {
@@ -212,11 +214,11 @@ impl Table {
             _ => None,
         };
         if let Some(rest) = below_own_app
-            && let Some(addresses) = self.internal(client, own_app, rest)
+            && let Some(addresses) = self.resolve_internal_name(client, own_app, rest)
         {
             return Lookup::Addresses(addresses);
         }
-        if let Some(addresses) = self.internal(client, own_app, below_top) {
+        if let Some(addresses) = self.resolve_internal_name(client, own_app, below_top) {
             return Lookup::Addresses(addresses);
         }
 
@@ -243,7 +245,7 @@ impl Table {
         let below_top = name.strip_suffix(TOP)?.strip_suffix('.')?;
         let (below_app, app) = below_top.rsplit_once('.')?;
         if app != client.app.as_str() {
-            return self.internal(client, app, below_app);
+            return self.resolve_internal_name(client, app, below_app);
         }
 
         // A service address works only between environments of the same name, so these names lead to instances.
@@ -254,8 +256,8 @@ impl Table {
     }
 
     /// The addresses of a process, of a single instance, or of all ready instances of a process.
-    fn internal(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
-        if let Some(addresses) = self.named(client, app, name) {
+    fn resolve_internal_name(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
+        if let Some(addresses) = self.resolve_short_name(client, app, name) {
             return Some(addresses);
         }
 
@@ -272,7 +274,7 @@ impl Table {
     }
 
     /// The addresses of a process or of a single instance.
-    fn named(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
+    fn resolve_short_name(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
         if let Some(service) = self.service(client, app, name) {
             // Hosts without an IPv4 prefix reach each other by IPv6 only.
             let has_ipv4 =
@@ -311,7 +313,7 @@ impl Table {
 
     /// The name of an instance's or a service's address, if this instance can look it up.
     pub fn name_of(&self, client: &Entry, address: IpAddr) -> Option<String> {
-        let (name, app) = match self.at(address) {
+        let (name, app) = match self.instance_at(address) {
             Some(entry) if is_visible_to(client, entry.path()) => (entry.name(), &entry.app),
             _ => {
                 let service = self.services.iter().find(|service| {
@@ -444,7 +446,7 @@ pub(super) mod tests {
             entry("acme/shop/prod/slow", &["fd00::8"], false),
         ]);
         let at = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let client = table.at(at("10.0.0.1")).expect("it is known");
+        let client = table.instance_at(at("10.0.0.1")).expect("it is known");
         let found = |name: &str| lookup(&table, client, name);
         let these = |texts: &[&str]| Lookup::Addresses(texts.iter().map(|text| at(text)).collect());
         let service = |env: u128, process: &str| {

@@ -126,7 +126,7 @@ struct Loaded {
     rules: Rules,
     /// How many parts of them are in force.
     parts: usize,
-    listed: String,
+    listing: String,
 }
 
 impl Firewall {
@@ -149,8 +149,8 @@ impl Firewall {
     }
 
     /// Whether the rules were in force at the last check, or the error.
-    pub fn in_force(&self) -> Result<(), ToolError> {
-        self.last().map(drop)
+    pub fn check_in_force(&self) -> Result<(), ToolError> {
+        self.last_load().map(drop)
     }
 
     /// Whether the table was made anew since the last call, so that the rules may have been gone for a while.
@@ -173,7 +173,7 @@ impl Firewall {
         self.refusals.lock().denied.get(interface).cloned().unwrap_or_default()
     }
 
-    fn last(&self) -> Result<Arc<Loaded>, ToolError> {
+    fn last_load(&self) -> Result<Arc<Loaded>, ToolError> {
         self.loaded.lock().clone()
     }
 
@@ -183,14 +183,14 @@ impl Firewall {
         let update = async {
             let _update = self.update.lock().await;
             let rules = self.rules(access());
-            if let Ok(before) = self.last()
+            if let Ok(before) = self.last_load()
                 && before.rules != rules
             {
                 self.record(self.replace(&before, &rules).await);
             }
         };
         self.batches.run(update).await;
-        self.in_force()
+        self.check_in_force()
     }
 
     /// Checks that the rules are in force, loads them if necessary, and turns on forwarding.
@@ -204,19 +204,20 @@ impl Firewall {
         access: impl FnOnce() -> Access,
     ) {
         let _update = self.update.lock().await;
-        let previous = self.last();
+        let previous = self.last_load();
         let rules = self.rules(access());
 
-        // Check whether the rules that we loaded last time are intact. Listing the table is slow, so it is skipped if
-        // no program has touched the rules and there are no refused connections to read from the listing.
-        let mut intact = None;
+        // Check whether the rules that we loaded last time are intact, by comparing them with a listing of the table.
+        // The listing also updates the record of refused connections. It is slow, so it is skipped if no program has
+        // touched the rules and no connection was refused.
+        let mut intact_rules = None;
         if let Ok(loaded) = &previous {
             let may_skip_listing = is_untouched && self.has_refused_nothing().await;
-            if may_skip_listing || self.list().await.is_ok_and(|listed| listed == loaded.listed) {
-                intact = Some(loaded);
+            if may_skip_listing || self.list_table().await.is_ok_and(|listing| listing == loaded.listing) {
+                intact_rules = Some(loaded);
             }
         }
-        let result = match intact {
+        let result = match intact_rules {
             Some(loaded) => self.replace(loaded, &rules).await,
             None => self.load(&rules, instances).await,
         };
@@ -224,7 +225,7 @@ impl Firewall {
         // Log the result only if it differs from the previous one.
         let table = &self.table;
         match (&previous, &result) {
-            (Ok(_), Ok(_)) if intact.is_some() => {}
+            (Ok(_), Ok(_)) if intact_rules.is_some() => {}
             (Ok(_), Ok(_)) => {
                 tracing::warn!(
                     table,
@@ -240,7 +241,7 @@ impl Firewall {
         self.record(result);
 
         // Forwarding is never turned on without the firewall.
-        if self.in_force().is_ok() {
+        if self.check_in_force().is_ok() {
             for family in Family::ALL {
                 self.turn_on_forwarding(family);
             }
@@ -295,7 +296,7 @@ impl Firewall {
         if before.rules.parts == rules.parts {
             return match command::run(&self.tools.nft, &["-f", "-"], &elements).await {
                 Ok(_) => {
-                    Ok(Loaded { rules: rules.clone(), parts: before.parts, listed: before.listed.clone() })
+                    Ok(Loaded { rules: rules.clone(), parts: before.parts, listing: before.listing.clone() })
                 }
                 Err(_) => self.load(rules, &[]).await,
             };
@@ -321,11 +322,11 @@ impl Firewall {
             .collect();
         command::run(&self.tools.nft, &["-f", "-"], &(clear.to_owned() + &blocks.concat() + elements))
             .await?;
-        Ok(Loaded { rules: rules.clone(), parts, listed: self.list().await? })
+        Ok(Loaded { rules: rules.clone(), parts, listing: self.list_table().await? })
     }
 
-    /// Whether the table has recorded no refusals. This is faster than [`Self::list`], which takes 170 ms with 500
-    /// instances.
+    /// Whether the table has recorded no refusals. This is faster than [`Self::list_table`], which takes 170 ms with
+    /// 500 instances.
     async fn has_refused_nothing(&self) -> bool {
         let table = self.table.clone();
         if !blocking(move || refusals::are_none_recorded(&table)).await {
@@ -336,7 +337,7 @@ impl Firewall {
     }
 
     /// Reads the refusals, and returns the table without its sets.
-    async fn list(&self) -> Result<String, ToolError> {
+    async fn list_table(&self) -> Result<String, ToolError> {
         let listing =
             command::run(&self.tools.nft, &["--stateless", "list", "table", "inet", &self.table], "").await?;
         let (listed, refusals) = Refusals::split(&listing);

@@ -70,9 +70,9 @@ impl Services {
             // Record the local instances that serve this service. A one-off run carries the name of its process but
             // does not serve, as in `holdfast run db -- psql -h db`.
             for entry in instances {
-                let is_server =
+                let is_replica =
                     plan.instances.get(&entry.id).is_some_and(|planned| planned.spec.run.is_none());
-                if is_server && local.contains_key(&entry.id) {
+                if is_replica && local.contains_key(&entry.id) {
                     services.add_local_server(service, entry);
                 }
             }
@@ -148,12 +148,13 @@ impl Services {
             );
         }
 
-        // The chain `pick_N` picks one of N ready instances. All chains up to a power of two above the largest N in
-        // use are created in advance. Beyond `CHAINS_MAX`, only the chains in use are created.
+        // The chain `pick_N` picks one of N ready instances, and `counts` has the values of N that are in use. Create
+        // more chains than that, up to the next power of two, so that scaling a service rarely needs a new chain.
+        // Beyond `CHAINS_MAX`, only the chains in use are created.
         let largest_count = self.counts.last().copied().unwrap_or_default();
-        let in_advance = (largest_count + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
-        let larger_counts = self.counts.range(in_advance + 1..).copied();
-        for count in (1..=in_advance).chain(larger_counts) {
+        let prepared_chains = (largest_count + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
+        let larger_counts = self.counts.range(prepared_chains + 1..).copied();
+        for count in (1..=prepared_chains).chain(larger_counts) {
             // A packet that arrives during an update may find no instance. It is dropped, and its sender repeats it.
             text += &format!(
                 "chain pick_{count} {{

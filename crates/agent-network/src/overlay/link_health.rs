@@ -172,13 +172,14 @@ impl LinkState {
         }
 
         // An MTU of zero means that only small probes got through.
-        (self.mtu == Some(0)).then(|| {
-            format!(
+        if self.mtu == Some(0) {
+            return Some(format!(
                 "MTU black hole: small packets reach {name} at {endpoint}, but packets of {} bytes are lost. Set the \
                  real MTU on the network interfaces of both hosts, or allow ICMP \"packet too big\" on the path",
                 OVERLAY_MTU_MIN
-            )
-        })
+            ));
+        }
+        None
     }
 }
 

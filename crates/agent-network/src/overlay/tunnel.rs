@@ -46,13 +46,13 @@ pub(super) struct Tunnel {
     /// The endpoint of this node.
     endpoint: Option<SocketAddr>,
     /// The announced endpoints of peers, as they were applied last.
-    applied: BTreeMap<NodeId, SocketAddr>,
+    applied_endpoints: BTreeMap<NodeId, SocketAddr>,
     /// The addresses of the server in use. A peer on its machine may not know them, as behind a cloud's NAT.
     server_addresses: Vec<IpAddr>,
     /// Empty unless there is a peer on another machine.
     links: BTreeMap<NodeId, LinkState>,
     /// The position of the next link to probe.
-    turn: usize,
+    next_probe_index: usize,
     /// IPv4 prefixes that get no route, because this host uses them otherwise; each with a message.
     overlaps: BTreeMap<String, String>,
     /// The tunnel's nftables table, as it was listed after loading it.
@@ -72,10 +72,10 @@ impl Tunnel {
             machine: underlay_address::machine(),
             keys: None,
             endpoint: None,
-            applied: BTreeMap::new(),
+            applied_endpoints: BTreeMap::new(),
             server_addresses: Vec::new(),
             links: BTreeMap::new(),
-            turn: 0,
+            next_probe_index: 0,
             overlaps: BTreeMap::new(),
             table: None,
             error: None,
@@ -96,7 +96,7 @@ impl Tunnel {
     }
 
     /// Closes this host to its peers, unless the rules for that are in force.
-    async fn close_host(&mut self) -> Result<(), ToolError> {
+    async fn load_firewall(&mut self) -> Result<(), ToolError> {
         let list = ["--stateless", "list", "table", "inet", self.name.as_str()];
         if self.table.is_some() && wireguard::nft(&list, "").await.ok() == self.table {
             return Ok(());
@@ -116,7 +116,10 @@ impl Tunnel {
                 underlay_address::detect(plan, servers).await.map(|ip| SocketAddr::new(ip, self.config.port))
             }
         };
-        let has_moved = self.endpoint.is_some() && detected.is_some() && detected != self.endpoint;
+        let has_moved = match (self.endpoint, detected) {
+            (Some(previous), Some(detected)) => previous != detected,
+            _ => false,
+        };
         self.endpoint = detected.or(self.endpoint);
 
         // A peer that we have never reached may be at the server's address, so look that up as a guess.
@@ -143,20 +146,27 @@ impl Tunnel {
     /// Creates, updates or removes the tunnel, so that it reaches the peers of a plan. `has_moved` says that the
     /// address of this host has changed.
     async fn repair(&mut self, plan: &OverlayPlan, has_moved: bool) -> Result<(), ToolError> {
-        // No tunnel is needed for nodes in this network namespace, nor before any other peer has announced its key.
+        // Nodes on this machine are reached without the tunnel. The others need it once any of them has a key.
         let mut peers: Vec<_> =
             plan.peers.iter().filter(|(_, peer)| !self.is_on_this_machine(peer)).collect();
-        if peers.iter().all(|(_, peer)| peer.announced.is_none()) {
+        let has_peer_with_key = peers.iter().any(|(_, peer)| peer.announced.is_some());
+        if !has_peer_with_key {
             peers.clear();
         }
 
+        // Keep the link state of the peers that remain, and start a new one for each new peer.
         let mut old_links = std::mem::take(&mut self.links);
         for (id, _) in &peers {
             self.links.insert(**id, old_links.remove(id).unwrap_or_default());
         }
+
+        // Without peers the tunnel is removed. A host with a known address still needs a key to announce.
         if peers.is_empty() {
             self.remove().await;
-            return if self.endpoint.is_some() { self.rotate(plan).await } else { Ok(()) };
+            if self.endpoint.is_some() {
+                self.open_and_rotate_keys(plan).await?;
+            }
+            return Ok(());
         }
 
         // Add *unreachable* routes for the overlay's prefixes first, so that no packet leaves unencrypted if a later
@@ -172,13 +182,13 @@ impl Tunnel {
 
         // Connect even if loading the firewall rules or rotating the key fails, for example on a full disk. Those
         // errors are returned afterwards.
-        let close_result = self.close_host().await;
-        let rotate_result = self.rotate(plan).await;
+        let firewall_result = self.load_firewall().await;
+        let rotate_result = self.open_and_rotate_keys(plan).await;
         if self.keys.is_some() {
             self.connect(plan, has_moved).await?;
         }
         rotate_result?;
-        close_result?;
+        firewall_result?;
 
         if let Some(overlap) = self.overlaps.values().next() {
             return Err(ToolError::new("overlay", overlap));
@@ -210,7 +220,7 @@ impl Tunnel {
         routes::run(&commands).await
     }
 
-    async fn rotate(&mut self, plan: &OverlayPlan) -> Result<(), ToolError> {
+    async fn open_and_rotate_keys(&mut self, plan: &OverlayPlan) -> Result<(), ToolError> {
         let keys = match &mut self.keys {
             Some(keys) => keys,
             none => none.insert(Keys::open(&self.config.directory).await?),
@@ -253,7 +263,7 @@ impl Tunnel {
             let on_device = device.peers.get(&key);
             link.record_received(on_device.map_or(0, |peer| peer.received));
             link.record_endpoint(on_device.and_then(|peer| peer.endpoint));
-            let previously_announced = self.applied.get(id).copied();
+            let previously_announced = self.applied_endpoints.get(id).copied();
             if previously_announced != Some(announced) {
                 link.forget_endpoint();
             }
@@ -292,7 +302,7 @@ impl Tunnel {
 
         let own_key = &self.keys.as_ref().expect("the caller has opened them").current;
         device.configure(name, own_key, port, &wanted_peers, &keys_to_reset).await?;
-        self.applied = announced_endpoints;
+        self.applied_endpoints = announced_endpoints;
 
         let commands = Routes::read().await?.sync_commands(name, self.config.role, address, &route_mtus);
         routes::run(&commands).await
@@ -309,8 +319,9 @@ impl Tunnel {
         let round = Duration::from(OVERLAY_PROBE_INTERVAL);
         let round_end = Instant::now() + round;
         let count = self.links.len().min(OVERLAY_PROBED_PEERS);
-        let ids: Vec<NodeId> = self.links.keys().cycle().skip(self.turn).take(count).copied().collect();
-        self.turn = (self.turn + count) % self.links.len();
+        let ids: Vec<NodeId> =
+            self.links.keys().cycle().skip(self.next_probe_index).take(count).copied().collect();
+        self.next_probe_index = (self.next_probe_index + count) % self.links.len();
 
         let probes: Vec<_> = ids.iter().map(|id| (plan.peers[id].address, SMALL)).collect();
         let pinger = self.open_pinger(plan);

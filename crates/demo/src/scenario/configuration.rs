@@ -3,7 +3,7 @@
 
 use super::{Scenario, TIMEOUT, heading, indent};
 use crate::secret::random_secret;
-use holdfast_testkit::{Failure, Outcome, fingerprint, get_blocking, wait_for};
+use holdfast_testkit::{Failure, OWNER, Outcome, fingerprint, get_blocking, wait_for};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
@@ -59,29 +59,28 @@ impl Scenario {
             return Err(Failure("an instance was replaced before its secret was there".into()));
         }
 
+        // Set the secret. The command reads the value from its standard input.
         let secret = random_secret()?;
-        let set = ["secrets", "set", "API_KEY", "--app", "demo"];
-        let receipt = self.platform.cli_as("context", &set, &secret)?.executed()?;
+        let arguments = ["secrets", "set", "API_KEY", "--app", "demo"];
+        let receipt = self.platform.cli_as(OWNER, &arguments, &secret)?.executed()?;
         println!("{}", indent(&receipt.stdout));
         self.wait_only_version("v2")?;
-        self.converged()?;
+        self.wait_converged()?;
         self.expected.secret = fingerprint(&secret);
         self.wait_expected_values()?;
         println!("   both instances have it: they report its fingerprint, {}", self.expected.secret);
 
+        // The summary lists each phase with the number of requests that may fail in it, and why that number is right.
         let allowed_failures = 0;
-        self.record(
-            "deploy v2, which waits for its secret",
-            allowed_failures,
-            "a rolling deploy drains before it stops",
-        )
+        let justification = "a rolling deploy drains before it stops";
+        self.end_phase("deploy v2, which waits for its secret", allowed_failures, justification)
     }
 
     /// Creates two users, and a namespace whose changes need approval by a second user.
     pub(super) fn make_namespace(&self) -> Outcome {
         for name in [AUTHOR, REVIEWER] {
             let member = ["users", "create", name, "--role", "developer"];
-            self.platform.cli_as("context", &member, PASSWORD)?.executed()?;
+            self.platform.cli_as(OWNER, &member, PASSWORD)?.executed()?;
             self.platform.cli_as(name, &["login", name], PASSWORD)?.executed()?;
         }
         let rules = ["--approvals", "1", "--four-eyes", "yes", "--reviewer", AUTHOR, "--reviewer", REVIEWER];
@@ -106,7 +105,7 @@ impl Scenario {
             return Err(Failure("an instance was restarted for a new value".into()));
         }
         println!("   both are the same processes as before");
-        self.record("a reviewed value reaches the app", 0, "a file is replaced, and nothing is restarted")
+        self.end_phase("a reviewed value reaches the app", 0, "a file is replaced, and nothing is restarted")
     }
 
     /// Checks that configuration reaches the instances after the power failure.
@@ -114,7 +113,7 @@ impl Scenario {
         heading("another value, now that the server is back");
         let change = self.draft("welcome-back")?;
         self.publish(&change, "welcome-back")?;
-        self.record("another value after the power cut", 0, "a file is replaced, and nothing is restarted")
+        self.end_phase("another value after the power cut", 0, "a file is replaced, and nothing is restarted")
     }
 
     /// Creates and submits a change of the greeting as the author. Returns its id.

@@ -42,10 +42,10 @@ impl Scenario {
             self.platform.cli(&write).ok()?.executed().ok()
         })?;
         println!("   the database is back; the same request again:\n{}", indent(&receipt.stdout));
-        self.converged()?;
+        self.wait_converged()?;
         if self.platform.running() != before {
             return Err(Failure("an instance was restarted while the database was gone".into()));
         }
-        self.record("no database, and its restart", 0, "serving traffic does not need the log")
+        self.end_phase("no database, and its restart", 0, "serving traffic does not need the log")
     }
 }

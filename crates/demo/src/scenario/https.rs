@@ -38,7 +38,7 @@ impl Https {
     }
 
     /// The certificate that the edge serves, if the client accepts it and the app answers.
-    pub fn served(&self) -> Option<Vec<u8>> {
+    pub fn served_certificate(&self) -> Option<Vec<u8>> {
         let answer = get_blocking(&self.target, "/", Duration::from_secs(3)).ok()?;
         if answer.status == 200 { answer.certificate } else { None }
     }
@@ -57,7 +57,9 @@ impl Scenario {
     /// Waits for the first certificate. From then on the load has HTTPS clients too.
     pub(super) fn get_certificate(&mut self) -> Outcome {
         heading(&format!("{HOST} has an HTTP route, so it gets a certificate from pebble: holdfast certs"));
-        wait_for("an answer over HTTPS with a certificate of pebble", TIMEOUT, || self.https().served())?;
+        wait_for("an answer over HTTPS with a certificate of pebble", TIMEOUT, || {
+            self.https().served_certificate()
+        })?;
         self.show_certificates()?;
         let next = self.start_load(Some(&self.https().target))?;
         let tally = self.load.replace(next).map(Load::stop).unwrap_or_default();
@@ -73,11 +75,13 @@ impl Scenario {
             lifetime.as_secs()
         ));
         let start = Instant::now();
-        let old = wait_for("the certificate", TIMEOUT, || self.https().served())?;
-        wait_for("a new certificate", lifetime, || self.https().served().filter(|new| *new != old))?;
+        let old = wait_for("the certificate", TIMEOUT, || self.https().served_certificate())?;
+        wait_for("a new certificate", lifetime, || {
+            self.https().served_certificate().filter(|new| *new != old)
+        })?;
         println!("   the edge serves a new one after {} s", start.elapsed().as_secs());
         self.show_certificates()?;
-        self.record("renewal", 0, "open connections go on, and new ones get the new certificate")
+        self.end_phase("renewal", 0, "open connections go on, and new ones get the new certificate")
     }
 
     fn show_certificates(&self) -> Outcome {

@@ -38,12 +38,9 @@ impl Scenario {
         println!("   it sleeps again, and has no process");
 
         self.platform.start_server()?;
-        self.converged()?;
+        self.wait_converged()?;
         let allowed_failures = 0;
-        self.record(
-            "sleep and wake without a server",
-            allowed_failures,
-            "the edge and the agent need no server for it",
-        )
+        let justification = "the edge and the agent need no server for it";
+        self.end_phase("sleep and wake without a server", allowed_failures, justification)
     }
 }

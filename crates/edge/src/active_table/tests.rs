@@ -124,7 +124,7 @@ fn backend_state_survives_a_new_table() {
     let active = ActiveTable::new();
     active.change(&plan(1, vec![route(1, vec![backend(1), backend(2)])]), &Reserved::default());
     let target = Arc::clone(&active.table().by_port(1).expect("it is there").backends[0].target);
-    target.refused(active.now_ms());
+    target.record_refused(active.now_ms());
     let open = OpenConnection::new(Arc::clone(&target.counters), Awaited::Connection);
     active.change(&plan(2, vec![route(1, vec![backend(2)])]), &Reserved::default());
     assert_eq!(active.draining(), [backend(1).instance]);

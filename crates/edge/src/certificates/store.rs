@@ -166,6 +166,8 @@ impl CertificateStore {
                 }
             }
         }
+
+        // Any host that is still in `missing` has a certificate that the server did not send.
         if let Some(host) = missing.values().flatten().next() {
             result = result.and(Err(CertificateError::NotSent { host: host.clone() }));
         }

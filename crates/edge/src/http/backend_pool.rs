@@ -118,7 +118,7 @@ pub struct Borrowed {
     /// Whether it has carried a request before.
     pub is_reused: bool,
     /// When it was chosen for its request.
-    pub chosen: Instant,
+    pub chosen_at: Instant,
 }
 
 impl Borrowed {
@@ -135,7 +135,13 @@ impl Borrowed {
             Some(shared) => shared,
             None => all.remove(index).sender,
         };
-        Some(Self { sender: Some(sender), thread, target: Arc::clone(target), is_reused: true, chosen: now })
+        Some(Self {
+            sender: Some(sender),
+            thread,
+            target: Arc::clone(target),
+            is_reused: true,
+            chosen_at: now,
+        })
     }
 
     /// Begins HTTP on a new connection.
@@ -158,7 +164,7 @@ impl Borrowed {
             thread,
             target: Arc::clone(target),
             is_reused: false,
-            chosen: Instant::now(),
+            chosen_at: Instant::now(),
         })
     }
 

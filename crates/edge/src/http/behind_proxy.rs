@@ -4,7 +4,7 @@
 //! long as a trusted proxy has written them.
 
 use super::headers::elements;
-use crate::trusted_proxies::may_name;
+use crate::trusted_proxies::may_speak_for;
 use hyper::{HeaderMap, header::HeaderName};
 use std::net::{IpAddr, SocketAddr};
 
@@ -31,7 +31,7 @@ pub fn visitor(
     let mut hops = 0_usize;
     for hop in from_right(headers, "x-forwarded-for").take(HOPS_MAX) {
         let Some(next) = parse_hop(hop) else { break };
-        if !may_name(address, next) {
+        if !may_speak_for(address, next) {
             break;
         }
         address = next;

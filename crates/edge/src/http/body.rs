@@ -65,8 +65,13 @@ impl Source {
         }
     }
 
+    /// Whether the client has named the length of the body.
+    fn has_known_length(&self) -> bool {
+        self.remaining_bytes().is_some()
+    }
+
     /// The bytes still to come, if the client has named a length.
-    fn left(&self) -> Option<u64> {
+    fn remaining_bytes(&self) -> Option<u64> {
         match self {
             Self::Http1(body) => body.size_hint().exact(),
             Self::Http2(body) => body.left,
@@ -158,7 +163,7 @@ impl Upload {
 ///
 /// # Errors
 /// The body is incomplete, too slow or too large, or it has no length and there is no room for it.
-pub async fn collect(request: &mut Request<Upload>, exchange: &Exchange) -> Result<(), Refusal> {
+pub async fn buffer_request(request: &mut Request<Upload>, exchange: &Exchange) -> Result<(), Refusal> {
     let Some(holders) = exchange.buffer_holders else { return Ok(()) };
     let Some(upload) = &mut request.body_mut().0 else { return Ok(()) };
     // Boxed, so that requests without a body do not have its size.
@@ -227,7 +232,7 @@ impl Uploading {
     /// If the buffer runs out of space, the rest of a body of known length is streamed. A body of unknown length is
     /// refused instead, because many apps would treat it as empty.
     async fn fill_buffer(&mut self, exchange: &Exchange, holders: Holders) -> Result<(), Refusal> {
-        let room = &exchange.request.client.shared.bodies;
+        let room = &exchange.request.client.shared.buffer_space;
         let client_timeout = Duration::from(exchange.options.client_timeout);
         let mut buffer = Buffer::default();
         let mut deadline = Instant::now() + client_timeout;
@@ -241,7 +246,7 @@ impl Uploading {
 
             match timeout(HTTP_DISK_WAIT.into(), buffer.push(&data, room, holders)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) if self.body.left().is_some() => {
+                Ok(Err(error)) if self.body.has_known_length() => {
                     exchange.report(&format_args!("no room to buffer the body, so it is streamed: {error}"));
                     break;
                 }
@@ -299,7 +304,7 @@ impl Body for Upload {
 
     fn size_hint(&self) -> SizeHint {
         let Some(upload) = &self.0 else { return SizeHint::with_exact(0) };
-        let left = if upload.is_received { Some(0) } else { upload.body.left() };
+        let left = if upload.is_received { Some(0) } else { upload.body.remaining_bytes() };
         match left {
             Some(left) => SizeHint::with_exact(upload.buffered + left),
             None => SizeHint::default(),
@@ -327,7 +332,7 @@ pub struct Downloading {
     waiting_since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
     /// Made when the edge first has to wait.
-    lost: Option<Lost>,
+    host_lost: Option<Lost>,
 }
 
 impl Download {
@@ -352,7 +357,7 @@ impl Download {
             version,
             waiting_since: None,
             timer: None,
-            lost: None,
+            host_lost: None,
         });
         match buffer_holders {
             Some(holders) if is_large && version == Version::HTTP_11 => {
@@ -365,7 +370,7 @@ impl Download {
     /// Reads ahead in a response without a length, once that has turned out to be large.
     fn read_ahead_if_large(&mut self) {
         if let Self::Stream(app) = self
-            && app.exchange.bytes >= READ_AHEAD_MIN_BYTES
+            && app.exchange.response_bytes >= READ_AHEAD_MIN_BYTES
             && app.version == Version::HTTP_11
             && app.body.size_hint().exact().is_none()
             && let Some(holders) = app.exchange.buffer_holders
@@ -381,14 +386,15 @@ impl Downloading {
     pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             // No frame is ready. Give up if the instance's host is lost, or if the response is idle for too long.
-            let Borrowed { target, chosen, .. } = &self.connection;
-            let lost = self.lost.get_or_insert_with(|| target.host.lost(*chosen));
-            if Pin::new(lost).poll(context).is_ready() {
-                self.lost = None;
+            let Borrowed { target, chosen_at, .. } = &self.connection;
+            let host_lost = self.host_lost.get_or_insert_with(|| target.host.wait_until_lost(*chosen_at));
+            if Pin::new(host_lost).poll(context).is_ready() {
+                self.host_lost = None;
                 self.exchange.report(&"the host of the instance does not answer; the response is cut off");
                 return Poll::Ready(Some(Err(Refusal::BadGateway)));
             }
 
+            // `poll_idle` is ready only when the idle timeout has passed. Until then, this returns `Pending`.
             ready!(self.poll_idle(context));
             self.exchange.report(&"the response was idle for too long and is cut off");
             return Poll::Ready(Some(Err(Refusal::Timeout)));
@@ -411,7 +417,7 @@ impl Downloading {
         }
 
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
-            self.exchange.bytes += data.len() as u64;
+            self.exchange.response_bytes += data.len() as u64;
         }
         let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream();
         if is_last {

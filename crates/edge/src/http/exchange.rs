@@ -47,7 +47,7 @@ pub struct Exchange {
     /// The holders whose room the bodies take; `None` if the bodies are streamed.
     pub buffer_holders: Option<Holders>,
     /// The bytes of the response body so far.
-    pub bytes: u64,
+    pub response_bytes: u64,
     /// `None` if its route, its client or its environment had too many requests before it.
     pub shares: Option<Shares>,
     /// Keeps its environment awake.
@@ -91,6 +91,8 @@ impl Exchange {
         origin: &Origin,
     ) -> Box<Self> {
         let other_requests = route.counters.in_progress.fetch_add(1, Relaxed);
+
+        // The access log line starts out with the first backend. `mark_open` later sets the one that is really used.
         let log = match route.backends.first() {
             Some(backend) if route.options.access_log => Some(LogLine::new(&backend.target, head, origin)),
             _ => None,
@@ -99,7 +101,8 @@ impl Exchange {
         let client = &request.client;
         client.usage.set_env(route.env);
 
-        // A request over a limit gets no shares, and is refused later for that reason.
+        // Take the request's shares of the limits. A request that is over a limit gets none, and `forward` refuses it.
+        // The limit on streams applies only if the request runs beside another on its connection.
         let streams = if request.is_parallel { Some(&client.shared.streams) } else { None };
         let shares = if other_requests < route.options.max_connections {
             Some(request_shares::take(streams, client.address.into(), route, other_requests))
@@ -124,7 +127,7 @@ impl Exchange {
             started: Instant::now(),
             upload: None,
             buffer_holders,
-            bytes: 0,
+            response_bytes: 0,
             shares: None,
             hold: Hold::default(),
             route: route.id,
@@ -148,7 +151,7 @@ impl Exchange {
     }
 
     /// Counts it as open at an instance. The caller holds the table that has the instance.
-    pub fn open(&mut self, target: &Arc<Target>) {
+    pub fn mark_open(&mut self, target: &Arc<Target>) {
         self.open = Some(OpenConnection::new(Arc::clone(&target.counters), Awaited::Request));
         if let Some(log) = &mut self.log {
             log.target = Arc::clone(target);
@@ -156,7 +159,7 @@ impl Exchange {
     }
 
     /// Records the head of its response.
-    pub fn respond(&mut self, status: StatusCode) {
+    pub fn record_response(&mut self, status: StatusCode) {
         self.status = Some(status);
         self.counters.latency.observe(self.started.elapsed());
         self.counters.count_response(status.as_u16());
@@ -212,8 +215,10 @@ impl Drop for Exchange {
         let seconds = self.started.elapsed().as_secs_f64();
         let id = self.id.to_str().unwrap_or_default();
         let LogLine { target, request, sender } = &**log;
-        let line =
-            format!("{} {request} {status} {} {sender} {seconds:.3}s {id}", client.address, self.bytes);
+        let line = format!(
+            "{} {request} {status} {} {sender} {seconds:.3}s {id}",
+            client.address, self.response_bytes
+        );
         client.shared.access_log.write(target.counters.instance, target.address, &line);
     }
 }

@@ -177,7 +177,8 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: Download, send_wait:
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
             Poll::Pending => stream.poll_reset(context).map(|_| None),
         });
-        let frame = match frame_unless_reset.await? {
+        let next_frame = frame_unless_reset.await?;
+        let frame = match next_frame {
             Some(Ok(frame)) => frame,
             Some(Err(_)) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
@@ -199,7 +200,8 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: Download, send_wait:
 
         // Wait until at least one byte may be sent. We ask for credit only now that we have data, because the streams
         // of a connection share their credit.
-        stream.reserve_capacity(data.len().min(1));
+        let wanted_credit = if data.is_empty() { 0 } else { 1 };
+        stream.reserve_capacity(wanted_credit);
         while !data.is_empty() && stream.capacity() == 0 {
             let credit = timeout(send_wait, poll_fn(|context| stream.poll_capacity(context))).await;
             if !matches!(credit, Ok(Some(Ok(_)))) {

@@ -221,6 +221,8 @@ async fn drive<C: Future>(
                     timer.as_mut().reset(idle_since + wait);
                 }
                 std::task::ready!(timer.as_mut().poll(context));
+
+                // The timer has fired. A connection with a running request is not idle, so its time starts again.
                 if is_busy {
                     idle_since = Instant::now();
                 }
@@ -230,7 +232,8 @@ async fn drive<C: Future>(
                 }
 
                 // The time is up. Drop the connection if it is already closing, or if an HTTP/1 request head is late.
-                if is_closing || (is_clients_turn && !is_http2) {
+                let is_http1_head_late = is_clients_turn && !is_http2;
+                if is_closing || is_http1_head_late {
                     return Poll::Ready(());
                 }
             }

@@ -72,17 +72,17 @@ pub fn handle(request: InProgress, incoming: Request<Source>) -> BoxFuture<'stat
         Ok(Admitted::Routed(exchange, origin)) => return forward(exchange, origin, head, body, form),
         Ok(Admitted::Answered(response)) => (response, false),
         Err(refusal) => {
-            client.shared.meter.refused(refusal.status().as_u16());
+            client.shared.meter.count_refused(refusal.status().as_u16());
             // What follows an ambiguous request is as ambiguous.
             let is_ambiguous = matches!(refusal, Refusal::Malformed(_) | Refusal::Connect);
             (error_pages::refusal(refusal, &id, form), is_ambiguous)
         }
     };
-    Box::pin(std::future::ready(finish(response, &client, version, is_last)))
+    Box::pin(std::future::ready(set_connection_header(response, &client, version, is_last)))
 }
 
 /// Tells an HTTP/1 client if this response is the last of its connection.
-fn finish(
+fn set_connection_header(
     mut response: Response<Download>,
     client: &Client,
     version: Version,
@@ -124,6 +124,7 @@ enum Admitted {
 
 /// Validates a request and finds its route. The edge answers health checks, ACME challenges and redirects itself.
 fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
+    // A trusted proxy names the real client in the request's headers.
     if request.client.is_proxy {
         request.client = request.client.visitor(&head.headers);
     }
@@ -138,6 +139,8 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
 
     let client = &request.client;
     let path = head.uri.path();
+
+    // A health check skips the validation below. With a `Transfer-Encoding`, it counts as an ordinary request.
     if path == HEALTH && !head.headers.contains_key(hyper::header::TRANSFER_ENCODING) {
         return health(&client.shared, head);
     }
@@ -194,6 +197,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         }
     }
 
+    // Redirect plain HTTP to HTTPS, unless the route has turned that off. A path without a route is redirected too.
     let wants_https = route.is_none_or(|route| route.options.redirect);
     if client.scheme == Scheme::Http && !host.is_local() && wants_https {
         return redirect_to_https(client, &origin, host, head);
@@ -270,19 +274,21 @@ fn forward(
     exchange.upload = body.handle();
     let mut request = Request::from_parts(head, body);
     Box::pin(async move {
-        let result = if request.body().size_hint().lower() > limit {
+        let declared_length = request.body().size_hint().lower();
+        let is_within_request_limits = exchange.shares.is_some();
+        let result = if declared_length > limit {
             Err(Refusal::TooLarge)
-        } else if exchange.shares.is_none() {
+        } else if !is_within_request_limits {
             Err(Refusal::Overloaded)
         } else {
-            match body::collect(&mut request, &exchange).await {
+            match body::buffer_request(&mut request, &exchange).await {
                 Ok(()) => send(&mut exchange, &origin, &mut request).await,
                 Err(refusal) => Err(refusal),
             }
         };
         let response = respond(exchange, result, upgrade, form);
         let is_last = false;
-        finish(response, &client, version, is_last)
+        set_connection_header(response, &client, version, is_last)
     })
 }
 
@@ -316,7 +322,7 @@ fn respond(
         Ok((response, _)) => response.status(),
         Err(refusal) => refusal.status(),
     };
-    exchange.respond(status);
+    exchange.record_response(status);
 
     let is_switching = status == StatusCode::SWITCHING_PROTOCOLS;
     let mut response = match (checked, upgrade) {
@@ -325,8 +331,13 @@ fn respond(
         (Ok((mut response, connection)), Some((client_upgrade, _))) if is_switching => {
             let backend_upgrade = hyper::upgrade::on(&mut response);
             let client = Arc::clone(&exchange.request.client);
-            let lost = connection.target.host.lost(connection.chosen);
-            client.set_tunnel(Tunnel { client: client_upgrade, backend: backend_upgrade, exchange, lost });
+            let host_lost = connection.target.host.wait_until_lost(connection.chosen_at);
+            client.set_tunnel(Tunnel {
+                client: client_upgrade,
+                backend: backend_upgrade,
+                exchange,
+                host_lost,
+            });
             response.map(|_| Download::Page(None))
         }
         (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
@@ -409,7 +420,8 @@ async fn send(
         headers::prepare_request(request, origin, &exchange.id, connection.version());
 
         let target = Arc::clone(&connection.target);
-        let chosen_at = connection.chosen;
+        let chosen_at = connection.chosen_at;
+        // The original is sent, and the copy takes its place in `request` for the next attempt.
         let result = tokio::select! {
             biased;
             result = connection.send(std::mem::replace(request, copy)) => result,
@@ -422,7 +434,7 @@ async fn send(
                 may_repeat = false;
                 continue;
             }
-            refusal = expiry(&options, upload.as_deref()) => {
+            refusal = wait_for_timeout(&options, upload.as_deref()) => {
                 exchange.report(&refusal);
                 return Err(refusal);
             }
@@ -490,7 +502,7 @@ pub fn is_reset(error: &hyper::Error) -> bool {
 }
 
 /// Waits until the app has not responded for too long, or the client has not sent more of its body.
-async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refusal {
+async fn wait_for_timeout(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refusal {
     let app_timeout = Duration::from(options.timeout);
     let client_timeout = Duration::from(options.client_timeout);
     let sent_at = Instant::now();
@@ -535,7 +547,7 @@ async fn borrow(
         let route = table.by_id(exchange.route());
 
         let waker = route.and_then(|route| route.waker.as_ref());
-        let is_awake = exchange.hold.take(waker);
+        let is_awake = exchange.hold.try_enter(waker);
         if !is_awake {
             drop(table);
             if let Err(error) = Box::pin(exchange.hold.wait()).await {
@@ -548,12 +560,13 @@ async fn borrow(
         if let Some(route) = route
             && let Some(connection) = find_connection(&client.shared, route, choice, affinity, version).await
         {
-            exchange.open(&connection.target);
+            exchange.mark_open(&connection.target);
             return Ok(connection);
         }
         drop(table);
 
-        // No instance accepted a connection. Try again if the environment may still be waking up.
+        // No instance accepted a connection. A repeated request that is tied to one instance fails now. Any other
+        // request is tried again while the environment may still be waking up.
         if matches!(choice, Choice::Only(_)) {
             exchange.report(&"the instance closed the connection without a response, and accepts no new one");
             return Err(Refusal::BadGateway);

@@ -69,7 +69,7 @@ async fn pass_on(
     holders: Holders,
     client: Sender<Option<Frame<Bytes>>>,
 ) -> Option<()> {
-    let room = Arc::clone(&app.exchange.request.client.shared.bodies);
+    let room = Arc::clone(&app.exchange.request.client.shared.buffer_space);
     let mut buffer = Buffer::default();
     let mut has_room = true;
     let read_ahead_from = Instant::now() + READ_AHEAD_DELAY;
@@ -78,7 +78,7 @@ async fn pass_on(
 
     while end.is_none() || buffer.size() > 0 {
         // A response of unknown length may never end, so beyond the size limit it is read at the client's pace.
-        let is_within_limit = app.exchange.bytes <= app.exchange.options.max_body.bytes();
+        let is_within_limit = app.exchange.response_bytes <= app.exchange.options.max_body.bytes();
         let may_read_ahead = has_room && is_within_limit && end.is_none();
         let is_buffered = buffer.size() > 0;
 

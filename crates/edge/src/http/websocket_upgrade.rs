@@ -14,7 +14,7 @@ pub struct Tunnel {
     pub client: OnUpgrade,
     pub backend: OnUpgrade,
     pub exchange: Box<Exchange>,
-    pub lost: Lost,
+    pub host_lost: Lost,
 }
 
 impl Tunnel {
@@ -35,10 +35,10 @@ impl Tunnel {
         };
         tokio::select! {
             copied = tokio::io::copy_bidirectional(&mut front, &mut back) => {
-                self.exchange.bytes = copied.map_or(0, |(_, down)| down);
+                self.exchange.response_bytes = copied.map_or(0, |(_, down)| down);
             }
             () = idle => {}
-            () = &mut self.lost => {}
+            () = &mut self.host_lost => {}
         }
     }
 }

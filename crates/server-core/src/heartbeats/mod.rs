@@ -68,7 +68,7 @@ struct Reports {
     /// Roles that have reported their plan.
     reported: BTreeSet<(NodeId, NodeRole)>,
     /// Roles that hold a plan which this log never made.
-    foreign: BTreeMap<(NodeId, NodeRole), ForeignPlan>,
+    foreign_by_role: BTreeMap<(NodeId, NodeRole), ForeignPlan>,
     /// Roles that hold an adopted plan and have not switched yet.
     adopting: BTreeSet<(NodeId, NodeRole)>,
     /// Disk usage of images by node.
@@ -196,11 +196,11 @@ impl Reports {
 
     /// Records a foreign plan of a role, unless it is recorded already.
     fn set_apart(&mut self, node: NodeId, role: NodeRole, foreign: ForeignPlan) {
-        if self.foreign.get(&(node, role)).is_some_and(|recorded| recorded.held == foreign.held) {
+        if self.foreign_by_role.get(&(node, role)).is_some_and(|recorded| recorded.held == foreign.held) {
             return;
         }
         tracing::error!(%node, ?role, "not pushing plans to a node: {foreign}");
-        self.foreign.insert((node, role), foreign);
+        self.foreign_by_role.insert((node, role), foreign);
 
         // The node's earlier acknowledgements were for that other log too.
         if let Some(status) = self.observed.nodes.get_mut(&node) {
@@ -212,21 +212,21 @@ impl Reports {
 
     /// Forgets the foreign plan of a role that now reports a plan of this log, if that resolves it.
     fn forget_resolved_plan(&mut self, node: NodeId, role: NodeRole, log_ref: LogRef<'_>) {
-        let Some(recorded) = self.foreign.get(&(node, role)) else { return };
+        let Some(recorded) = self.foreign_by_role.get(&(node, role)) else { return };
 
         // A plan with this log's id stays foreign until it is adopted: the log may have grown past the number, which
         // then stands for another plan.
         let is_from_other_log = recorded.why == ForeignReason::OtherLog;
         if is_from_other_log || log_ref.state.has_adopted(log_ref.identity, &recorded.held) {
             tracing::info!(%node, ?role, "the node's plan matches this log or was adopted");
-            self.foreign.remove(&(node, role));
+            self.foreign_by_role.remove(&(node, role));
         }
     }
 
     /// Ignores plans that were adopted since.
     fn foreign_plan(&self, node: NodeId, log_ref: LogRef<'_>) -> Option<&ForeignPlan> {
         for role in [NodeRole::Agent, NodeRole::Edge] {
-            if let Some(foreign) = self.foreign.get(&(node, role))
+            if let Some(foreign) = self.foreign_by_role.get(&(node, role))
                 && !log_ref.state.has_adopted(log_ref.identity, &foreign.held)
             {
                 return Some(foreign);
@@ -271,7 +271,7 @@ impl Heartbeats {
         let reports = Mutex::new(Reports {
             observed,
             reported: BTreeSet::new(),
-            foreign: BTreeMap::new(),
+            foreign_by_role: BTreeMap::new(),
             adopting: BTreeSet::new(),
             images: BTreeMap::new(),
             usage: BTreeMap::new(),
@@ -316,7 +316,7 @@ impl Heartbeats {
             reports.usage.remove(id);
             reports.machine_memory.remove(id);
             reports.tunnels.remove(id);
-            reports.foreign.retain(|(node, _), _| node != id);
+            reports.foreign_by_role.retain(|(node, _), _| node != id);
         }
     }
 
@@ -442,9 +442,9 @@ impl Heartbeats {
             None => PlanVersion::from(lease.generation),
         };
         let role_key = (node, lease.role);
-        let was_role_foreign = reports.foreign.contains_key(&role_key);
+        let was_role_foreign = reports.foreign_by_role.contains_key(&role_key);
         reports.record_plan(node, lease.role, &held_plan, log_ref);
-        let has_plan_origin_changed = reports.foreign.contains_key(&role_key) != was_role_foreign;
+        let has_plan_origin_changed = reports.foreign_by_role.contains_key(&role_key) != was_role_foreign;
 
         // The lease's generation says which of our plans the node has applied. Use zero if either role of the node
         // holds a foreign plan, or if the plan dates from before this log adopted the cluster.
@@ -561,7 +561,7 @@ impl Heartbeats {
     pub fn is_switching(&self, node: NodeId) -> bool {
         let reports = self.reports.lock();
         let agent = (node, NodeRole::Agent);
-        reports.adopting.contains(&agent) || reports.foreign.contains_key(&agent)
+        reports.adopting.contains(&agent) || reports.foreign_by_role.contains_key(&agent)
     }
 
     /// The plan of a node that this log neither made nor adopted.
@@ -571,7 +571,7 @@ impl Heartbeats {
 
     /// All such plans by node and role.
     pub fn foreign_plans(&self, log_ref: LogRef<'_>) -> BTreeMap<(NodeId, NodeRole), ForeignPlan> {
-        let mut plans = self.reports.lock().foreign.clone();
+        let mut plans = self.reports.lock().foreign_by_role.clone();
         plans.retain(|_, foreign| !log_ref.state.has_adopted(log_ref.identity, &foreign.held));
         plans
     }
@@ -585,7 +585,7 @@ impl Heartbeats {
     pub fn snapshot(&self) -> Observed {
         let reports = self.reports.lock();
         let mut observed = reports.observed.clone();
-        for ((node, _), foreign) in &reports.foreign {
+        for ((node, _), foreign) in &reports.foreign_by_role {
             let apart = &mut observed.nodes.entry(*node).or_default().apart;
             apart.get_or_insert_with(|| format!("{foreign}; {HINT}"));
         }

@@ -188,6 +188,7 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_new
             continue;
         }
 
+        // A watchdog catches a planner that hangs or panics. It is kept only for as long as its planner is failing.
         let mut watchdog = failing.remove(&env_id).unwrap_or_default();
         let observed = heartbeats.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
 
@@ -370,6 +371,7 @@ async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
         let planner_state = Arc::clone(&state);
         let planner = move || plan::publishing(&planner_state, now);
         let planning = watchdog.run(&core, || "scheduled changes".to_owned(), planner);
+        // `steps` is `None` if the planner has failed.
         let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
 
         // With nothing to publish, sleep until the next scheduled change. Otherwise check again soon, because the

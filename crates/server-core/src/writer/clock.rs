@@ -113,7 +113,7 @@ impl Core {
     /// majority.
     pub async fn wait_for_clocks(&self) -> bool {
         let authority = *self.authority().borrow();
-        let has_waited = authority.is_some() && *self.0.without_clocks.lock() == authority;
+        let has_waited = authority.is_some() && *self.0.clock_wait_timed_out_for.lock() == authority;
         let wait = if has_waited { Duration::ZERO } else { LEADER_WAIT.into() };
 
         let clocks_known = async {
@@ -123,7 +123,7 @@ impl Core {
         };
         let are_known = tokio::time::timeout(wait, clocks_known).await.is_ok();
         if !are_known {
-            *self.0.without_clocks.lock() = authority;
+            *self.0.clock_wait_timed_out_for.lock() = authority;
         }
         are_known
     }

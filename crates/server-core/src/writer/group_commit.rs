@@ -24,7 +24,7 @@ impl GroupCommit {
     }
 
     /// Records how many commands were just answered.
-    pub(super) fn answered(&mut self, answered: usize) {
+    pub(super) fn record_answered(&mut self, answered: usize) {
         self.expected = answered;
         self.since = Instant::now();
     }

@@ -102,20 +102,20 @@ struct CoreState {
     plan_changes: plan_changes::PlanChanges,
     recent_batches: RecentBatches,
     views: Mutex<Views>,
-    viewed: watch::Sender<EventId>,
+    views_head: watch::Sender<EventId>,
     heartbeats: Heartbeats,
     /// The cluster id; not set where only the first event of the log has it.
     cluster_id: OnceLock<String>,
     /// Encrypts and decrypts secrets; not set where nothing is encrypted.
     keyring: OnceLock<Keyring>,
     /// Why the last snapshot failed.
-    snapshot: Mutex<Option<String>>,
+    snapshot_error: Mutex<Option<String>>,
     /// The size of the last snapshot.
     snapshot_bytes: AtomicU64,
     /// Advances time while the clocks are behind the newest event.
     log_clock: Mutex<clock::LogClock>,
     /// The last authority under which the wait for a majority's clocks timed out.
-    without_clocks: Mutex<Option<Authority>>,
+    clock_wait_timed_out_for: Mutex<Option<Authority>>,
     /// The log has returned *unknown* once.
     in_doubt: AtomicBool,
     /// The log had no space for the last batch.
@@ -136,7 +136,7 @@ pub struct Driver {
     /// The authority under which it decided last.
     last_authority: Option<Authority>,
     /// The event of the last snapshot.
-    snapshot_at: EventId,
+    last_snapshot_event: EventId,
     /// The task that writes the last snapshot.
     snapshot_task: Option<tokio::task::JoinHandle<Result<EventId, SaveSnapshotError>>>,
 }
@@ -184,11 +184,11 @@ impl Core {
             plan_changes: Default::default(),
             recent_batches: RecentBatches::default(),
             views: Mutex::new(views),
-            viewed: watch::Sender::new(head),
-            snapshot: Mutex::new(None),
+            views_head: watch::Sender::new(head),
+            snapshot_error: Mutex::new(None),
             snapshot_bytes: AtomicU64::new(bytes),
             log_clock: Mutex::default(),
-            without_clocks: Mutex::default(),
+            clock_wait_timed_out_for: Mutex::default(),
             in_doubt: AtomicBool::new(false),
             storage_full: AtomicBool::new(false),
             rebuilding: Arc::default(),
@@ -200,7 +200,7 @@ impl Core {
             core: core.clone(),
             queue: queue_receiver,
             last_authority: None,
-            snapshot_at: replay_from,
+            last_snapshot_event: replay_from,
             snapshot_task: None,
         };
         Ok((core, driver))
@@ -269,12 +269,12 @@ impl Core {
 
     /// The last event that all healthy views have applied.
     pub fn viewed(&self) -> watch::Receiver<EventId> {
-        self.0.viewed.subscribe()
+        self.0.views_head.subscribe()
     }
 
     /// The last event that the state and all healthy views have applied.
     pub fn readable(&self) -> EventId {
-        (*self.0.applied.borrow()).min(*self.0.viewed.borrow())
+        (*self.0.applied.borrow()).min(*self.0.views_head.borrow())
     }
 
     /// Waits, with a timeout, until the state and the views have applied `event`.
@@ -410,7 +410,7 @@ impl Core {
 
     /// Why the last snapshot failed.
     pub fn snapshot_trouble(&self) -> Option<String> {
-        self.0.snapshot.lock().clone()
+        self.0.snapshot_error.lock().clone()
     }
 
     /// The current authority, if this node has it: see [`Log::authority`].
@@ -487,7 +487,7 @@ fn replay(
 struct InFlight {
     state: State,
     envelopes: Vec<Envelope>,
-    waiting: Vec<(Answer, Responder)>,
+    answers: Vec<(Answer, Responder)>,
 }
 
 impl Driver {
@@ -589,7 +589,7 @@ impl Driver {
                 biased;
 
                 Some((result, batch)) = in_flight.next(), if !in_flight.is_empty() => {
-                    group_commit.answered(batch.waiting.len());
+                    group_commit.record_answered(batch.answers.len());
                     if self.finish_batch(result, batch, has_failed).is_err() {
                         has_failed = true;
                         is_stopping = true;
@@ -614,6 +614,7 @@ impl Driver {
 
                 () = group_commit.timeout(), if is_accepting && !waiting.is_empty() => {}
 
+                // On shutdown, return once every command is answered. Commands that still wait are decided first.
                 () = shutdown.cancelled(), if in_flight.is_empty() => {
                     if waiting.is_empty() {
                         return false;
@@ -722,10 +723,10 @@ impl Driver {
         let pending_append = if decided.batch.events.is_empty() {
             None
         } else {
-            Some(self.core.0.log.append(decided.expected, decided.batch))
+            Some(self.core.0.log.append(decided.expected_head, decided.batch))
         };
-        let waiting = decided.answers.into_iter().zip(responders).collect();
-        let batch = InFlight { state: decided.state, envelopes: decided.envelopes, waiting };
+        let answers = decided.answers.into_iter().zip(responders).collect();
+        let batch = InFlight { state: decided.state, envelopes: decided.envelopes, answers };
         let started = Instant::now();
         let metrics = self.core.0.metrics.clone();
 
@@ -774,14 +775,14 @@ impl Driver {
             self.core.publish(batch.state);
         }
 
-        for (answer, responder) in batch.waiting {
+        for (answer, responder) in batch.answers {
             self.core.respond(responder, answer);
         }
     }
 
     /// Answers the callers of a batch that the log did not confirm.
     fn fail_batch(&self, batch: InFlight, error: &AppendError) {
-        tracing::error!(%error, commands = batch.waiting.len(), "a batch was not confirmed by the log");
+        tracing::error!(%error, commands = batch.answers.len(), "a batch was not confirmed by the log");
         if *error == AppendError::Unknown {
             self.core.0.in_doubt.store(true, Ordering::SeqCst);
         }
@@ -796,7 +797,7 @@ impl Driver {
         } else {
             Answer::Unavailable { storage_full, why: error.to_string() }
         };
-        for (_, responder) in batch.waiting {
+        for (_, responder) in batch.answers {
             self.core.respond(responder, answer.clone());
         }
     }
@@ -805,11 +806,11 @@ impl Driver {
     fn snapshot_if_due(&mut self) {
         let head = self.core.state().head;
         let is_writing = self.snapshot_task.as_ref().is_some_and(|task| !task.is_finished());
-        if is_writing || head < self.snapshot_at.plus(self.core.snapshot_interval()) {
+        if is_writing || head < self.last_snapshot_event.plus(self.core.snapshot_interval()) {
             return;
         }
 
-        self.snapshot_at = head;
+        self.last_snapshot_event = head;
         let core = self.core.clone();
         self.snapshot_task = Some(tokio::task::spawn_blocking(move || core.save_snapshot()));
     }

@@ -54,7 +54,7 @@ impl Core {
         if let Some(why) = &failure {
             tracing::error!(%why, "the snapshot failed; the log continues without it");
         }
-        *self.0.snapshot.lock() = failure;
+        *self.0.snapshot_error.lock() = failure;
         result
     }
 
@@ -82,7 +82,7 @@ impl Core {
 
     /// Copies of the state and the views at one event. They follow the log separately, so either may be ahead.
     fn state_and_views(&self) -> Result<(State, Views), StartError> {
-        let (mut views, viewed) = self.with_views(|views| (views.clone(), *self.0.viewed.borrow()));
+        let (mut views, viewed) = self.with_views(|views| (views.clone(), *self.0.views_head.borrow()));
         let mut state = self.state().as_ref().clone();
 
         let log = self.0.log.as_ref();

@@ -110,13 +110,13 @@ impl Core {
 
         let mut live = loop {
             // Replay most events without the lock, so that the live views stay in use.
-            let target = *self.0.viewed.borrow();
+            let target = *self.0.views_head.borrow();
             replay(log, replayed, target, |page| rebuilt.apply_all(page))?;
             replayed = target;
 
-            // Lock the live views, which keeps `viewed` from advancing. If little is left, finish under the lock.
+            // Lock the live views, which keeps `views_head` from advancing. If little is left, finish under the lock.
             let live = self.0.views.lock();
-            let target = *self.0.viewed.borrow();
+            let target = *self.0.views_head.borrow();
             if target <= replayed.plus(REPLAY_PAGE as u64) {
                 replay(log, replayed, target, |page| rebuilt.apply_all(page))?;
                 break live;
@@ -126,7 +126,7 @@ impl Core {
         let live_before = live.clone();
         let replace = replace.filter(|name| rebuilt.quarantined(name).is_none());
         if let Some(name) = replace {
-            let viewed = *self.0.viewed.borrow();
+            let viewed = *self.0.views_head.borrow();
             assert_eq!(rebuilt.checkpoint(name), Some(viewed), "gap in the events for the live view");
             live.replace(name, rebuilt.clone());
         }
@@ -184,7 +184,7 @@ fn next_events(core: &Core, after: EventId) -> Result<Vec<Envelope>, StartError>
 /// Updates the views from the state's events with a cursor of their own: a slow view does not slow writes.
 pub(super) async fn follow(core: Core, shutdown: CancellationToken) {
     let mut applied = core.applied();
-    let mut cursor = *core.0.viewed.borrow();
+    let mut cursor = *core.0.views_head.borrow();
     loop {
         let has_new_events = async { applied.wait_for(|head| *head > cursor).await.is_ok() };
         if shutdown.run_until_cancelled(has_new_events).await != Some(true) {
@@ -199,7 +199,7 @@ pub(super) async fn follow(core: Core, shutdown: CancellationToken) {
                     cursor = last.id;
                 }
                 // Set under the lock, so that readers of the views see the matching event.
-                core.0.viewed.send_replace(cursor);
+                core.0.views_head.send_replace(cursor);
                 drop(views);
             }
             Err(error) => {

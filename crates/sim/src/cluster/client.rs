@@ -38,8 +38,10 @@ pub(crate) async fn client(cluster: Arc<SimCluster>) {
         // Clients use the true time.
         let mut proposals = workload::proposals(&state, &cluster.random, cluster.now(), &mut sent);
 
-        // Drop the system's own proposals, which the leader makes itself. Only a new cluster needs one from a client.
-        proposals.retain(|proposal| proposal.request.is_some() || state.cluster.is_empty());
+        // Clients send only requests, and leave the system's own commands to the leader. The exception is the command
+        // that initializes a new cluster.
+        let is_cluster_new = state.cluster.is_empty();
+        proposals.retain(|proposal| proposal.request.is_some() || is_cluster_new);
         let excess = sent.len().saturating_sub(REMEMBERED);
         sent.drain(..excess);
 
@@ -118,7 +120,7 @@ pub(crate) async fn in_process<T: 'static>(
 async fn read(cluster: &Arc<SimCluster>, node: NodeId) {
     let Some((process, log)) = cluster.running(node) else { return };
     let era = cluster.era_of(node);
-    let floor = cluster.observed(era).floor;
+    let floor = cluster.observed(era).last_known_event;
     let trusts_lease = cluster.mistake() == Some(Mistake::LeaseTrusted);
     let read = in_process(process, async move {
         if trusts_lease {
@@ -131,7 +133,7 @@ async fn read(cluster: &Arc<SimCluster>, node: NodeId) {
     cluster.count(|tally| tally.read += 1);
     if event < floor {
         let what = format!("{} read event {event} as the latest, after {floor} was known", number(node));
-        cluster.violated(Violation::new(linearizable::NAME, what));
+        cluster.record_violation(Violation::new(linearizable::NAME, what));
     }
     cluster.observed(era).knows(event);
 }
@@ -153,7 +155,7 @@ async fn read_aged(cluster: &Arc<SimCluster>, node: NodeId) {
         None => tally.of_unknown_age += 1,
     });
     if let Some((event, since)) = read {
-        let result = ages_are_true::check(&cluster.observed(era).known, event, since);
+        let result = ages_are_true::check(&cluster.observed(era).acknowledgement_times, event, since);
         cluster.check(result.map_err(|violation| violation.of(number(node))));
     }
 }

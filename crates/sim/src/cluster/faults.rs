@@ -113,7 +113,7 @@ pub(crate) async fn nemesis(cluster: Arc<SimCluster>) {
     cluster
         .log(|| format!("{} members, {:?}, trouble: {kinds:?}", cluster.plan.members, cluster.plan.failover));
     inject_faults(&cluster, &kinds, cluster.plan.trouble).await;
-    if cluster.plan.loses && recovery::lose_majority(&cluster).await {
+    if cluster.plan.loses_majority && recovery::lose_majority(&cluster).await {
         inject_faults(&cluster, &kinds, cluster.plan.trouble / 2).await;
     }
 }
@@ -155,7 +155,8 @@ fn inject(cluster: &Arc<SimCluster>, kind: FaultKind) {
         FaultKind::Promote => promote_at_the_worst_moment(cluster, node, wait),
         FaultKind::HandOver => {
             // Usually ask the leader, the only node that can hand over.
-            let from = leader_by_chance(cluster, node, 70);
+            let leader_percent = 70;
+            let from = leader_by_chance(cluster, node, leader_percent);
             spawn_detached(hand_over(Arc::clone(cluster), from, cluster.any_node()));
         }
         FaultKind::Snapshot => spawn_detached(snapshot(Arc::clone(cluster), cluster.any_node())),
@@ -194,7 +195,7 @@ fn clock_jump(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     let mut nodes = cluster.nodes();
     let affects_many = nodes.len() > 1 && cluster.random.percent(40);
     if affects_many {
-        // All but one follow a wrong time server.
+        // All nodes except `node` follow a wrong time server.
         nodes.retain(|other| *other != node)
     } else {
         nodes = vec![node]
@@ -202,20 +203,21 @@ fn clock_jump(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
 
     let max_offset = WRONG_MS[cluster.random.below(3) as usize];
     let offset = cluster.random.below(max_offset).cast_signed();
-    let ahead = if cluster.random.percent(40) { -offset } else { offset };
+    let ahead_ms = if cluster.random.percent(40) { -offset } else { offset };
     // The drift is up to 20 ms per second in either direction. That is far more than in reality, as rounds are short.
-    let gains = cluster.random.below(41).cast_signed() - 20;
+    let drift_ms = cluster.random.below(41).cast_signed() - 20;
 
     let numbers: Vec<u64> = nodes.iter().map(|node| number(*node)).collect();
-    cluster.log(|| format!("clocks of {numbers:?} are {ahead} ms ahead, and gain {gains} ms each second"));
+    cluster
+        .log(|| format!("clocks of {numbers:?} are {ahead_ms} ms ahead, and gain {drift_ms} ms each second"));
     cluster.count(|tally| {
         tally.clock_jumps += 1;
         tally.clock_jumps_of_many += u64::from(affects_many);
     });
 
-    set_clocks(cluster, &nodes, ahead, gains);
+    set_clocks(cluster, &nodes, ahead_ms, drift_ms);
     if cluster.random.percent(60) {
-        after(cluster, wait, move |cluster| set_clocks(cluster, &nodes, 0, 0));
+        schedule_after(cluster, wait, move |cluster| set_clocks(cluster, &nodes, 0, 0));
     }
 }
 
@@ -263,7 +265,7 @@ pub(super) fn spawn_detached(future: impl Future<Output = ()> + 'static) {
     }
 }
 
-fn after(cluster: &Arc<SimCluster>, ms: u64, what: impl FnOnce(&Arc<SimCluster>) + 'static) {
+fn schedule_after(cluster: &Arc<SimCluster>, ms: u64, what: impl FnOnce(&Arc<SimCluster>) + 'static) {
     let cluster = Arc::clone(cluster);
     spawn_detached(async move {
         tokio::time::sleep(Duration::from_millis(ms)).await;
@@ -284,17 +286,17 @@ fn promote_at_the_worst_moment(cluster: &Arc<SimCluster>, node: NodeId, wait: u6
     for _ in 0..1 + cluster.random.below(3) {
         let next = cluster.any_node();
         let at = cluster.random.below(away);
-        after(cluster, at, move |cluster| spawn_detached(promote(Arc::clone(cluster), next)));
+        schedule_after(cluster, at, move |cluster| spawn_detached(promote(Arc::clone(cluster), next)));
     }
     if cluster.random.percent(30) {
         let next = cluster.any_node();
         let at = cluster.random.below(away);
-        after(cluster, at, move |cluster| crash(cluster, next, Power::Lost, 200));
+        schedule_after(cluster, at, move |cluster| crash(cluster, next, Power::Lost, 200));
     }
 }
 
 fn start_later(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
-    after(cluster, wait, move |cluster| cluster.start(node));
+    schedule_after(cluster, wait, move |cluster| cluster.start(node));
 }
 
 fn crash(cluster: &Arc<SimCluster>, node: NodeId, power: Power, wait: u64) {
@@ -333,7 +335,7 @@ fn cut(cluster: &Arc<SimCluster>, node: NodeId, kind: FaultKind, wait: u64) {
         _ => tally.cuts_one_way += 1,
     });
 
-    after(cluster, wait, move |cluster| {
+    schedule_after(cluster, wait, move |cluster| {
         let mut network = cluster.network();
         for way in &ways {
             network.cut.remove(way);
@@ -352,7 +354,7 @@ fn network(cluster: &Arc<SimCluster>, wait: u64) {
     network.lost = lost;
     network.doubled = doubled;
     drop(network);
-    after(cluster, wait, |cluster| reset_network(cluster));
+    schedule_after(cluster, wait, |cluster| reset_network(cluster));
 }
 
 /// Restores normal network conditions.
@@ -369,7 +371,7 @@ fn pause(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     cluster.count(|tally| tally.pauses += 1);
     let Some(tasks) = SimTasks::here() else { return };
     tasks.stop(life.process);
-    after(cluster, wait, move |_| {
+    schedule_after(cluster, wait, move |_| {
         if let Some(tasks) = SimTasks::here() {
             tasks.resume(life.process);
         }
@@ -382,7 +384,7 @@ fn slow_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     cluster.log(|| format!("{}: each write takes {lag} ms, for {wait} ms", number(node)));
     cluster.count(|tally| tally.slow_disks += 1);
     life.disk.set_lag(Duration::from_millis(lag));
-    after(cluster, wait, move |cluster| life.disk.set_lag(cluster.plan.lag));
+    schedule_after(cluster, wait, move |cluster| life.disk.set_lag(cluster.plan.lag));
 }
 
 fn full_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
@@ -390,7 +392,7 @@ fn full_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     cluster.log(|| format!("{}: {room} bytes left, for {wait} ms", number(node)));
     cluster.count(|tally| tally.full_disks += 1);
     cluster.with_machine(node, |machine| machine.disk.set_capacity(Some(machine.disk.used() + room)));
-    after(cluster, wait, move |cluster| {
+    schedule_after(cluster, wait, move |cluster| {
         cluster.with_machine(node, |machine| machine.disk.set_capacity(None));
     });
 }
@@ -448,7 +450,7 @@ pub(crate) async fn promote(cluster: Arc<SimCluster>, node: NodeId) {
     cluster.log(|| format!("promotion of {}: {result:?}", number(node)));
     let mut observed = cluster.observed(era);
     if let Promotion::Succeeded(epoch) = &result {
-        observed.promoted = observed.promoted.max(*epoch);
+        observed.last_promoted_epoch = observed.last_promoted_epoch.max(*epoch);
     }
     let won = matches!(result, Promotion::Succeeded(_));
     observed.promotions[index].result = Some(result);

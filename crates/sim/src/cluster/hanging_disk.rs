@@ -44,7 +44,7 @@ pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks)
             "the disk of {} hangs, and no other member writes within {FAILOVER_TIMEOUT:?}",
             number(old_leader)
         );
-        cluster.violated(Violation::new(LIVENESS, what));
+        cluster.record_violation(Violation::new(LIVENESS, what));
         return false;
     }
 
@@ -55,7 +55,7 @@ pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks)
     }
     while stalled_at.elapsed() < stall {
         tokio::time::sleep(POLL_INTERVAL * 20).await;
-        if round::broken(cluster, tasks) {
+        if round::has_violation(cluster, tasks) {
             return false;
         }
     }
@@ -70,7 +70,7 @@ async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old_lead
 
     while begun.elapsed() < FAILOVER_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if round::broken(cluster, tasks) {
+        if round::has_violation(cluster, tasks) {
             // Another violation was already recorded, so the timeout need not be reported too.
             return true;
         }

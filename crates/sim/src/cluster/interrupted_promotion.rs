@@ -83,8 +83,12 @@ const PROMOTABLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
     let outcome = Arc::new(Mutex::new(PowerCutOutcome::default()));
     let shared = Arc::clone(&outcome);
-    let of_three =
-        |random: &SimRandom| Plan { members: 3, loses: false, failover: cut.failover, ..plan(random) };
+    let of_three = |random: &SimRandom| Plan {
+        members: 3,
+        loses_majority: false,
+        failover: cut.failover,
+        ..plan(random)
+    };
     let round = play(seed, of_three, move |cluster| run(cluster, cut, shared));
     let PowerCutOutcome { happened, promotion_result, moved } =
         outcome.lock().expect("no code panics while it holds this").clone();
@@ -115,9 +119,11 @@ async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutc
     }
     change_leader(&cluster, &tasks, candidate, victim, cut).await;
 
-    // The power cut has happened if it hit a disk operation. `After(0)` waits for no operation, so it always happens.
+    // Record whether the power cut took place. It is tied to a disk operation, which the victim may never have reached.
+    // Only a cut directly after the promotion needs no operation.
     let has_disk_failed = cluster.disk_faults_of(victim) > faults_before;
-    lock(&outcome).happened = has_disk_failed || cut.when == When::After(0);
+    let is_directly_after_promotion = cut.when == When::After(0);
+    lock(&outcome).happened = has_disk_failed || is_directly_after_promotion;
 
     faults::heal(&cluster);
     if round::converge(&cluster, &tasks).await {
@@ -161,7 +167,7 @@ pub(super) async fn may_be_promoted(cluster: &Arc<SimCluster>, candidate: NodeId
             return true;
         }
     }
-    cluster.violated(Violation::new(
+    cluster.record_violation(Violation::new(
         "liveness",
         format!("no member can be promoted within {PROMOTABLE_TIMEOUT:?}"),
     ));
@@ -193,8 +199,8 @@ async fn change_leader(
             cluster.start(victim);
         }
 
-        // Once the promotion has succeeded, schedule a power cut that is meant to follow it. With no operation to wait
-        // for, go straight to the power cut below the loop.
+        // A cut of the kind `After` is armed as soon as the promotion has succeeded, and hits the victim that many disk
+        // operations later. With zero operations, leave the loop, so that all nodes lose power at once.
         if let When::After(operation) = cut.when
             && !is_promoted
             && has_promotion_succeeded(cluster)
@@ -206,6 +212,7 @@ async fn change_leader(
             cluster.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
         }
 
+        // Writes make the victim use its disk, and so trigger the armed cut.
         let is_cut_armed = is_promoted || matches!(cut.when, When::During(_));
         if is_cut_armed && cluster.has_authority(candidate) {
             written = round::write(cluster, candidate, &mut sent).await;

@@ -55,18 +55,18 @@ fn new_member(number: u64, votes: bool) -> NewMember {
 }
 
 /// Starts an operator's task, which runs to completion despite faults.
-pub(crate) fn work(cluster: &Arc<SimCluster>, work: impl Future<Output = ()> + 'static) {
+pub(crate) fn spawn_operator_task(cluster: &Arc<SimCluster>, work: impl Future<Output = ()> + 'static) {
     let Some(tasks) = SimTasks::here() else { return };
-    lock(&cluster.operators).working += 1;
+    lock(&cluster.operators).running_tasks += 1;
     let cluster = Arc::clone(cluster);
     tasks.spawn_in(Process::default(), async move {
         work.await;
-        lock(&cluster.operators).working -= 1;
+        lock(&cluster.operators).running_tasks -= 1;
     });
 }
 
 /// Submits a command to the leader, and repeats it until the outcome is final.
-async fn decided(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Option<Answer> {
+async fn submit_until_final(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Option<Answer> {
     let random = SimRandom::new(cluster.random.u64());
     let mut body_hash = [0; 32];
     body_hash[..16].copy_from_slice(&random.u128().to_le_bytes());
@@ -115,12 +115,14 @@ pub(crate) async fn admit(cluster: &Arc<SimCluster>, era: Era, votes: bool) -> O
     let secret = token.hash;
     let token = NewToken { hash: secret, ..token };
     let Some(Answer::Executed { .. }) =
-        decided(cluster, era, Command::Cluster(ClusterCommand::CreateJoin { token })).await
+        submit_until_final(cluster, era, Command::Cluster(ClusterCommand::CreateJoin { token })).await
     else {
         return None;
     };
     let admitting = Command::Cluster(ClusterCommand::AdmitMember { secret, member: new_member(name, votes) });
-    let Some(Answer::Executed { done, .. }) = decided(cluster, era, admitting).await else { return None };
+    let Some(Answer::Executed { done, .. }) = submit_until_final(cluster, era, admitting).await else {
+        return None;
+    };
     let node = done.node?;
     cluster.log(|| format!("{} is added, votes: {votes}", number(node)));
     cluster.count(|tally| if votes { tally.voters_added += 1 } else { tally.learners_added += 1 });
@@ -132,23 +134,26 @@ pub(crate) async fn admit(cluster: &Arc<SimCluster>, era: Era, votes: bool) -> O
 /// Removes a member permanently, and waits until consensus has dropped it.
 async fn remove(cluster: &Arc<SimCluster>, node: NodeId) {
     let era = cluster.era_of(node);
-    let led = cluster.leader_of(era) == Some(node);
+    let was_leader = cluster.leader_of(era) == Some(node);
     let confirmed = {
         let mut observed = cluster.observed(era);
+        // The number makes the reason unique, so that the invariants can match the removal with its confirmation.
         let reason = format!("an operator removes it, number {}", observed.removals.len());
         observed.removals.insert(reason.clone(), node);
         let at = Timestamp::from_ms(START.as_ms());
         Confirmed { actor: operator(), kind: Confirmation::Person, acknowledged: Vec::new(), reason, at }
     };
-    cluster.log(|| format!("{} is to be removed, leads: {led}", number(node)));
+    cluster.log(|| format!("{} is to be removed, leads: {was_leader}", number(node)));
 
-    match decided(cluster, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed })).await {
+    match submit_until_final(cluster, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed }))
+        .await
+    {
         Some(Answer::Executed { .. }) => {}
         other => return cluster.log(|| format!("{} is not removed: {other:?}", number(node))),
     }
     cluster.count(|tally| {
         tally.removed += 1;
-        tally.leaders_removed += u64::from(led);
+        tally.leaders_removed += u64::from(was_leader);
     });
 
     for _ in 0..TRIES {
@@ -185,13 +190,13 @@ const MAX_ADMITTED: u64 = 8;
 pub(crate) fn add(cluster: &Arc<SimCluster>, votes: bool) {
     let operators = lock(&cluster.operators);
     // A member admitted now has never seen the original of the old copy, and might accept the copy.
-    if operators.old.is_some() || operators.named >= MAX_ADMITTED {
+    if operators.outdated_process.is_some() || operators.named >= MAX_ADMITTED {
         return;
     }
     drop(operators);
     let era = cluster.era();
     let adding = Arc::clone(cluster);
-    work(cluster, async move {
+    spawn_operator_task(cluster, async move {
         admit(&adding, era, votes).await;
     });
 }
@@ -203,17 +208,17 @@ pub(crate) fn remove_running(cluster: &Arc<SimCluster>, node: NodeId) {
         return;
     }
     let removing = Arc::clone(cluster);
-    work(cluster, async move {
+    spawn_operator_task(cluster, async move {
         remove(&removing, node).await;
-        lock(&removing.operators).removing = false;
+        lock(&removing.operators).is_removing = false;
     });
 }
 
 /// One at a time: with three members, two removals and one failure would leave no quorum.
 fn begin_removal(cluster: &SimCluster) -> bool {
     let mut operators = lock(&cluster.operators);
-    let free = !operators.removing;
-    operators.removing = true;
+    let free = !operators.is_removing;
+    operators.is_removing = true;
     free
 }
 
@@ -233,24 +238,26 @@ pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     cluster.crash(node, Power::Lost);
     let stored_copy = cluster.with_machine(node, |machine| {
         machine.disk = SimDisk::new(cluster.random.u64());
-        machine.gone = true;
-        machine.founds = false;
-        machine.copy.take()
+        machine.is_retired = true;
+        machine.is_founder = false;
+        machine.old_disk_copy.take()
     });
+
+    // If an older copy of the disk exists, the machine usually comes back with it.
     let copy = match stored_copy.flatten() {
         Some(copy) if cluster.random.percent(80) => Some(copy),
         _ => None,
     };
 
     let own_cluster = Arc::clone(cluster);
-    work(cluster, async move {
+    spawn_operator_task(cluster, async move {
         let cluster = own_cluster;
         tokio::time::sleep(Duration::from_millis(wait)).await;
         if cluster.random.percent(70) {
             run_old_identity(&cluster, node, copy, wait).await;
         }
         remove(&cluster, node).await;
-        lock(&cluster.operators).removing = false;
+        lock(&cluster.operators).is_removing = false;
         let votes = true;
         admit(&cluster, era, votes).await;
     });
@@ -263,7 +270,8 @@ async fn run_old_identity(
     copy: Option<(SimDisk, Process)>,
     wait: u64,
 ) {
-    // Peers can refuse the member only if they have seen a later incarnation. An empty disk counts as the first one.
+    // Each start of a member is a new incarnation. Peers can refuse the member only if they have seen a later
+    // incarnation than the one on its disk. An empty disk counts as the first incarnation.
     let copied_incarnation = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
     if !is_outdated_for_all(cluster, node, copied_incarnation) {
         return;
@@ -273,13 +281,13 @@ async fn run_old_identity(
         if let Some((disk, _)) = copy {
             machine.disk = disk;
         }
-        machine.gone = false;
+        machine.is_retired = false;
     });
     cluster.start(node);
     // Prevent restarts. Each start raises the incarnation, which could then overtake the one that the peers know.
-    cluster.with_machine(node, |machine| machine.gone = true);
+    cluster.with_machine(node, |machine| machine.is_retired = true);
     let Some(life) = cluster.life(node) else { return };
-    lock(&cluster.operators).old = Some(life.process);
+    lock(&cluster.operators).outdated_process = Some(life.process);
     cluster.count(|tally| tally.old_identities += 1);
     cluster.log(|| format!("{} runs under its old id", number(node)));
 
@@ -288,7 +296,7 @@ async fn run_old_identity(
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.crash(node, Power::Lost);
-    lock(&cluster.operators).old = None;
+    lock(&cluster.operators).outdated_process = None;
 }
 
 /// Whether every other member has seen a later incarnation of a node, and so is able to refuse this one.
@@ -298,18 +306,18 @@ fn is_outdated_for_all(cluster: &SimCluster, node: NodeId, incarnation: Process)
 
     // Another operator may be admitting a member, which has seen no incarnation yet.
     let operators = lock(&cluster.operators);
-    if operators.working != 1 {
+    if operators.running_tasks != 1 {
         return false;
     }
     others
         .into_iter()
-        .all(|other| operators.heard.get(&(other, node)).is_some_and(|seen| *seen > incarnation))
+        .all(|other| operators.seen_incarnations.get(&(other, node)).is_some_and(|seen| *seen > incarnation))
 }
 
 /// Ensures that each admitted member has a machine: its operator may never have learned its id.
 pub(crate) fn ensure_machines(cluster: &Arc<SimCluster>, present: &BTreeSet<NodeId>, era: Era) {
     let known: BTreeSet<NodeId> = cluster.nodes().into_iter().collect();
-    if lock(&cluster.operators).working > 0 {
+    if lock(&cluster.operators).running_tasks > 0 {
         return;
     }
     for node in present.difference(&known) {
@@ -320,7 +328,7 @@ pub(crate) fn ensure_machines(cluster: &Arc<SimCluster>, present: &BTreeSet<Node
 }
 
 /// The members, as the leader knows them.
-pub(crate) fn present(cluster: &SimCluster, era: Era) -> BTreeSet<NodeId> {
+pub(crate) fn current_members(cluster: &SimCluster, era: Era) -> BTreeSet<NodeId> {
     let Some(leader) = cluster.leader_of(era) else { return BTreeSet::new() };
     let Some((_, core)) = cluster.core(leader) else { return BTreeSet::new() };
     let recovered = cluster.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
@@ -334,7 +342,7 @@ pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
     while cluster.leader_of(Era::First).is_none() {
         if begun.elapsed() > timeout {
             let what = format!("the first member did not lead within {timeout:?}");
-            cluster.violated(Violation::new(super::round::LIVENESS, what));
+            cluster.record_violation(Violation::new(super::round::LIVENESS, what));
             return false;
         }
         tokio::time::sleep(TICK).await;
@@ -357,7 +365,7 @@ pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
         }
         if begun.elapsed() > timeout {
             let what = format!("not formed within {timeout:?}");
-            cluster.violated(Violation::new(super::round::LIVENESS, what));
+            cluster.record_violation(Violation::new(super::round::LIVENESS, what));
             return false;
         }
         tokio::time::sleep(TICK).await;

@@ -97,13 +97,13 @@ pub(crate) struct Plan {
     /// Which faults are injected.
     pub only: FaultSelection,
     /// Whether the majority is lost and recovered.
-    pub loses: bool,
+    pub loses_majority: bool,
     /// The approximate pause between two faults.
     pub pause_ms: u64,
     /// About how long a client waits between two calls.
     pub pace_ms: u64,
     /// Whether the last leader's disk hangs for minutes.
-    pub stalls: bool,
+    pub stalls_leader_disk: bool,
     /// Whether many clients read concurrently from any member, including paused ones.
     pub readers: bool,
     pub mistake: Option<Mistake>,
@@ -164,7 +164,7 @@ where
         runtime.block_on(tasks.run(scenario(Arc::clone(&cluster))));
     }));
     if result.is_err() {
-        cluster.violated(Violation::new("terminates", "a task never waits"));
+        cluster.record_violation(Violation::new("terminates", "a task never waits"));
     }
 
     let ms = runtime.block_on(async { begun.elapsed().as_millis() as u64 });
@@ -182,7 +182,7 @@ where
 
     cluster.end();
     tasks.clear();
-    cluster.forget();
+    cluster.drop_processes();
     round
 }
 
@@ -191,8 +191,8 @@ fn plan(random: &SimRandom) -> Plan {
     let members = [1, 3, 3, 3, 5][random.below(5) as usize];
     Plan {
         members,
-        loses: members > 1 && random.percent(20),
-        stalls: members > 1 && random.percent(25),
+        loses_majority: members > 1 && random.percent(20),
+        stalls_leader_disk: members > 1 && random.percent(25),
         failover: if random.percent(50) { Failover::Automatic } else { Failover::Operator },
         election: (Duration::from_millis(150 * pace), Duration::from_millis(300 * pace)),
         heartbeat: Duration::from_millis(50 * pace),

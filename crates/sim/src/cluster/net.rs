@@ -46,18 +46,18 @@ impl Transport for MemberTransport {
         let sender = self.process;
         async move {
             // Mix the message into the trace that shows whether two runs of a seed are identical.
-            cluster.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
+            cluster.add_to_trace(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
 
             // The network delivers one copy of the message for each delay, or loses the message.
             let (reply, receiver) = oneshot::channel();
             let Some(delays) = cluster.delays(from, to) else {
-                return cluster.silence(reply, receiver).await;
+                return cluster.lose_message(reply, receiver).await;
             };
 
             let mut reply = Some(reply);
             let is_doubled = delays.len() > 1;
             for delay in delays {
-                // Only the response to the first copy is delivered.
+                // The first copy takes the reply channel, so the responses to later copies go nowhere.
                 let reply = reply.take();
                 let cluster = Arc::clone(&cluster);
                 let message = message.clone();

@@ -4,7 +4,7 @@
 //! old members may all return, but they belong to another cluster and stay separate.
 
 use super::{
-    members::{admit, voters, work},
+    members::{admit, spawn_operator_task, voters},
     net::number,
     server::member,
     sim_cluster::{Era, Membership, Power, SimCluster, dir, lock},
@@ -28,7 +28,7 @@ pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
         return false;
     }
     // Membership changes in progress would never finish without a majority.
-    if lock(&cluster.operators).working > 0 {
+    if lock(&cluster.operators).running_tasks > 0 {
         return false;
     }
 
@@ -48,7 +48,7 @@ pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
     cluster.count(|tally| tally.majorities_lost += 1);
     for node in &lost {
         cluster.crash(*node, Power::Lost);
-        cluster.with_machine(*node, |machine| machine.gone = true);
+        cluster.with_machine(*node, |machine| machine.is_retired = true);
     }
     tokio::time::sleep(Duration::from_millis(cluster.random.below(500))).await;
     recover_from(cluster, &survivors).await;
@@ -56,7 +56,7 @@ pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
     // Some of the old members return, so the old cluster may continue as a separate one.
     for node in lost.into_iter().chain(survivors) {
         if cluster.random.percent(60) {
-            cluster.with_machine(node, |machine| machine.gone = false);
+            cluster.with_machine(node, |machine| machine.is_retired = false);
             cluster.start(node);
         }
     }
@@ -64,7 +64,7 @@ pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
     // The new cluster gets two more members. The first is a voter, and the second usually is too.
     for votes in [true, cluster.random.percent(70)] {
         let task_cluster = Arc::clone(cluster);
-        work(cluster, async move {
+        spawn_operator_task(cluster, async move {
             admit(&task_cluster, Era::Recovered, votes).await;
         });
     }
@@ -83,7 +83,7 @@ async fn recover_from(cluster: &Arc<SimCluster>, survivors: &[NodeId]) {
         let power = if cluster.random.percent(50) { Power::Lost } else { Power::On };
         cluster.crash(*node, power);
         let disk = cluster.with_machine(*node, |machine| {
-            machine.gone = true;
+            machine.is_retired = true;
             machine.disk.restart();
             machine.disk.set_capacity(None);
             machine.disk.clone()
@@ -100,7 +100,7 @@ async fn recover_from(cluster: &Arc<SimCluster>, survivors: &[NodeId]) {
     let longest_log =
         logs.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));
     let Some(last_committed) = last_committed else { return };
-    let Some((position, old, disk)) = longest_log else { return };
+    let Some((position, old_node, disk)) = longest_log else { return };
 
     // The chosen disk becomes the first member of the new cluster, under a new id.
     let node = NodeId::from_u128(cluster.random.u128());
@@ -108,9 +108,9 @@ async fn recover_from(cluster: &Arc<SimCluster>, survivors: &[NodeId]) {
         return;
     }
 
-    carry_over_observations(cluster, old, node, last_committed, &position);
+    carry_over_observations(cluster, old_node, node, last_committed, &position);
     let membership = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
-    cluster.take_machine(old);
+    cluster.take_machine(old_node);
     cluster.add_machine(node, membership, Some(disk));
     cluster.start(node);
 }
@@ -142,7 +142,7 @@ fn recover_now(cluster: &Arc<SimCluster>, disk: &SimDisk, node: NodeId) -> bool 
 }
 
 fn fail(cluster: &SimCluster, what: &str, error: &dyn std::error::Error) {
-    cluster.violated(Violation::new("recovery", format!("{what}: {error}")));
+    cluster.record_violation(Violation::new("recovery", format!("{what}: {error}")));
 }
 
 /// From here on the new cluster is checked against the observations that remain certain.
@@ -153,9 +153,9 @@ fn carry_over_observations(
     certain: Head,
     position: &wal::Position,
 ) {
-    let observed = cluster.observed(Era::First).recovered(node, certain);
+    let observed = cluster.observed(Era::First).after_recovery(node, certain);
     cluster.log(|| {
-        let floor = cluster.observed(Era::First).floor;
+        let floor = cluster.observed(Era::First).last_known_event;
         format!(
             "{} goes on as {} in a new cluster, at {}; certain up to {}, known up to {floor}",
             number(old),
@@ -169,7 +169,7 @@ fn carry_over_observations(
             "the member with the highest position ends at {}, and another knows {} to be committed",
             position.tail.event, certain.event
         );
-        cluster.violated(Violation::new(acked_is_durable::NAME, what));
+        cluster.record_violation(Violation::new(acked_is_durable::NAME, what));
     }
     *cluster.observed(Era::Recovered) = observed;
 }

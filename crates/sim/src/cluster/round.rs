@@ -55,7 +55,7 @@ pub(crate) async fn run(cluster: Arc<SimCluster>) {
             _ended = &mut nemesis => break,
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        if broken(&cluster, &tasks) {
+        if has_violation(&cluster, &tasks) {
             return;
         }
     }
@@ -66,7 +66,7 @@ pub(crate) async fn run(cluster: Arc<SimCluster>) {
         return;
     }
 
-    if cluster.plan.stalls {
+    if cluster.plan.stalls_leader_disk {
         if !hanging_disk::writes_continue(&cluster, &tasks).await {
             return;
         }
@@ -78,10 +78,10 @@ pub(crate) async fn run(cluster: Arc<SimCluster>) {
 }
 
 /// Whether there is a violation already. Panics count as violations.
-pub(crate) fn broken(cluster: &SimCluster, tasks: &SimTasks) -> bool {
+pub(crate) fn has_violation(cluster: &SimCluster, tasks: &SimTasks) -> bool {
     cluster.check_time();
     for (process, text) in tasks.panics() {
-        cluster.violated(Violation::new("panic", format!("in process {}: {text}", process.0)));
+        cluster.record_violation(Violation::new("panic", format!("in process {}: {text}", process.0)));
     }
     cluster.violation().is_some()
 }
@@ -96,7 +96,7 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
 
     while healed_at.elapsed() < CONVERGENCE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if broken(cluster, tasks) {
+        if has_violation(cluster, tasks) {
             return false;
         }
         let era = cluster.era();
@@ -107,7 +107,7 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
             // Without automatic failover an operator promotes a node, after giving the nodes time to elect one.
             let needs_operator =
                 cluster.plan.failover == Failover::Operator && healed_at.elapsed() > CONVERGENCE_TIMEOUT / 6;
-            if needs_operator && promotion.as_mut().is_none_or(is_over) {
+            if needs_operator && promotion.as_mut().is_none_or(has_finished) {
                 promotion = Some(tasks.spawn(faults::promote(Arc::clone(cluster), one_of(cluster, &nodes))));
             }
             continue;
@@ -132,21 +132,22 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
             resend_requests(cluster, leader).await;
         }
 
-        let present = members::present(cluster, era);
-        members::ensure_machines(cluster, &present, era);
+        let current_members = members::current_members(cluster, era);
+        members::ensure_machines(cluster, &current_members, era);
+        // `voters` gives `None` while the voters are still changing.
         let is_membership_stable = members::voters(cluster, era).is_some();
-        if is_membership_stable && have_all_caught_up(cluster, &present) {
+        if is_membership_stable && have_all_caught_up(cluster, &current_members) {
             return true;
         }
     }
 
-    cluster.violated(no_convergence(cluster, written));
+    cluster.record_violation(no_convergence(cluster, written));
     false
 }
 
 /// The violation of a cluster that has not converged, with the state of each member.
 fn no_convergence(cluster: &SimCluster, written: Option<EventId>) -> Violation {
-    let working = lock(&cluster.operators).working;
+    let working = lock(&cluster.operators).running_tasks;
     let answer = cluster.observed(cluster.era()).calls.last().map(|call| format!("{:?}", call.answer));
     let members: String =
         cluster.nodes_of(cluster.era()).into_iter().map(|node| describe(cluster, node)).collect();
@@ -196,7 +197,7 @@ pub(crate) fn leader(cluster: &SimCluster) -> Option<NodeId> {
     cluster.leader_of(cluster.era())
 }
 
-fn is_over(handle: &mut holdfast_rt::JoinHandle<()>) -> bool {
+fn has_finished(handle: &mut holdfast_rt::JoinHandle<()>) -> bool {
     use futures_util::FutureExt;
     handle.now_or_never().is_some()
 }
@@ -221,7 +222,7 @@ pub(crate) async fn write(
 
 /// Whether membership is stable, all members have the same head, and their state and views have reached it.
 fn have_all_caught_up(cluster: &SimCluster, nodes: &BTreeSet<NodeId>) -> bool {
-    if lock(&cluster.operators).working > 0 || nodes.is_empty() {
+    if lock(&cluster.operators).running_tasks > 0 || nodes.is_empty() {
         return false;
     }
     let ends: Vec<_> = nodes
@@ -233,29 +234,29 @@ fn have_all_caught_up(cluster: &SimCluster, nodes: &BTreeSet<NodeId>) -> bool {
             (core.state().head == head.event && *core.viewed().borrow() == head.event).then_some(head)
         })
         .collect();
-    let read = cluster.observed(cluster.era()).read.len() as u64;
+    let read = cluster.observed(cluster.era()).events_read.len() as u64;
     ends.len() == nodes.len() && ends.iter().all(|head| *head == ends[0] && head.event.get() == read)
 }
 
 /// Checks all invariants: those of the whole cluster, then those of each running member and its log.
 pub(crate) fn check_invariants(cluster: &Arc<SimCluster>) {
     let era = cluster.era();
-    let present = members::present(cluster, era);
+    let current_members = members::current_members(cluster, era);
     let observed = cluster.observed(era);
-    cluster.count(|tally| tally.events = observed.read.len() as u64);
+    cluster.count(|tally| tally.events = observed.events_read.len() as u64);
 
     let mut results = vec![
         acked_is_durable::check_cluster(&observed),
-        request_runs_once::check(&observed.read, &observed.calls),
+        request_runs_once::check(&observed.events_read, &observed.calls),
         linearizable::check(&observed),
     ];
 
-    for node in present {
+    for node in current_members {
         let Some((_, log)) = cluster.running(node) else { continue };
         let Some((_, core)) = cluster.core(node) else { continue };
-        results.push(gapless_order::check(log.head(), &observed.read));
+        results.push(gapless_order::check(log.head(), &observed.events_read));
         let views_result =
-            core.with_views(|views| views_are_folds::check(&observed.read, &core.state(), views));
+            core.with_views(|views| views_are_folds::check(&observed.events_read, &core.state(), views));
         results.push(views_result.map_err(|violation| violation.of(number(node))));
 
         // The other checks need the entries on the member's disk.

@@ -37,7 +37,7 @@ pub(crate) struct Running {
 }
 
 /// Runs a server process until it exits or is killed.
-pub(crate) async fn live(
+pub(crate) async fn run_process(
     cluster: Arc<SimCluster>,
     node: NodeId,
     process: Process,
@@ -52,7 +52,10 @@ pub(crate) async fn live(
             return cluster.die(node, process, &why);
         }
         Err(why) => {
-            cluster.violated(Violation::new("recovery", format!("{} refuses to start: {why}", number(node))));
+            cluster.record_violation(Violation::new(
+                "recovery",
+                format!("{} refuses to start: {why}", number(node)),
+            ));
             return cluster.die(node, process, &why);
         }
     };
@@ -90,7 +93,7 @@ fn open(
     let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
-        let is_founder = cluster.with_machine(node, |machine| machine.founds).unwrap_or(false);
+        let is_founder = cluster.with_machine(node, |machine| machine.is_founder).unwrap_or(false);
         let created = if is_founder {
             Wal::create(&shared, &dir, CLUSTER, node)
         } else {
@@ -199,7 +202,7 @@ async fn follow_log(cluster: Arc<SimCluster>, node: NodeId, disk: LifeDisk, log:
             Err(ReadError::Disk(error)) => return cluster.log(|| format!("{}: {error}", number(node))),
             Err(error) => {
                 let what = format!("{} cannot read after {at}: {error}", number(node));
-                return cluster.violated(Violation::new(gapless_order::NAME, what));
+                return cluster.record_violation(Violation::new(gapless_order::NAME, what));
             }
         }
     }

@@ -43,11 +43,11 @@ pub(crate) struct Machine {
     pub life: Option<Life>,
     pub cluster: Membership,
     /// Whether a process started here with an empty disk founds the cluster.
-    pub founds: bool,
+    pub is_founder: bool,
     /// Nothing is ever started on it again.
-    pub gone: bool,
+    pub is_retired: bool,
     /// A copy of its disk taken while it was down, and its last incarnation then.
-    pub copy: Option<(SimDisk, Process)>,
+    pub old_disk_copy: Option<(SimDisk, Process)>,
 }
 
 /// The cluster that a machine belongs to.
@@ -97,13 +97,13 @@ pub(crate) struct SimCluster {
 #[derive(Debug, Default)]
 pub(crate) struct Operators {
     /// The number of operator tasks in progress.
-    pub working: u64,
+    pub running_tasks: u64,
     /// A member is being removed.
-    pub removing: bool,
+    pub is_removing: bool,
     /// A process that runs from an older copy, and must be refused.
-    pub old: Option<Process>,
+    pub outdated_process: Option<Process>,
     /// The last incarnation that one node has seen of another, by observer and observed node.
-    pub heard: BTreeMap<(NodeId, NodeId), Process>,
+    pub seen_incarnations: BTreeMap<(NodeId, NodeId), Process>,
     /// How many members were named so far.
     pub named: u64,
 }
@@ -142,8 +142,9 @@ impl SimCluster {
     pub(crate) fn add_machine(&self, node: NodeId, cluster: Membership, disk: Option<SimDisk>) {
         let disk = disk.unwrap_or_else(|| SimDisk::new(self.random.u64()));
         let clock = Arc::new(MachineClock::new(self.plan.begun));
-        let founds = node == server::FOUNDER;
-        let machine = Machine { disk, clock, life: None, cluster, founds, gone: false, copy: None };
+        let is_founder = node == server::FOUNDER;
+        let machine =
+            Machine { disk, clock, life: None, cluster, is_founder, is_retired: false, old_disk_copy: None };
         lock(&self.machines).insert(node, machine);
     }
 
@@ -189,9 +190,9 @@ impl SimCluster {
     /// Records events that a member returned to a reader: see [`Observations::saw`].
     pub(crate) fn saw(&self, node: NodeId, records: &[Record]) -> Result<(), Violation> {
         let mut observed = self.observed_by(node);
-        let known = observed.read.len();
+        let known = observed.events_read.len();
         observed.saw(node, records)?;
-        let fresh = observed.read.get(known..).unwrap_or_default().to_vec();
+        let fresh = observed.events_read.get(known..).unwrap_or_default().to_vec();
         drop(observed);
         let ahead = if fresh.is_empty() { 0 } else { self.record_clock_skew() };
         for record in fresh {
@@ -257,16 +258,16 @@ impl SimCluster {
         answer: &Result<Bytes, TransportError>,
     ) {
         let mut operators = lock(&self.operators);
-        let is_old = operators.old == Some(sender);
+        let is_old = operators.outdated_process == Some(sender);
         let is_refused = answer.as_ref().is_ok_and(|answer| Message::is_refusal(answer));
         let is_heard = answer.is_ok() && !is_refused;
         if is_heard {
-            operators.heard.insert((by, from), sender);
+            operators.seen_incarnations.insert((by, from), sender);
         }
         drop(operators);
         if is_old && is_heard {
             let what = format!("{} heard the older copy of {}", number(by), number(from));
-            self.violated(Violation::new(one_authority::NAME, what));
+            self.record_violation(Violation::new(one_authority::NAME, what));
         }
         if is_old && is_refused {
             self.count(|tally| tally.old_identities_refused += 1);
@@ -310,7 +311,7 @@ impl SimCluster {
     }
 
     /// Mixes a value into the trace hash.
-    pub(crate) fn note(&self, what: u64) {
+    pub(crate) fn add_to_trace(&self, what: u64) {
         if let Some(tasks) = SimTasks::here() {
             tasks.note(what);
         }
@@ -336,7 +337,7 @@ impl SimCluster {
     }
 
     /// Records a violation. Only the first is kept.
-    pub(crate) fn violated(&self, violation: Violation) {
+    pub(crate) fn record_violation(&self, violation: Violation) {
         self.log(|| format!("BROKEN {violation}"));
         lock(&self.violation).get_or_insert(violation);
     }
@@ -347,7 +348,7 @@ impl SimCluster {
 
     pub(crate) fn check(&self, result: Result<(), Violation>) {
         if let Err(violation) = result {
-            self.violated(violation);
+            self.record_violation(violation);
         }
     }
 
@@ -375,7 +376,7 @@ impl SimCluster {
     pub(crate) fn start(self: &Arc<Self>, node: NodeId) {
         let Some(tasks) = SimTasks::here() else { return };
         let begun = self.with_machine(node, |machine| {
-            if machine.life.is_some() || machine.gone {
+            if machine.life.is_some() || machine.is_retired {
                 return None;
             }
             let process = Process(1 + self.lives.fetch_add(1, Ordering::SeqCst));
@@ -387,7 +388,7 @@ impl SimCluster {
         if let Some((process, disk, clock)) = begun.flatten() {
             self.log(|| format!("{} starts", number(node)));
             self.count(|tally| tally.starts += 1);
-            tasks.spawn_in(process, server::live(Arc::clone(self), node, process, disk, clock));
+            tasks.spawn_in(process, server::run_process(Arc::clone(self), node, process, disk, clock));
         }
     }
 
@@ -408,6 +409,7 @@ impl SimCluster {
         let Some((life, is_disk_powered)) = ended.flatten() else { return };
 
         self.log(|| format!("{} crashes, power {power:?}", number(node)));
+        // If the disk has no power although only the process was to be killed, an injected fault cut it during a write.
         self.count(|tally| match power {
             Power::On if is_disk_powered => tally.kills += 1,
             Power::On => tally.power_losses_in_write += 1,
@@ -430,7 +432,7 @@ impl SimCluster {
                 Power::On | Power::Lost => machine.disk.restart(),
             }
             if should_copy {
-                machine.copy = Some((machine.disk.copy(), process));
+                machine.old_disk_copy = Some((machine.disk.copy(), process));
             }
         });
     }
@@ -462,7 +464,7 @@ impl SimCluster {
     }
 
     /// A lost message: the sender gets an error or no response.
-    pub(crate) async fn silence(
+    pub(crate) async fn lose_message(
         &self,
         sender: oneshot::Sender<Result<Bytes, TransportError>>,
         receiver: oneshot::Receiver<Result<Bytes, TransportError>>,
@@ -490,7 +492,7 @@ impl SimCluster {
     }
 
     /// Drops the state of all processes. Call it after their tasks are dropped.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn drop_processes(&self) {
         let lives: Vec<Option<Life>> =
             lock(&self.machines).values_mut().map(|machine| machine.life.take()).collect();
         drop(lives);

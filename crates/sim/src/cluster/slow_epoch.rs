@@ -43,8 +43,12 @@ struct Outcome {
 pub fn slow_epoch(seed: u64, lost: bool) -> SlowEpoch {
     let outcome = Arc::new(Mutex::new(Outcome::default()));
     let shared = Arc::clone(&outcome);
-    let of_three =
-        |random: &SimRandom| Plan { members: 3, loses: false, failover: Failover::Operator, ..plan(random) };
+    let of_three = |random: &SimRandom| Plan {
+        members: 3,
+        loses_majority: false,
+        failover: Failover::Operator,
+        ..plan(random)
+    };
     let round = play(seed, of_three, move |cluster| run(cluster, lost, shared));
     let Outcome { happened, opened, leads_again } = *lock(&outcome);
     SlowEpoch { round, happened, opened, leads_again }
@@ -93,14 +97,14 @@ async fn run(cluster: Arc<SimCluster>, is_entry_lost: bool, outcome: Arc<Mutex<O
     if !round::converge(&cluster, &tasks).await {
         return;
     }
-    let opened = epochs(&cluster, candidate);
+    let opened_epochs = count_opened_epochs(&cluster, candidate);
     hand_over_to(&cluster, candidate).await;
     let leads_again = cluster.has_authority(candidate);
 
     if round::converge(&cluster, &tasks).await {
         round::check_invariants(&cluster);
     }
-    *lock(&outcome) = Outcome { happened: is_stuck, opened, leads_again };
+    *lock(&outcome) = Outcome { happened: is_stuck, opened: opened_epochs, leads_again };
 }
 
 /// Whether a node has won an election. It has authority only once its first entry is committed.
@@ -124,7 +128,7 @@ async fn hand_over_to(cluster: &SimCluster, candidate: NodeId) {
 }
 
 /// How many epochs a node has opened, according to its own log.
-fn epochs(cluster: &SimCluster, node: NodeId) -> usize {
+fn count_opened_epochs(cluster: &SimCluster, node: NodeId) -> usize {
     let mut opened = 0;
     let scanned = cluster.with_machine(node, |machine| {
         holdfast_log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {

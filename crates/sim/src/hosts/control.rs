@@ -29,17 +29,17 @@ pub(super) struct Control {
     pub observed: Observed,
     pub now: Timestamp,
     /// The actual lease renewals, tracked separately from the planners' input.
-    pub heard: ReceivedHeartbeats,
+    pub heartbeats: ReceivedHeartbeats,
     /// All instances that were ever placed for a unique process.
-    pub unique: BTreeSet<InstanceId>,
+    pub unique_instances: BTreeSet<InstanceId>,
     /// Nodes that an operator correctly confirmed as off, until they return.
-    pub confirmed: BTreeSet<NodeId>,
+    pub nodes_confirmed_off: BTreeSet<NodeId>,
     /// Volumes restored after an operator correctly declared their node off, until it returns.
-    pub declared_off: BTreeSet<VolumeId>,
+    pub volumes_declared_off: BTreeSet<VolumeId>,
     /// Instances marked lost on such nodes.
-    pub written_off: BTreeSet<InstanceId>,
+    pub instances_written_off: BTreeSet<InstanceId>,
     /// Nodes that were ever offline.
-    pub were_offline: BTreeSet<NodeId>,
+    pub nodes_ever_offline: BTreeSet<NodeId>,
     pub starts: Starts,
     pub mistake: Option<Mistake>,
     pub timeline: Vec<String>,
@@ -55,12 +55,12 @@ impl Control {
             state: State::default(),
             observed: Observed { since: START, node_lease: Some(lease), ..Observed::default() },
             now: START,
-            heard: ReceivedHeartbeats::new(START, lease),
-            unique: BTreeSet::new(),
-            confirmed: BTreeSet::new(),
-            declared_off: BTreeSet::new(),
-            written_off: BTreeSet::new(),
-            were_offline: BTreeSet::new(),
+            heartbeats: ReceivedHeartbeats::new(START, lease),
+            unique_instances: BTreeSet::new(),
+            nodes_confirmed_off: BTreeSet::new(),
+            volumes_declared_off: BTreeSet::new(),
+            instances_written_off: BTreeSet::new(),
+            nodes_ever_offline: BTreeSet::new(),
             starts: Starts::default(),
             mistake,
             timeline: vec![format!("leases last {lease}")],
@@ -75,13 +75,13 @@ impl Control {
     }
 
     pub fn has_leader(&self) -> bool {
-        self.now >= self.heard.since
+        self.now >= self.heartbeats.since
     }
 
     /// Replaces the leader. The new one starts at `at`, with no lease state.
     pub fn change_leader(&mut self, at: Timestamp) {
         self.epoch = self.epoch.next();
-        self.heard = ReceivedHeartbeats::new(at, self.heard.lease);
+        self.heartbeats = ReceivedHeartbeats::new(at, self.heartbeats.lease);
         self.observed.nodes.clear();
         if self.mistake != Some(Mistake::SilenceInherited) {
             self.observed.since = at;
@@ -91,7 +91,7 @@ impl Control {
     pub fn renew(&mut self, machine: &Machine, role: NodeRole, generation: Generation) {
         let node = machine.id;
         let volumes = (role == NodeRole::Agent).then(|| Arc::new(machine.room()));
-        self.heard.last.insert((node, role), self.now);
+        self.heartbeats.last.insert((node, role), self.now);
         let status = self.observed.nodes.entry(node).or_default();
         let of_role = if role == NodeRole::Agent { &mut status.agent } else { &mut status.edge };
         // Hosts of an odd size cannot run microVMs. Those of the repair can.
@@ -128,6 +128,7 @@ impl Control {
         let mut events = holdfast_domain::decide(&self.state, command, &context)?.events;
 
         for event in &mut events {
+            // A deliberate mistake, which the invariants must catch: new instances get an address that was used before.
             if let Event::InstanceAllocated { node, address, .. } = event
                 && self.mistake == Some(Mistake::AddressesReused)
             {
@@ -154,7 +155,7 @@ impl Control {
         }
         if let Command::Run(RunCommand::Confirm { run, outcome }) = command {
             self.tally.runs_confirmed += 1;
-            self.starts.confirmed.insert(*run, *outcome);
+            self.starts.confirmed_outcomes.insert(*run, *outcome);
         }
 
         for event in &events {
@@ -188,34 +189,35 @@ impl Control {
         match event {
             Event::InstanceAllocated { instance, process, release, .. } => {
                 tally.instances_placed += 1;
-                self.starts.place(&self.state, *instance);
+                self.starts.record_placement(&self.state, *instance);
                 if let Some(run) = self.state.runs.get(*instance) {
                     tally.runs_placed += 1;
                     tally.runs_retried += u64::from(run.of.attempt > 1);
                 } else if self.state.releases[release].manifest.processes[process].unique {
                     tally.unique_placed += 1;
-                    self.unique.insert(*instance);
+                    self.unique_instances.insert(*instance);
                 }
                 self.write_off_lost_instances();
             }
             Event::CapAcknowledged { .. } => tally.caps_acknowledged += 1,
             Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {
                 tally.nodes_offline += 1;
-                self.were_offline.insert(*node);
+                self.nodes_ever_offline.insert(*node);
             }
 
             // The node is back, so an operator's earlier confirmation that it is lost or off no longer applies.
             Event::NodeHealthChanged { node, .. } => {
-                self.confirmed.remove(node);
-                self.declared_off.retain(|volume| self.state.volumes.all[volume].node != *node);
+                self.nodes_confirmed_off.remove(node);
+                self.volumes_declared_off.retain(|volume| self.state.volumes.all[volume].node != *node);
             }
             Event::Volume(VolumeEvent::Created { .. }) => tally.volumes_created += 1,
             Event::Volume(VolumeEvent::Resized { .. }) => tally.volumes_grown += 1,
             Event::Volume(VolumeEvent::Fenced { volume, .. }) => {
                 tally.volumes_fenced += 1;
-                if self.declared_off.contains(volume) {
+                // The instances on a host that was declared to be off cannot conflict with their replacements.
+                if self.volumes_declared_off.contains(volume) {
                     tally.volumes_fenced_off += 1;
-                    self.written_off.extend(&self.state.volumes.all[volume].instances);
+                    self.instances_written_off.extend(&self.state.volumes.all[volume].instances);
                 }
             }
             Event::InstanceLost { .. } => tally.instances_lost += 1,
@@ -225,7 +227,7 @@ impl Control {
             Event::NodeDraining { .. } => tally.drains += 1,
             Event::Scheduler(SchedulerEvent::LossConfirmed { node, .. }) => {
                 tally.losses_confirmed += 1;
-                self.starts.written_off.extend(self.state.instances_on(*node).map(|(id, _)| id));
+                self.starts.on_lost_hosts.extend(self.state.instances_on(*node).map(|(id, _)| id));
             }
             Event::Run(RunEvent::Judged { end, .. }) => {
                 tally.runs_unknown += u64::from(end.outcome == Outcome::Unknown);
@@ -239,10 +241,10 @@ impl Control {
 
     /// Remembers the instances that are no longer live on nodes that an operator has confirmed as off.
     fn write_off_lost_instances(&mut self) {
-        for node in &self.confirmed {
+        for node in &self.nodes_confirmed_off {
             for (id, instance) in self.state.instances_on(*node) {
                 if !instance.is_live() {
-                    self.written_off.insert(id);
+                    self.instances_written_off.insert(id);
                 }
             }
         }

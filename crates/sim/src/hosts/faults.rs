@@ -94,7 +94,7 @@ impl SimHosts {
 
     /// Ends all faults and adds capacity for everything that is declared. In half of the rounds, one machine
     /// fails permanently instead; returns its index.
-    pub(super) fn repair(&mut self) -> Option<usize> {
+    pub(super) fn end_faults(&mut self) -> Option<usize> {
         self.control.log("everything is repaired");
         for machine in &mut self.machines {
             machine.off_until = Timestamp::ZERO;
@@ -129,10 +129,10 @@ impl SimHosts {
             || control.state.instances_on(machine.id).any(|(id, found)| {
                 found.process.as_str() == "db" || found.is_run || control.state.replica_of(id).is_some()
             });
-        if is_needed && control.has_leader() && !control.confirmed.contains(&machine.id) {
+        if is_needed && control.has_leader() && !control.nodes_confirmed_off.contains(&machine.id) {
             let command = control.confirm_lost(machine.id);
             if control.submit(&command).is_ok() {
-                control.confirmed.insert(machine.id);
+                control.nodes_confirmed_off.insert(machine.id);
                 control.log(format_args!("operator: confirm-lost {}", machine.name));
             }
         }

@@ -79,7 +79,7 @@ impl SimHosts {
         }
 
         // End all faults, except that one machine may stay dead. The cluster must then converge before the deadline.
-        let dead_index = self.repair();
+        let dead_index = self.end_faults();
         let dead_node = dead_index.map(|index| self.machines[index].id);
         let deadline = self.control.now.plus(CONVERGENCE);
         loop {
@@ -98,7 +98,7 @@ impl SimHosts {
             }
 
             if let Err(violation) = result {
-                self.explain();
+                self.log_state();
                 return Err(violation);
             }
             return Err(Violation::new(converges::NAME, "the planners do not converge"));
@@ -112,11 +112,11 @@ impl SimHosts {
             self.run_machine(index)?;
         }
         let is_busy = !self.control.has_leader() || self.reconcile()?;
-        let Control { state, unique, written_off, .. } = &self.control;
+        let Control { state, unique_instances, instances_written_off, .. } = &self.control;
         route_is_never_crossed::check(&self.machines)?;
         memory_is_never_oversubscribed::check(state, &self.machines)?;
-        one_writer::check(&self.machines, written_off)?;
-        unique_runs_once::check(&self.machines, unique, written_off)?;
+        one_writer::check(&self.machines, instances_written_off)?;
+        unique_runs_once::check(&self.machines, unique_instances, instances_written_off)?;
         Ok(is_busy)
     }
 
@@ -124,18 +124,21 @@ impl SimHosts {
     fn reconcile(&mut self) -> Result<bool, Violation> {
         if self.pending.is_empty() {
             self.pending = self.control.plan();
-            let Control { state, heard, confirmed, now, .. } = &self.control;
+            let Control { state, heartbeats, nodes_confirmed_off, now, .. } = &self.control;
             let view = partial_view_removes_nothing::View {
                 state,
-                heard,
-                confirmed,
+                heartbeats,
+                nodes_confirmed_off,
                 machines: &self.machines,
                 now: *now,
             };
 
-            // The deliberate mistake `OfflineIsLost` tests another invariant, so it skips this check.
+            // Check that no step removes an instance on incomplete knowledge. The deliberate mistake `OfflineIsLost`
+            // does just that, but it is meant to be caught by another invariant, so it is exempt here.
             if self.control.mistake != Some(Mistake::OfflineIsLost) {
-                self.pending.iter().try_for_each(|step| view.check(&step.command))?;
+                for step in &self.pending {
+                    view.check(&step.command)?;
+                }
             }
 
             if self.pending.is_empty() {
@@ -187,7 +190,7 @@ impl SimHosts {
     }
 
     /// Adds the control plane's state to the timeline.
-    fn explain(&mut self) {
+    fn log_state(&mut self) {
         let state = self.control.state.clone();
         for (id, instance) in &state.instances {
             let node = &state.nodes[&instance.node].name;
@@ -235,24 +238,24 @@ impl SimHosts {
         let gets_answers = now >= link.deaf_until;
 
         // With the deliberate mistake `ReturnIgnored`, a node that was once offline gets no more plans.
-        let is_ignored =
-            control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);
+        let is_ignored = control.mistake == Some(Mistake::ReturnIgnored)
+            && control.nodes_ever_offline.contains(&machine.id);
         let mut has_new_plan = false;
         if gets_answers && !is_ignored && random.percent(70) {
-            has_new_plan = fetch(control, machine, role, random)?;
+            has_new_plan = fetch_plan(control, machine, role, random)?;
         }
 
-        if has_new_plan || now >= link.renews {
+        if has_new_plan || now >= link.next_renewal {
             let generation = match role {
                 NodeRole::Agent => machine.plan.as_ref().map_or(Generation::ZERO, |plan| plan.generation),
-                NodeRole::Edge => machine.routes.generation,
+                NodeRole::Edge => machine.edge_plan.generation,
             };
             control.renew(machine, role, generation);
-            machine.links.insert(role, Link { renews: now.plus(limits::LEASE_RENEW), ..link });
+            machine.links.insert(role, Link { next_renewal: now.plus(limits::LEASE_RENEW), ..link });
         }
 
         // Only an agent sends reports, and only after this leader has had a heartbeat from it.
-        let has_lease = control.heard.last.contains_key(&(machine.id, role));
+        let has_lease = control.heartbeats.last.contains_key(&(machine.id, role));
         if role != NodeRole::Agent || !has_lease {
             return Ok(());
         }
@@ -273,7 +276,7 @@ impl SimHosts {
 }
 
 /// Sends a machine's edge or agent its plan if the generation has changed. Returns whether the plan was accepted.
-fn fetch(
+fn fetch_plan(
     control: &mut Control,
     machine: &mut Machine,
     role: NodeRole,
@@ -281,11 +284,13 @@ fn fetch(
 ) -> Result<bool, Violation> {
     let state = &control.state;
     let is_new = match role {
-        NodeRole::Edge => state.edge_generation != machine.routes.generation,
+        NodeRole::Edge => state.edge_generation != machine.edge_plan.generation,
         NodeRole::Agent => {
             state.plan_generation(machine.id) != machine.plan.as_ref().map(|plan| plan.generation)
         }
     };
+
+    // If the generation is unchanged, sometimes check that the machine's plan really is up to date.
     if !is_new {
         if random.percent(10) {
             converges::check_plan(state, machine, role, LOG)?;
@@ -295,29 +300,29 @@ fn fetch(
 
     if role == NodeRole::Edge {
         let plan = node_plans::edge_plan_of(state, LOG, machine.id);
-        let is_newer = plan.generation > machine.routes.generation;
+        let is_newer = plan.generation > machine.edge_plan.generation;
         if is_newer {
-            machine.routes = plan;
+            machine.edge_plan = plan;
         }
         return Ok(is_newer);
     }
 
     let plan = node_plans::node_plan(state, LOG, machine.id);
     let earlier_plan = machine.earlier_plan.take();
-    let is_taken = plan.is_some_and(|plan| offer(machine, plan));
+    let is_taken = plan.is_some_and(|plan| store_plan_if_newer(machine, plan));
 
     // Sometimes an earlier plan arrives late, as if from a former leader.
     if let Some(earlier_plan) = earlier_plan
         && random.percent(5)
     {
-        let is_refused = !offer(machine, earlier_plan);
+        let is_refused = !store_plan_if_newer(machine, earlier_plan);
         control.tally.old_plans_refused += u64::from(is_refused);
     }
     Ok(is_taken)
 }
 
 /// Stores a plan if an agent would.
-fn offer(machine: &mut Machine, plan: NodePlan) -> bool {
+fn store_plan_if_newer(machine: &mut Machine, plan: NodePlan) -> bool {
     let may_follow =
         machine.plan.as_ref().is_none_or(|held| follows(&held.name(), &plan.name(), None).is_ok());
     if may_follow {

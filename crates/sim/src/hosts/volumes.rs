@@ -102,7 +102,7 @@ impl SimHosts {
 
         let is_restored = self.control.restore(volume, *destination).is_ok();
         if is_restored && volume.offline.is_some() {
-            self.control.declared_off.insert(*id);
+            self.control.volumes_declared_off.insert(*id);
         }
     }
 
@@ -126,6 +126,7 @@ impl SimHosts {
             if volume.is_pending && Some(volume.node) == dead {
                 self.control.delete_volume(*id);
             } else if volume.is_current() {
+                // If all replicas must be on one host, they form a single group.
                 let replica = if is_tied_to_one_host(&state, volume) { 0 } else { volume.replica };
                 replicas.entry((volume.env, replica)).or_default().push((*id, volume));
             }
@@ -143,14 +144,15 @@ impl SimHosts {
             for (id, volume) in volumes {
                 // The operator waits until the control plane knows whether the volume's host is alive.
                 let is_host_dead = Some(volume.node) == dead;
-                let is_view_accurate = volume.offline.is_some() == is_host_dead;
+                let is_reported_offline = volume.offline.is_some();
+                let is_view_accurate = if is_host_dead { is_reported_offline } else { !is_reported_offline };
                 if volume.node == large_host || !is_view_accurate {
                     continue;
                 }
 
                 let is_restored = self.control.restore(volume, large_host).is_ok();
                 if is_restored && is_host_dead {
-                    self.control.declared_off.insert(id);
+                    self.control.volumes_declared_off.insert(id);
                 }
             }
         }

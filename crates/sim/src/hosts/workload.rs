@@ -119,7 +119,7 @@ impl SimHosts {
         };
         let command = self.control.confirm_lost(node);
         if self.ask(&format!("confirm-lost {name}"), &command) {
-            self.control.confirmed.insert(node);
+            self.control.nodes_confirmed_off.insert(node);
         }
     }
 
@@ -223,7 +223,7 @@ impl SimHosts {
             super::memory_caps::declare_defaults(&mut manifest);
         }
 
-        // The image's reference doubles as its digest.
+        // Make up a digest for the image: the bytes of its reference, padded with zeros.
         let reference = manifest.image.reference.clone();
         let mut digest = [0; 32];
         digest[..reference.len()].copy_from_slice(reference.as_bytes());
@@ -267,7 +267,7 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
         one_per_host: random.percent(20),
         spare_host: random.percent(10),
     };
-    // Only two hosts are sure to have room at the end of a round, so at most two replicas may need a host each.
+    // Only two hosts are sure to have room at the end of a round. So if each replica needs its own host, allow two.
     let max_replicas = if placement.one_per_host { 2 } else { 4 };
     let replicas = 1 + random.below(max_replicas) as u32;
     let ports = vec![Port { name: name("http"), port: 8080, protocol: None }];

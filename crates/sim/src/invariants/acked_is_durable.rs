@@ -10,8 +10,11 @@ pub const NAME: &str = "acked_is_durable";
 
 /// Checks that a restart has lost nothing that was acknowledged: no event, no snapshot and no answer to a request.
 pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), Violation> {
-    if state.head < history.acked {
-        let what = format!("event {} was acknowledged, and the log ends at {}", history.acked, state.head);
+    if state.head < history.last_acked_event {
+        let what = format!(
+            "event {} was acknowledged, and the log ends at {}",
+            history.last_acked_event, state.head
+        );
         return Err(Violation::new(NAME, what));
     }
     if snapshot < history.snapshot {
@@ -48,8 +51,12 @@ pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), 
 /// # Errors
 /// An event is missing.
 pub fn check_cluster(observed: &Observations) -> Result<(), Violation> {
-    if (observed.read.len() as u64) < observed.floor.get() {
-        let what = format!("event {} was acknowledged, and {} are read", observed.floor, observed.read.len());
+    if (observed.events_read.len() as u64) < observed.last_known_event.get() {
+        let what = format!(
+            "event {} was acknowledged, and {} are read",
+            observed.last_known_event,
+            observed.events_read.len()
+        );
         return Err(Violation::new(NAME, what));
     }
     Ok(())
@@ -78,7 +85,7 @@ mod tests {
 
     #[test]
     fn detects_lost_acknowledged_write() {
-        let mut history = History { acked: EventId::new(3), ..History::default() };
+        let mut history = History { last_acked_event: EventId::new(3), ..History::default() };
         let mut state = State::default();
         assert!(check(&history, &state, EventId::ZERO).is_err());
         state.head = EventId::new(3);

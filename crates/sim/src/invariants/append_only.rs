@@ -8,12 +8,12 @@ pub const NAME: &str = "append_only";
 
 /// Checks everything that is read now against everything that was ever read.
 pub fn check(history: &History, now: &[Record]) -> Result<(), Violation> {
-    for (known, found) in history.read.iter().zip(now) {
+    for (known, found) in history.events_read.iter().zip(now) {
         if known != found {
             return Err(Violation::new(NAME, format!("event {} was {known:?} and is {found:?}", known.id)));
         }
     }
-    if now.len() < history.read.len() {
+    if now.len() < history.events_read.len() {
         let what = format!("event {} was read once and is gone", now.len() + 1);
         return Err(Violation::new(NAME, what));
     }

@@ -87,7 +87,7 @@ pub(crate) fn check_plan(
 ) -> Result<(), Violation> {
     let name = &machine.name;
     if role == NodeRole::Edge {
-        let has = &machine.routes.routes;
+        let has = &machine.edge_plan.routes;
         let due = node_plans::edge_plan_of(state, log, machine.id).routes;
         return ensure(*has == due, || format!("the edge of {name} has {has:?} and not {due:?}"));
     }

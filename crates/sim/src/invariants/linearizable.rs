@@ -3,7 +3,8 @@
 //! returns nothing older than what was known.
 //!
 //! The log is one register whose value is its head, and an append is a compare-and-set on it. So it is
-//! enough that each call's event is later than the [`Call::floor`](crate::invariants::observations::Call) it began with.
+//! enough that each call's event is later than the
+//! [`Call::known_event`](crate::invariants::observations::Call) it began with.
 
 use super::request_runs_once;
 use crate::{Violation, invariants::observations::Observations};
@@ -19,7 +20,7 @@ pub const NAME: &str = "linearizable";
 /// # Errors
 /// The violation.
 pub fn check(observed: &Observations) -> Result<(), Violation> {
-    let ranges = request_runs_once::event_ranges(&observed.read)?;
+    let ranges = request_runs_once::event_ranges(&observed.events_read)?;
     let not_executed = certainly_not_executed(observed);
 
     for call in &observed.calls {
@@ -50,18 +51,20 @@ pub fn check(observed: &Observations) -> Result<(), Violation> {
         }
 
         // Unless the answer is a replay, the request must come after everything that was known when it was sent.
-        if !is_replayed && *first <= call.floor {
+        if !is_replayed && *first <= call.known_event {
             return broken(format!(
                 "{request} was executed at {first}, when {} was known before it was sent",
-                call.floor
+                call.known_event
             ));
         }
 
-        // The same holds for the epoch. Event ids start at 1.
-        let epoch = observed.read[event.get() as usize - 1].epoch;
-        if !is_replayed && epoch < call.epoch {
-            let what =
-                format!("{request} was executed in epoch {epoch}, after epoch {} was known", call.epoch);
+        // Nor may the request run in an older epoch than was known when it was sent. Event 1 is at index 0.
+        let epoch = observed.events_read[event.get() as usize - 1].epoch;
+        if !is_replayed && epoch < call.known_epoch {
+            let what = format!(
+                "{request} was executed in epoch {epoch}, after epoch {} was known",
+                call.known_epoch
+            );
             return broken(what);
         }
     }

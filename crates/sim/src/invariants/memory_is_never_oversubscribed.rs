@@ -31,13 +31,14 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
             }
         }
 
-        // The node is charged for its pool, and for each instance that does not sleep and so is outside the pool.
+        // Instances that may sleep share a pool of memory. The node must be charged for that pool once, and for each of
+        // the other instances separately.
         let outside_pool =
             state.instances_on(*id).filter(|(_, instance)| instance.holds_memory() && !instance.may_sleep());
         let placed = outside_pool.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
-        let used = state.nodes[id].used;
-        if placed + state.nodes[id].pool.bytes() != used.bytes() {
-            return Err(Violation::new(NAME, format!("{name} is charged {used} for {placed} bytes")));
+        let charged = state.nodes[id].used;
+        if placed + state.nodes[id].pool.bytes() != charged.bytes() {
+            return Err(Violation::new(NAME, format!("{name} is charged {charged} for {placed} bytes")));
         }
     }
     machines.iter().try_for_each(check_pool)

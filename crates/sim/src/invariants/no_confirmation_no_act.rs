@@ -35,7 +35,7 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
     let mut used_requests = BTreeSet::new();
 
     for entry in entries {
-        let Some(node) = entry.opens else { continue };
+        let Some(node) = entry.new_leader() else { continue };
         let previous_leader = leader.replace(node);
 
         // An entry that quotes the reason of a promotion request must make the requested node the leader.
@@ -48,15 +48,17 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
         }
 
         // Only a move of authority to another node needs a confirmation.
-        let Some(before) = previous_leader else { continue };
-        if before == node {
+        let Some(old_leader) = previous_leader else { continue };
+        if old_leader == node {
             continue;
         }
         let is_automatic = failover == Failover::Automatic && named_request.is_none();
-        // The successor of a removed leader may need a second election, whose entry gives a different reason.
-        let is_after_removal =
-            [REMOVED, ELECTED, PROMOTION_INTERRUPTED].contains(&&*entry.why) && removed.contains(&before);
-        let is_recovery = entry.why == RECOVERED && observed.recovered == Some(node);
+
+        // The removal of a leader is confirmed itself, so its successor needs no further confirmation. The successor's
+        // entry normally gives the removal as its reason. After a second election it gives one of the other two.
+        let has_successor_reason = matches!(entry.why.as_str(), REMOVED | ELECTED | PROMOTION_INTERRUPTED);
+        let is_after_removal = has_successor_reason && removed.contains(&old_leader);
+        let is_recovery = entry.why == RECOVERED && observed.recovering_node == Some(node);
         if is_automatic || is_after_removal || is_recovery {
             continue;
         }
@@ -68,10 +70,13 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
             confirmation = unused_request(observed, node, &used_requests);
         }
         let Some(index) = confirmation else {
-            return broken(format!("authority moves from {before} without confirmation: {entry:?}"));
+            return broken(format!("authority moves from {old_leader} without confirmation: {entry:?}"));
         };
-        if !used_requests.insert(index) {
-            return broken(format!("authority moves from {before} with a reused confirmation: {entry:?}"));
+        let is_first_use = used_requests.insert(index);
+        if !is_first_use {
+            return broken(format!(
+                "authority moves from {old_leader} with a reused confirmation: {entry:?}"
+            ));
         }
     }
     Ok(())
@@ -96,11 +101,11 @@ fn is_open(request: &PromotionRequest, node: NodeId) -> bool {
 /// Checks that each removal has its own confirmation, except for members of a lost cluster.
 fn removals(observed: &Observations) -> Result<BTreeSet<NodeId>, Violation> {
     let mut removed = BTreeSet::new();
-    for record in &observed.read {
+    for record in &observed.events_read {
         let envelope = codec::decode(record.id, record.epoch, &record.bytes)
             .map_err(|error| Violation::new(NAME, format!("event {}: {error}", record.id)))?;
         let Event::MemberRemoved { node, confirmed } = &envelope.event else { continue };
-        let by_recovery = confirmed.kind == Confirmation::Offline && observed.recovered.is_some();
+        let by_recovery = confirmed.kind == Confirmation::Offline && observed.recovering_node.is_some();
         if !removed.insert(*node) || (observed.removals.get(&confirmed.reason) != Some(node) && !by_recovery)
         {
             return Err(Violation::new(NAME, format!("{node} was removed by {confirmed:?}")));

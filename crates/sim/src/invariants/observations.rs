@@ -18,9 +18,9 @@ pub struct Call {
     /// The request.
     pub proposal: Proposal,
     /// The last event known to any client when the call began.
-    pub floor: EventId,
+    pub known_event: EventId,
     /// The last epoch of a promotion that was known to have succeeded when it began.
-    pub epoch: Epoch,
+    pub known_epoch: Epoch,
     /// The response, if there was one.
     pub answer: Option<Answer>,
 }
@@ -50,13 +50,13 @@ pub struct PromotionRequest {
 #[derive(Debug, Default)]
 pub struct Observations {
     /// Every event that any member has shown to a reader, in order.
-    pub read: Vec<Record>,
+    pub events_read: Vec<Record>,
     /// The last event that was acknowledged or returned by a linearizable read.
-    pub floor: EventId,
-    /// When each floor event became known.
-    pub known: ages_are_true::AcknowledgementTimes,
+    pub last_known_event: EventId,
+    /// When each value of `last_known_event` became known.
+    pub acknowledgement_times: ages_are_true::AcknowledgementTimes,
     /// The epoch of the last promotion that succeeded.
-    pub promoted: Epoch,
+    pub last_promoted_epoch: Epoch,
     pub calls: Vec<Call>,
     /// The leadership claim for each epoch.
     pub claims: BTreeMap<Epoch, Claim>,
@@ -69,7 +69,7 @@ pub struct Observations {
     /// Confirmed member removals: the reason and the member.
     pub removals: BTreeMap<String, NodeId>,
     /// The node that recovered the log of a lost cluster.
-    pub recovered: Option<NodeId>,
+    pub recovering_node: Option<NodeId>,
 }
 
 impl Observations {
@@ -85,7 +85,7 @@ impl Observations {
     ///
     /// Only the events up to `kept` are certain to survive. Later events and all leadership claims are dropped.
     #[must_use]
-    pub fn recovered(&self, node: NodeId, kept: Head) -> Self {
+    pub fn after_recovery(&self, node: NodeId, kept: Head) -> Self {
         // A promotion whose epoch was lost, and a call whose events were lost, have an unknown outcome.
         let mut promotions = self.promotions.clone();
         for request in &mut promotions {
@@ -107,20 +107,25 @@ impl Observations {
 
         Self {
             calls,
-            read: self.read.iter().take(kept.event.get() as usize).cloned().collect(),
-            floor: self.floor.min(kept.event),
-            known: vec![(Instant::now(), self.floor.min(kept.event))],
-            promoted: self.promoted.min(kept.epoch),
+            events_read: self.events_read.iter().take(kept.event.get() as usize).cloned().collect(),
+            last_known_event: self.last_known_event.min(kept.event),
+            acknowledgement_times: vec![(Instant::now(), self.last_known_event.min(kept.event))],
+            last_promoted_epoch: self.last_promoted_epoch.min(kept.epoch),
             promotions,
             removals: self.removals.clone(),
-            recovered: Some(node),
+            recovering_node: Some(node),
             ..Self::default()
         }
     }
 
     /// Records the start of a call and returns its index.
     pub fn called(&mut self, proposal: Proposal) -> usize {
-        let call = Call { proposal, floor: self.floor, epoch: self.promoted, answer: None };
+        let call = Call {
+            proposal,
+            known_event: self.last_known_event,
+            known_epoch: self.last_promoted_epoch,
+            answer: None,
+        };
         self.calls.push(call);
         self.calls.len() - 1
     }
@@ -138,9 +143,9 @@ impl Observations {
 
     /// Records that a client knows everything up to this event to be acknowledged.
     pub fn knows(&mut self, event: EventId) {
-        if event > self.floor {
-            self.floor = event;
-            self.known.push((Instant::now(), event));
+        if event > self.last_known_event {
+            self.last_known_event = event;
+            self.acknowledgement_times.push((Instant::now(), event));
         }
     }
 
@@ -178,15 +183,16 @@ impl Observations {
     pub fn saw(&mut self, node: NodeId, records: &[Record]) -> Result<(), Violation> {
         for record in records {
             let index = record.id.get() as usize;
-            match self.read.get(index.wrapping_sub(1)) {
+            match self.events_read.get(index.wrapping_sub(1)) {
                 Some(known) if known == record => {}
                 Some(known) => {
                     let what = format!("event {index} was {known:?}, and {node} gives {record:?}");
                     return Err(Violation::new(append_only::NAME, what));
                 }
-                None if index == self.read.len() + 1 => self.read.push(record.clone()),
+                None if index == self.events_read.len() + 1 => self.events_read.push(record.clone()),
                 None => {
-                    let what = format!("{node} gives event {index} where {} follows", self.read.len() + 1);
+                    let what =
+                        format!("{node} gives event {index} where {} follows", self.events_read.len() + 1);
                     return Err(Violation::new(gapless_order::NAME, what));
                 }
             }

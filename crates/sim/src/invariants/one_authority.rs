@@ -27,6 +27,11 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Returns the node that becomes the leader with this entry, or `None` if the entry does not open an epoch.
+    pub fn new_leader(&self) -> Option<NodeId> {
+        self.opens
+    }
+
     /// Parses a stored entry.
     pub fn of(header: &EntryHeader, parts: &[Bytes]) -> Self {
         let opening = if header.kind == Kind::Epoch { parts.first().and_then(read_epoch) } else { None };
@@ -54,7 +59,7 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
     let mut holder = None;
 
     for entry in entries {
-        if let Some(node) = entry.opens {
+        if let Some(node) = entry.new_leader() {
             if entry.epoch != epoch.plus(1) {
                 return broken(format!("epoch {} comes after {epoch}", entry.epoch));
             }

@@ -42,16 +42,21 @@ pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) ->
                     return broken(format!("{id} writes to {} on {host}, which is fenced", disk.label));
                 }
 
-                // Record this writer, and get the previous writer of the same volume. Restored copies of a volume share
-                // its label, so also get the previous writer of that label, unless this instance is written off.
+                // Record this writer under its volume and under its label, which restored copies of a volume share.
+                // Each insertion returns the writer that was recorded there before, if any.
                 let writer = (id, host, mount);
-                let mut earlier_writers = Vec::new();
-                earlier_writers.extend(writers_by_volume.insert(mount.volume, writer));
-                if !written_off.contains(id) {
-                    earlier_writers.extend(writers_by_label.insert(&disk.label, writer));
-                }
-                for (other, other_host, other_mount) in earlier_writers {
-                    if other_mount.volume != mount.volume || other_mount.excludes(mount) {
+                let previous_of_volume = writers_by_volume.insert(mount.volume, writer);
+                let previous_of_label = if written_off.contains(id) {
+                    None
+                } else {
+                    writers_by_label.insert(&disk.label, writer)
+                };
+
+                // Two writers conflict if they write to different copies, or to one copy that they may not share.
+                for previous_writer in [previous_of_volume, previous_of_label] {
+                    let Some((other, other_host, other_mount)) = previous_writer else { continue };
+                    let is_other_copy = other_mount.volume != mount.volume;
+                    if is_other_copy || other_mount.excludes(mount) {
                         return broken(format!(
                             "{other} on {other_host} and {id} on {host} write to {}",
                             disk.label

@@ -30,9 +30,9 @@ impl ReceivedHeartbeats {
 /// The actual state of the cluster when a step is planned.
 pub(crate) struct View<'a> {
     pub state: &'a State,
-    pub heard: &'a ReceivedHeartbeats,
+    pub heartbeats: &'a ReceivedHeartbeats,
     /// Nodes that an operator confirmed as off.
-    pub confirmed: &'a BTreeSet<NodeId>,
+    pub nodes_confirmed_off: &'a BTreeSet<NodeId>,
     pub machines: &'a [Machine],
     pub now: Timestamp,
 }
@@ -76,9 +76,9 @@ impl View<'_> {
     fn check_loss(&self, id: InstanceId) -> Option<String> {
         let state = self.state;
         let lost = &self.state.instances[&id];
-        let last = self.heard.last.get(&(lost.node, NodeRole::Agent));
+        let last = self.heartbeats.last.get(&(lost.node, NodeRole::Agent));
         if last.is_some_and(|last| {
-            self.now < last.plus(self.heard.lease.min(holdfast_types::limits::LEASE_SUSPECT))
+            self.now < last.plus(self.heartbeats.lease.min(holdfast_types::limits::LEASE_SUSPECT))
         }) {
             return Some(format!("{id} is given up although its agent is heard"));
         }
@@ -88,7 +88,7 @@ impl View<'_> {
             other.process == lost.process && other.node != lost.node && other.state == InstanceState::Ready
         });
         let ready = others.count();
-        if ready < wanted && !self.confirmed.contains(&lost.node) {
+        if ready < wanted && !self.nodes_confirmed_off.contains(&lost.node) {
             return Some(format!(
                 "{id} may still serve, and is given up while {ready} of {wanted} others are ready"
             ));
@@ -98,6 +98,12 @@ impl View<'_> {
 
     /// Whether a role may be alive: this leader has not yet gone a whole lease without its heartbeat.
     fn may_live(&self, node: NodeId, role: NodeRole) -> bool {
-        self.now < self.heard.last.get(&(node, role)).unwrap_or(&self.heard.since).plus(self.heard.lease)
+        self.now
+            < self
+                .heartbeats
+                .last
+                .get(&(node, role))
+                .unwrap_or(&self.heartbeats.since)
+                .plus(self.heartbeats.lease)
     }
 }

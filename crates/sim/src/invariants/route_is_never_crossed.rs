@@ -17,7 +17,7 @@ pub(crate) fn check(machines: &[Machine]) -> Result<(), Violation> {
     for machine in machines {
         // Collect each address in the edge's and the agent's plan, with the environment that it should belong to.
         let mut addresses = Vec::new();
-        for route in machine.routes.routes.values() {
+        for route in machine.edge_plan.routes.values() {
             addresses.extend(route.backends.iter().map(|backend| (route.env, backend.address.ip())));
         }
         if let Some(plan) = &machine.plan {

@@ -24,12 +24,12 @@ pub(crate) struct Starts {
     /// Scheduled runs after which no retry is left.
     last_attempts: BTreeSet<InstanceId>,
     /// The migrations that each instance of a process needs.
-    needs: BTreeMap<InstanceId, Vec<(EnvId, ReleaseId, Name)>>,
+    required_migrations: BTreeMap<InstanceId, Vec<(EnvId, ReleaseId, Name)>>,
     started: Vec<InstanceId>,
     /// What operators have confirmed.
-    pub confirmed: BTreeMap<InstanceId, Outcome>,
+    pub confirmed_outcomes: BTreeMap<InstanceId, Outcome>,
     /// Instances on hosts that were correctly confirmed as off.
-    pub written_off: BTreeSet<InstanceId>,
+    pub on_lost_hosts: BTreeSet<InstanceId>,
 }
 
 fn is_same_cause(one: &NewRun, other: &NewRun) -> bool {
@@ -43,14 +43,14 @@ fn is_same_cause(one: &NewRun, other: &NewRun) -> bool {
 
 impl Starts {
     /// Records what later checks need to know about an instance that was just placed.
-    pub(crate) fn place(&mut self, state: &State, id: InstanceId) {
+    pub(crate) fn record_placement(&mut self, state: &State, id: InstanceId) {
         let instance = &state.instances[&id];
         let tasks = state.releases[&instance.release].manifest.tasks.iter();
         let mut migrations = tasks.filter(|(_, task)| task.when == Some(When::Deploy)).map(|(name, _)| name);
 
         let Some(run) = state.runs.get(id) else {
-            // This is a replica of a process. It must wait for the release's migrations, unless the release leaves
-            // the process unchanged.
+            // This is a replica of a process. It must wait for the release's migrations, unless the process is
+            // unchanged. That is the case if a replica of another deploy already matches what this deploy would place.
             let is_unchanged = state.replicas_of(instance.env).any(|(_, other)| {
                 other.process == instance.process
                     && other.deploy != instance.deploy
@@ -58,22 +58,25 @@ impl Starts {
             });
             if !is_unchanged {
                 let needs = migrations.map(|name| (instance.env, instance.release, name.clone())).collect();
-                self.needs.insert(id, needs);
+                self.required_migrations.insert(id, needs);
             }
             return;
         };
 
         // This is a run of a task.
-        if migrations.any(|name| *name == run.of.name) {
+        let run = &run.of;
+        if migrations.any(|name| *name == run.name) {
             self.migrations.insert(id);
         }
-        let task = state.releases[&instance.release].manifest.tasks.get(&run.of.name);
-        if matches!(run.of.cause, Cause::Schedule(_))
-            && task.is_some_and(|task| run.of.attempt > task.retries)
-        {
+
+        // Remember a scheduled run that must not be retried. Attempts count from 1, so the last one is `retries + 1`.
+        let task = state.releases[&instance.release].manifest.tasks.get(&run.name);
+        let is_scheduled = matches!(run.cause, Cause::Schedule(_));
+        let is_last_attempt = task.is_some_and(|task| run.attempt > task.retries);
+        if is_scheduled && is_last_attempt {
             self.last_attempts.insert(id);
         }
-        self.runs.insert(id, run.of.clone());
+        self.runs.insert(id, run.clone());
     }
 
     /// Checks that an instance which a machine has just started does not repeat a task, and does not start too early.
@@ -81,12 +84,15 @@ impl Starts {
         self.check_migrations_succeeded(machines, id)?;
         let Some(run) = self.runs.get(&id) else { return Ok(()) };
 
-        // A run on a host that was confirmed as lost may start late, after its replacement.
-        let is_late = self.confirmed.contains_key(&id) && self.written_off.contains(&id);
+        // A run on a host that was confirmed as lost may start late, after its replacement. That is no repetition.
+        let is_late = self.confirmed_outcomes.contains_key(&id) && self.on_lost_hosts.contains(&id);
+
+        // An instance starts only once. Another run for the same cause may start only as a permitted retry.
         for earlier in &self.started {
-            let is_repetition =
-                !is_late && is_same_cause(&self.runs[earlier], run) && !self.may_retry(machines, *earlier);
-            if *earlier == id || is_repetition {
+            let is_same_instance = *earlier == id;
+            let is_retry = !is_late && is_same_cause(&self.runs[earlier], run);
+            let is_forbidden_retry = is_retry && !self.may_retry(machines, *earlier);
+            if is_same_instance || is_forbidden_retry {
                 return broken(format!(
                     "{id} starts {} for the cause of {earlier}, which has not failed or has no retry left",
                     run.name
@@ -108,7 +114,7 @@ impl Starts {
     }
 
     fn check_migrations_succeeded(&self, machines: &[Machine], id: InstanceId) -> Result<(), Violation> {
-        let Some(needs) = self.needs.get(&id) else { return Ok(()) };
+        let Some(needs) = self.required_migrations.get(&id) else { return Ok(()) };
         for (env, release, task) in needs {
             let mut attempts = self
                 .runs
@@ -123,7 +129,7 @@ impl Starts {
 
     /// Whether a run has really had this outcome, or an operator has confirmed that.
     fn has_ended_as(&self, machines: &[Machine], run: InstanceId, outcome: Outcome) -> bool {
-        self.confirmed.get(&run) == Some(&outcome)
+        self.confirmed_outcomes.get(&run) == Some(&outcome)
             || machines.iter().any(|machine| machine.runs.get(&run) == Some(&Some(outcome)))
     }
 
@@ -133,7 +139,7 @@ impl Starts {
 
     /// Whether an instance is a migration, on a host that was not confirmed as lost.
     fn is_counted_migration(&self, id: InstanceId) -> bool {
-        self.migrations.contains(&id) && !self.written_off.contains(&id)
+        self.migrations.contains(&id) && !self.on_lost_hosts.contains(&id)
     }
 }
 
