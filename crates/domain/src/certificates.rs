@@ -211,7 +211,7 @@ fn check_uploader(state: &State, actor: Actor, org: OrgId, facts: &Facts) -> Res
             names_of_others.push(name);
         }
     }
-    for (owner, host, stored) in state.served() {
+    for (owner, host, stored) in state.served_certificates() {
         let is_valid_from_acme = !stored.is_uploaded && stored.age != Age::Expired;
         if owner == org && is_valid_from_acme && facts.covers(host) && !is_routed_by(state, uploader, host) {
             names_of_others.push(host);
@@ -398,8 +398,11 @@ fn aging_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
         return Vec::new();
     }
 
-    let served_hosts: BTreeMap<_, _> =
-        state.in_use().map(|(org, host, stored)| ((org, &stored.facts().fingerprint), host)).collect();
+    // The event also names a host that uses the certificate, because only certificates in use raise an alert.
+    let mut served_hosts = BTreeMap::new();
+    for (org, host, stored) in state.certificates_in_use() {
+        served_hosts.insert((org, &stored.facts().fingerprint), host);
+    }
 
     let mut events = Vec::new();
     for ((org, fingerprint), facts) in aged {
@@ -483,7 +486,7 @@ impl Certificates {
     }
 
     /// The challenges in the plan of edges.
-    pub(crate) fn offered(&self) -> Vec<Challenge> {
+    pub(crate) fn offered_challenges(&self) -> Vec<Challenge> {
         let mut challenges = Vec::new();
         for ((_, pattern), (key_authorization, _)) in &self.challenges {
             if let Some(host) = pattern.exact() {
@@ -494,7 +497,11 @@ impl Certificates {
     }
 
     /// The places of a certificate of an org.
-    fn names_of(map: &ByName<Stored>, org: OrgId, fingerprint: &Digest) -> Vec<(OrgId, HostPattern)> {
+    fn keys_of_certificate(
+        map: &ByName<Stored>,
+        org: OrgId,
+        fingerprint: &Digest,
+    ) -> Vec<(OrgId, HostPattern)> {
         map.iter()
             .filter(|((owner, _), stored)| *owner == org && stored.facts().fingerprint == *fingerprint)
             .map(|(key, _)| key.clone())
@@ -521,10 +528,10 @@ impl Certificates {
                 }
             }
             CertificateEvent::Deleted { org, fingerprint } => {
-                for key in Self::names_of(&self.uploaded, org, &fingerprint) {
+                for key in Self::keys_of_certificate(&self.uploaded, org, &fingerprint) {
                     self.uploaded.remove(&key);
                 }
-                for key in Self::names_of(&self.issued, org, &fingerprint) {
+                for key in Self::keys_of_certificate(&self.issued, org, &fingerprint) {
                     self.issued.remove(&key);
                     self.renewals.remove(&key);
                 }
@@ -549,7 +556,7 @@ impl Certificates {
             }
             CertificateEvent::Aged { org, fingerprint, age, .. } => {
                 for map in [&mut self.uploaded, &mut self.issued] {
-                    for key in Self::names_of(map, org, &fingerprint) {
+                    for key in Self::keys_of_certificate(map, org, &fingerprint) {
                         if let Some(stored) = map.get_mut(&key) {
                             stored.age = age;
                         }
@@ -592,7 +599,7 @@ impl State {
     }
 
     /// Those of them that have a certificate, with it: what edges get.
-    pub fn served(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
+    pub fn served_certificates(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
         self.http_hosts().filter_map(|(org, host)| Some((org, host, self.certificates.chosen(org, host)?)))
     }
 
@@ -602,7 +609,7 @@ impl State {
     }
 
     /// Those of them that have a certificate, with it.
-    pub fn in_use(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
+    pub fn certificates_in_use(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
         self.https_hosts().filter_map(|(org, host)| Some((org, host, self.certificates.chosen(org, host)?)))
     }
 

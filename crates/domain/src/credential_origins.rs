@@ -49,7 +49,7 @@ impl Origin {
     }
 
     /// Whether every setter could have given all of these roles, and still could.
-    fn allows(&self, state: &State, gained: &Roles, now: Timestamp) -> bool {
+    fn could_grant(&self, state: &State, gained: &Roles, now: Timestamp) -> bool {
         self.setters.iter().all(|setter| {
             let current = current_roles(state, setter.actor, now);
             gained.iter().all(|(scope, role)| {
@@ -151,7 +151,7 @@ fn gained(before: &Roles, after: &Roles) -> Roles {
     roles
 }
 
-/// Returns the events that revoke a user's credentials when the user's roles change to `after`.
+/// Returns the events that revoke a user's credentials when the user's roles change to `new_roles`.
 ///
 /// A password, provider link or token is revoked if the actor who set it could not have granted the added roles.
 /// Otherwise that actor could use the credential to gain those roles.
@@ -162,13 +162,15 @@ pub(crate) fn revoke_unsafe_credentials(
     state: &State,
     id: PersonId,
     person: &Person,
-    after: &Roles,
+    new_roles: &Roles,
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
-    let new_roles = gained(&person.granted.roles, after);
+    let added_roles = gained(&person.granted.roles, new_roles);
 
     let mut events = Vec::new();
-    if !person.hash.is_empty() && !person.password_origin.allows(state, &new_roles, context.now) {
+    let has_password = !person.hash.is_empty();
+    if has_password && !person.password_origin.could_grant(state, &added_roles, context.now) {
+        // An empty hash removes the password.
         events.push(Event::UserPasswordChanged { person: id, hash: String::new() });
         // Anyone who knew the password may also have set up the second factor.
         if person.second_factor.is_some() {
@@ -177,7 +179,7 @@ pub(crate) fn revoke_unsafe_credentials(
     }
 
     if let Some(link) = &person.link
-        && !link.origin.allows(state, &new_roles, context.now)
+        && !link.origin.could_grant(state, &added_roles, context.now)
     {
         events.push(Event::UserUnlinked { person: id });
     }
@@ -185,12 +187,13 @@ pub(crate) fn revoke_unsafe_credentials(
     let holder = Some(Holder::Person(id));
     for (token_id, token) in &state.tokens {
         let is_valid_token_of_user = token.holder == holder && token.lives(context.now);
-        if is_valid_token_of_user && !token.origin.allows(state, &new_roles, context.now) {
+        if is_valid_token_of_user && !token.origin.could_grant(state, &added_roles, context.now) {
             events.push(Event::TokenRevoked { token: *token_id });
         }
     }
 
-    if !events.is_empty() && !can_manage(state, context, after) {
+    let revokes_credentials = !events.is_empty();
+    if revokes_credentials && !can_manage(state, context, new_roles) {
         let situation = "logging in with a password, link or token that this grant would end, and you could not set \
                          a new one (ask an admin or owner who could grant all of the user's roles)";
         return Err(conflict(format!("user {}", person.name), situation, "get this role from you"));
@@ -217,7 +220,7 @@ pub(crate) fn check_token_grant(
     now: Timestamp,
 ) -> Result<(), Rejection> {
     let Some(token) = state.tokens.get(&id) else { return Ok(()) };
-    if token.origin.allows(state, &gained(&token.granted.roles, after), now) {
+    if token.origin.could_grant(state, &gained(&token.granted.roles, after), now) {
         return Ok(());
     }
     let is = "known to its creator, who could not grant this role (create a new token with holdfast tokens create NAME --role ROLE)";
@@ -242,6 +245,7 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
     let mut has_new_password = false;
     for event in events {
         match event {
+            // An empty hash means that the password was revoked.
             Event::UserPasswordChanged { hash, .. } if hash.is_empty() => warnings.push(format!(
                 "The password of {name} and its sessions have ended, because the password {why}. Set a new one and \
                  pass it to {name}: holdfast users set {name} --password"

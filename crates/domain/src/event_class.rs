@@ -193,7 +193,7 @@ impl Event {
             // New instances claim no quota here, because `quotas::admit` checks each of them separately.
             Self::InstanceAllocated { .. } | Self::InstanceDraining { .. } => STEP,
             Self::InstanceReleased { .. } | Self::InstanceLost { .. } => STEP,
-            Self::InstanceChanged { change, .. } => of_instance_change(change),
+            Self::InstanceChanged { change, .. } => class_of_instance_change(change),
 
             Self::RouteRequested { .. } | Self::RouteValidated { .. } | Self::RouteActivated { .. } => MINOR,
             Self::RouteTargetChanged { .. } | Self::RouteHttpOptionsSet { .. } => MINOR,
@@ -201,8 +201,12 @@ impl Event {
             Self::Grant(GrantEvent::Given(_) | GrantEvent::Withdrawn { .. }) => MAJOR,
 
             Self::TokenCreated { org, node, .. } => {
-                let class = if node.is_some() { STEP } else { MAJOR };
-                org.map_or(class, |org| class.charges(Kind::Tokens, Payer::Sender(org)))
+                let is_node_token = node.is_some();
+                let class = if is_node_token { STEP } else { MAJOR };
+                match org {
+                    Some(org) => class.charges(Kind::Tokens, Payer::Sender(*org)),
+                    None => class,
+                }
             }
             Self::TokenRevoked { .. } | Self::RolesSet { .. } => MAJOR,
             Self::UserAdded { .. } | Self::UserRoleChanged { .. } | Self::UserPasswordChanged { .. } => MAJOR,
@@ -232,21 +236,21 @@ impl Event {
                 NOTABLE
             }
 
-            Self::Certificate(event) => of_certificate(event),
-            Self::Config(event) => of_config(event),
-            Self::Git(event) => of_git(event),
-            Self::Run(event) => of_run(event),
-            Self::SecondFactor(event) => of_second_factor(event),
-            Self::Secrets(event) => of_secrets(event),
-            Self::Stop(event) => of_stop(event),
-            Self::Undelete(event) => of_undelete(event),
-            Self::Volume(event) => of_volume(event),
-            Self::Webhook(event) => of_webhook(event),
+            Self::Certificate(event) => class_of_certificate(event),
+            Self::Config(event) => class_of_config(event),
+            Self::Git(event) => class_of_git(event),
+            Self::Run(event) => class_of_run(event),
+            Self::SecondFactor(event) => class_of_second_factor(event),
+            Self::Secrets(event) => class_of_secrets(event),
+            Self::Stop(event) => class_of_stop(event),
+            Self::Undelete(event) => class_of_undelete(event),
+            Self::Volume(event) => class_of_volume(event),
+            Self::Webhook(event) => class_of_webhook(event),
         }
     }
 }
 
-const fn of_instance_change(change: &Change) -> Class<'static> {
+const fn class_of_instance_change(change: &Change) -> Class<'static> {
     match change {
         Change::Ended(_) => NOTABLE,
         Change::Preparing
@@ -263,7 +267,7 @@ const fn of_instance_change(change: &Change) -> Class<'static> {
     }
 }
 
-fn of_certificate(event: &CertificateEvent) -> Class<'static> {
+fn class_of_certificate(event: &CertificateEvent) -> Class<'static> {
     match event {
         CertificateEvent::Scheduled { renewal, .. } if renewal.failure().is_some() => NOTABLE,
         CertificateEvent::Issued { .. }
@@ -282,7 +286,7 @@ fn of_certificate(event: &CertificateEvent) -> Class<'static> {
     }
 }
 
-const fn of_config(event: &ConfigEvent) -> Class<'_> {
+const fn class_of_config(event: &ConfigEvent) -> Class<'_> {
     match event {
         ConfigEvent::NamespaceCreated { org, path, .. } => {
             MAJOR.charges(Kind::Config, Payer::NewNamespace(*org, path)).makes(Lifecycle::InUse)
@@ -317,7 +321,7 @@ const fn of_config(event: &ConfigEvent) -> Class<'_> {
     }
 }
 
-const fn of_git(GitEvent { env, change }: &GitEvent) -> Class<'static> {
+const fn class_of_git(GitEvent { env, change }: &GitEvent) -> Class<'static> {
     match change {
         GitChange::Pushed { pull: None, .. } => STEP.charges_env(Kind::Runs, *env),
         // Anyone can push to a fork, and must not use up what the branch needs.
@@ -342,7 +346,7 @@ const fn of_git(GitEvent { env, change }: &GitEvent) -> Class<'static> {
     }
 }
 
-const fn of_run(event: &RunEvent) -> Class<'static> {
+const fn class_of_run(event: &RunEvent) -> Class<'static> {
     match event {
         RunEvent::Created { new, .. } => MAJOR.grows_env(Kind::Runs, new.env),
         RunEvent::AlertRaised { .. } => NOTABLE,
@@ -354,7 +358,7 @@ const fn of_run(event: &RunEvent) -> Class<'static> {
     }
 }
 
-const fn of_second_factor(event: &SecondFactorEvent) -> Class<'static> {
+const fn class_of_second_factor(event: &SecondFactorEvent) -> Class<'static> {
     match event {
         SecondFactorEvent::CodeUsed { .. } => STEP,
         SecondFactorEvent::RecoveryCodeUsed { .. } => MINOR,
@@ -366,7 +370,7 @@ const fn of_second_factor(event: &SecondFactorEvent) -> Class<'static> {
     }
 }
 
-const fn of_secrets(event: &SecretEvent) -> Class<'static> {
+const fn class_of_secrets(event: &SecretEvent) -> Class<'static> {
     match event {
         SecretEvent::KeyMade { .. } | SecretEvent::KeyWrapped { .. } => STEP,
         SecretEvent::VersionMade { env, back_to: Some(_), .. }
@@ -378,7 +382,7 @@ const fn of_secrets(event: &SecretEvent) -> Class<'static> {
     }
 }
 
-const fn of_stop(event: &StopEvent) -> Class<'static> {
+const fn class_of_stop(event: &StopEvent) -> Class<'static> {
     match event {
         StopEvent::Started { env, .. } => MAJOR.grows_env(Kind::Restarts, *env),
         StopEvent::ScheduleResumed { env, .. } => MAJOR.charges_env(Kind::Restarts, *env),
@@ -386,7 +390,7 @@ const fn of_stop(event: &StopEvent) -> Class<'static> {
     }
 }
 
-const fn of_undelete(event: &UndeleteEvent) -> Class<'static> {
+const fn class_of_undelete(event: &UndeleteEvent) -> Class<'static> {
     match event {
         UndeleteEvent::EnvKept { .. } | UndeleteEvent::VolumeKept { .. } => STEP,
         UndeleteEvent::Aged { .. } => MAJOR,
@@ -398,7 +402,7 @@ const fn of_undelete(event: &UndeleteEvent) -> Class<'static> {
 }
 
 /// Classifies a volume event for quotas, rate limits and the activity feed.
-fn of_volume(event: &VolumeEvent) -> Class<'static> {
+fn class_of_volume(event: &VolumeEvent) -> Class<'static> {
     match event {
         VolumeEvent::Created { env, .. } => MAJOR.grows_env(Kind::Volumes, *env),
         VolumeEvent::RestoreStarted { restore, .. } | VolumeEvent::CopyStarted { restore, .. } => {
@@ -408,6 +412,7 @@ fn of_volume(event: &VolumeEvent) -> Class<'static> {
         VolumeEvent::TaskRequested { volume, task, .. } => {
             let env = EnvOf::Volume(*volume);
             match task {
+                // A snapshot counts against the rate limit like the other tasks, and also takes up disk quota.
                 Task::Snapshot => MAJOR.charges(Kind::Volumes, Payer::Env(env)).claims(env),
                 Task::Backup | Task::Verify => MAJOR.charges(Kind::Volumes, Payer::Env(env)),
                 Task::DeleteSnapshot(_) => MAJOR,
@@ -430,7 +435,7 @@ fn of_volume(event: &VolumeEvent) -> Class<'static> {
     }
 }
 
-const fn of_webhook(event: &WebhookEvent) -> Class<'static> {
+const fn class_of_webhook(event: &WebhookEvent) -> Class<'static> {
     match event {
         WebhookEvent::Suspended { .. } => NOTABLE,
         WebhookEvent::Created { .. }

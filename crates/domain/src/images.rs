@@ -233,6 +233,7 @@ pub(crate) fn decide(
                 }
             }
 
+            // Record the push if it changes the repository, or if it gives the pusher access to an existing image.
             let is_new = check_push(&stored, push, context.now)?;
             let becomes_pullable = !pullable.contains(&push.digest);
             if is_new || becomes_pullable {
@@ -248,7 +249,8 @@ pub(crate) fn decide(
             // Refuse only if the image is in use now. An image that is merely kept for rollbacks may be removed.
             let earlier_releases_to_keep = 0;
             let in_use = state.needed_images(repository, |_env| earlier_releases_to_keep);
-            if let Some(env) = digests.iter().find_map(|digest| in_use.get(digest)?.first()) {
+            let using_envs = digests.iter().filter_map(|digest| in_use.get(digest));
+            if let Some(env) = using_envs.flatten().next() {
                 return Err(conflict(format!("image {name}"), format!("in use by {env}"), "be removed"));
             }
             events.push(Event::Image(ImageEvent::Removed { org, app, digests }));
@@ -330,19 +332,19 @@ pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) 
     };
     let app_repository = Repository { org: org.clone(), app: app.clone() };
 
-    for pinned in pinned_of(release) {
+    for pinned in pinned_images_of(release) {
         let Some((repository, name)) = Repository::of(&pinned.reference) else { continue };
         if repository != app_repository {
             return Err(ImageRefusal::OfOtherApp { of: repository, own: app_repository }.into());
         }
 
         let reference = app_repository.reference(&pinned.digest);
-        let Some(stored) =
-            before.images.get(&app_repository).filter(|stored| stored.images.contains_key(&pinned.digest))
-        else {
-            return Err(ImageRefusal::Removed { reference }.into());
+        let stored = match before.images.get(&app_repository) {
+            Some(stored) if stored.images.contains_key(&pinned.digest) => stored,
+            _ => return Err(ImageRefusal::Removed { reference }.into()),
         };
 
+        // A tag records the scopes to which its pusher was allowed to deploy.
         let Some(tag) = stored.tags.get(name) else { continue };
         let is_in_scope = tag.scopes.iter().any(|scope| scope.contains(&env_scope));
         if is_in_scope {
@@ -363,7 +365,7 @@ pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) 
     Ok(())
 }
 
-fn pinned_of(release: &Arc<Release>) -> impl Iterator<Item = &PinnedImage> {
+fn pinned_images_of(release: &Arc<Release>) -> impl Iterator<Item = &PinnedImage> {
     release.images.all().map(|image| &image.pinned)
 }
 
@@ -443,7 +445,7 @@ impl State {
             }
 
             for release in record.releases.iter().filter_map(|id| self.releases.get(id)) {
-                if pinned_of(release).all(|image| image.digest != *digest) {
+                if pinned_images_of(release).all(|image| image.digest != *digest) {
                     continue;
                 }
                 if !may_deploy {
@@ -459,7 +461,7 @@ impl State {
     /// The images of all kept releases of an environment.
     fn images_of_env(&self, env: EnvId) -> impl Iterator<Item = &PinnedImage> {
         let releases = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
-        releases.filter_map(|id| self.releases.get(id)).flat_map(pinned_of)
+        releases.filter_map(|id| self.releases.get(id)).flat_map(pinned_images_of)
     }
 
     /// Returns the images that an app still needs, each with the names of the environments that need it.
@@ -480,7 +482,7 @@ impl State {
             let mut images: Vec<&PinnedImage> = Vec::new();
             for release in self.needed_releases(id, releases_to_keep(id)) {
                 if let Some(release) = self.releases.get(&release) {
-                    images.extend(pinned_of(release));
+                    images.extend(pinned_images_of(release));
                 }
             }
 
@@ -540,9 +542,13 @@ impl State {
         let has_envs = highest_setting.is_some();
         let tags_per_scope = highest_setting.unwrap_or(DeployPolicy::default().keep_images as usize);
 
-        // The newest tags are kept for each scope separately, so that previews do not displace the tags of production.
+        // If the app has no environments, its tags expire after a while.
         let mut tags: Vec<&Tag> = stored.tags.values().collect();
-        tags.retain(|tag| has_envs || now.since(tag.at) < TAGS_WITHOUT_APP);
+        if !has_envs {
+            tags.retain(|tag| now.since(tag.at) < TAGS_WITHOUT_APP);
+        }
+
+        // The newest tags are kept for each scope separately, so that previews do not displace the tags of production.
         tags.sort_by_key(|tag| (&tag.scopes, std::cmp::Reverse(tag.at)));
         for scope_tags in tags.chunk_by(|a, b| a.scopes == b.scopes) {
             to_keep.extend(scope_tags.iter().take(tags_per_scope).map(|tag| &tag.digest));

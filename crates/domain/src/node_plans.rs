@@ -37,7 +37,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
 
-    let version = name(state, identity, generation);
+    let version = plan_version(state, identity, generation);
 
     // Start with the connections that are allowed within this node. The next two calls add to that map.
     let mut allowed = allowed(state, id);
@@ -88,7 +88,7 @@ fn instance_spec(state: &State, id: InstanceId, instance: &Instance) -> Option<I
 
     state.specify_database(id, &mut spec);
     if let Some(run) = state.runs.get(id) {
-        run.specify(&mut spec);
+        run.adapt_spec(&mut spec);
     }
     Some(spec)
 }
@@ -243,7 +243,7 @@ pub(crate) fn reads_config(state: &State, instance: &Instance, org: OrgId, path:
 }
 
 /// What a plan of this generation is called, by the log of this identity.
-pub fn name(state: &State, identity: &str, generation: Generation) -> PlanVersion {
+pub fn plan_version(state: &State, identity: &str, generation: Generation) -> PlanVersion {
     let event = state.event_of(generation).unwrap_or_default();
     PlanVersion { cluster: identity.to_owned(), epoch: state.epoch_of(event), event, generation }
 }
@@ -253,7 +253,7 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
     if !state.is_disabled(id) {
         return edge_plan(state, identity);
     }
-    let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
+    let PlanVersion { cluster, epoch, generation, .. } = plan_version(state, identity, state.edge_generation);
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), ..EdgePlan::default() }
 }
 
@@ -314,10 +314,12 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         routes.insert(*id, edge_route);
     }
 
-    let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
-    let certificates =
-        state.served().map(|(_, host, stored)| (host.clone(), stored.facts().fingerprint.clone())).collect();
-    let challenges = state.certificates.offered();
+    let PlanVersion { cluster, epoch, generation, .. } = plan_version(state, identity, state.edge_generation);
+    let certificates = state
+        .served_certificates()
+        .map(|(_, host, stored)| (host.clone(), stored.facts().fingerprint.clone()))
+        .collect();
+    let challenges = state.certificates.offered_challenges();
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, certificates, challenges }
 }
 

@@ -140,12 +140,8 @@ fn grant(
             check_user_unchanged(person, context)?;
             (format!("user {}", person.name), &person.granted.roles)
         }
-        Actor::Token(id)
-            if let Some(token) = state.tokens.get(&id)
-                && token.lives(context.now)
-                && !token.granted.roles.is_empty() =>
-        {
-            (format!("token {id}"), &token.granted.roles)
+        Actor::Token(id) if let Some(roles) = roles_of_valid_token(state, id, context.now) => {
+            (format!("token {id}"), roles)
         }
         _ => return Err(missing(format!("valid token {holder} with roles of its own"))),
     };
@@ -154,8 +150,11 @@ fn grant(
     for scope in scopes {
         if let Some(role) = role {
             roles.insert(scope.clone(), role);
-        } else if roles.remove(scope).is_none() {
-            return Err(missing(format!("a role of {holder_text} on {scope}")));
+        } else {
+            let removed_role = roles.remove(scope);
+            if removed_role.is_none() {
+                return Err(missing(format!("a role of {holder_text} on {scope}")));
+            }
         }
     }
     check_roles(state, &roles)?;
@@ -166,8 +165,8 @@ fn grant(
         events.push(Event::RolesSet { holder, roles: roles.clone() });
     }
 
-    // The actor who set a password or created a token can use it. So it must not gain roles that this actor could not
-    // have granted. A user's credentials are revoked in that case, and a grant to a token is rejected.
+    // The actor who set a password or created a token can log in with it. That must not give the actor roles which it
+    // could not have granted. So such credentials of a user are revoked, and such a grant to a token is rejected.
     match holder {
         Actor::Person(id) => {
             let person = find_user(state, id)?;
@@ -183,6 +182,13 @@ fn grant(
         None => format!("{holder_text} has no role on {scope_list}"),
     };
     Ok(done(events, summary))
+}
+
+/// Returns the roles of a token, unless it is no longer valid or has no roles of its own.
+fn roles_of_valid_token(state: &State, id: holdfast_types::TokenId, now: Timestamp) -> Option<&Roles> {
+    let token = state.tokens.get(&id)?;
+    let roles = &token.granted.roles;
+    if token.lives(now) && !roles.is_empty() { Some(roles) } else { None }
 }
 
 fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {

@@ -62,8 +62,8 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         return Ok(());
     }
 
-    // Previews may neither give nor withdraw host name grants. A withdrawal is recognised by affecting a second
-    // environment, which no other decision does.
+    // Previews may neither give nor withdraw host name grants. Only a withdrawal affects two environments in one
+    // decision, so the number of environments identifies it.
     let withdraws_grant = envs.len() > 1;
     let gives_grant = events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_))));
     if withdraws_grant || gives_grant {
@@ -81,6 +81,7 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
             |route: &RouteMatch| before.is_granted(actor, &Privilege::Route(route.clone()));
         check_routes(&after, env.id, events, is_route_granted)?;
 
+        // Letting another environment connect to the preview needs a grant.
         for peer in after.allows(env.id).difference(&before.allows(env.id)) {
             if !before.is_granted(actor, &Privilege::Peer((*peer).clone())) {
                 let path = "network.allow_from".to_owned();
@@ -109,7 +110,8 @@ pub(crate) fn check_fork(
     if check_routes(&after, env.id, &decision.events, is_route_granted).is_err() {
         return Err(PreviewRefusal::Fork("a host name or a port of its own"));
     }
-    if !after.allows(env.id).is_empty() {
+    let allowed_peers = after.allows(env.id);
+    if !allowed_peers.is_empty() {
         return Err(PreviewRefusal::Fork("network.allow_from"));
     }
 

@@ -89,7 +89,7 @@ impl VersionDetails {
     }
 
     /// Adjusts the `values` of a new version of secrets, depending on how that version was created.
-    fn complete(&self, values: &mut BTreeMap<SecretKey, SecretValue>, bundle: &Bundle, actor: Actor) {
+    fn adjust_values(&self, values: &mut BTreeMap<SecretKey, SecretValue>, bundle: &Bundle, actor: Actor) {
         match self {
             Self::User { .. } => {}
             // Values copied from another environment keep their original authors.
@@ -106,7 +106,8 @@ impl VersionDetails {
                     if reused.contains(name) {
                         value.by = bundle.rolled_back(name).map_or(actor, |earlier| earlier.by);
                     }
-                    // A user had already set the value that this apply brings. Record both origins.
+                    // A user had already set the same value that this apply brings. The user stays its origin, and
+                    // the apply is recorded as the origin that the user has replaced.
                     if confirmed.contains(name) {
                         let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
                         value.origin = Origin::User { replaced: Some(Box::new(applied)) };
@@ -374,7 +375,11 @@ impl State {
                 continue;
             }
 
-            if value.variable.as_ref().is_some_and(|variable| workloads.gives(name, variable, process)) {
+            if value
+                .variable
+                .as_ref()
+                .is_some_and(|variable| workloads.receives_variable(name, variable, process))
+            {
                 variables.insert(name.clone());
                 names.insert(name.clone());
             } else if gets_all_secrets && release.lists_among_all_secrets(name, value) {
@@ -606,7 +611,7 @@ impl State {
             };
             values.insert(name.clone(), value);
         }
-        details.complete(&mut values, bundle, envelope.actor);
+        details.adjust_values(&mut values, bundle, envelope.actor);
 
         let in_use = self.secrets_in_use(env);
         let newest_expired = number.saturating_sub(SECRET_VERSIONS);
@@ -659,7 +664,12 @@ fn mark_as_set_by_user(restored: &mut BTreeMap<SecretKey, SecretValue>, current:
 
 /// The newest version goes with a deploy, once it has all that the deploy's release requires. Until then
 /// nothing is placed for it.
-pub(crate) fn schedule(state: &State, env: EnvId, manifest: &Manifest, deploy: DeployId) -> Option<Event> {
+pub(crate) fn schedule_secrets_rollout(
+    state: &State,
+    env: EnvId,
+    manifest: &Manifest,
+    deploy: DeployId,
+) -> Option<Event> {
     let bundle = state.secrets.bundles.get(&env)?;
     let current = bundle.current()?;
     let complete = manifest.needed_secrets().iter().all(|name| current.values.contains_key(name));

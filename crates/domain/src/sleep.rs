@@ -259,11 +259,11 @@ impl State {
     }
 
     /// Notes that an environment may have to stay awake now, or no longer.
-    pub(crate) fn touch_sleepers(&mut self, envelope: &Envelope, env: EnvId) {
+    pub(crate) fn touch_sleep_plans(&mut self, envelope: &Envelope, env: EnvId) {
         let range = (env, InstanceId::from_u128(0))..=(env, InstanceId::from_u128(u128::MAX));
         let sleepers = self.env_sleepers.range(range).filter_map(|(_, id)| self.instances.get(id));
         for node in sleepers.map(|instance| instance.node).collect::<BTreeSet<_>>() {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 
@@ -279,9 +279,11 @@ impl State {
 
         let mut volume_nodes = BTreeSet::new();
         for (_, volume) in self.volumes.of_env(env).filter(|(_, volume)| volume.is_current()) {
-            // Count at least one replica, so that a process that is scaled to 0 keeps its node.
+            // A volume is mounted if its replica is wanted. Count at least one replica, so that a process that is
+            // scaled to 0 keeps its node.
             let is_mounted = manifest.volumes.iter().any(|declared| {
-                declared.name == volume.name && volume.replica < declared.count(&counts).max(1)
+                let wanted_replicas = declared.count(&counts).max(1);
+                declared.name == volume.name && volume.replica < wanted_replicas
             });
             if is_mounted {
                 volume_nodes.insert(volume.node);

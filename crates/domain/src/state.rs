@@ -163,7 +163,7 @@ impl State {
         self.charge_allowances(envelope);
         self.queue_alert(envelope);
         self.apply_scheduler(envelope);
-        self.note_recent_change(envelope);
+        self.record_recent_change(envelope);
 
         match &envelope.event {
             Event::Node(event) => self.apply_node_access(envelope, event),
@@ -187,7 +187,7 @@ impl State {
         self.follow_git(envelope);
         self.follow_renames(envelope);
         self.follow_volumes(envelope);
-        self.follow_kept(envelope);
+        self.follow_kept_resources(envelope);
         self.follow_job_memory(envelope);
         self.apply_overlay(envelope);
     }

@@ -133,7 +133,8 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
         return Ok(done(Vec::new(), "already revoked"));
     }
 
-    // Another owner must remain. An expiring token is enough for that, or the first token could never be revoked.
+    // Another owner must remain. A token that will expire counts as an owner too. Otherwise the cluster's first token
+    // could not be revoked in favour of one that expires.
     if token.lives(context.now) && !token.granted.roles.is_empty() {
         check_keeps_an_owner(state, Actor::Token(id), &Roles::new(), context.now)?;
     }
@@ -148,7 +149,7 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
     let running = state.runs.running_for(Actor::Token(id));
     if let Some(first) = running.first() {
         let count = running.len();
-        let label = state.runs.get(*first).map(|run| state.env_label(run.of.env)).unwrap_or_default();
+        let label = state.runs.get(*first).map(|run| state.env_label(run.env())).unwrap_or_default();
         summary += &format!(
             "; runs that it has started go on ({count}), such as {first} in {label}: holdfast tasks stop {first}"
         );
@@ -271,7 +272,7 @@ impl State {
                 token.sequence = envelope.sequence;
             }
             _ => {
-                self.kill_token(id);
+                self.invalidate_token(id);
                 let Some(token) = self.tokens.get_mut(&id) else { return };
                 token.sequence = envelope.sequence;
 
@@ -309,6 +310,7 @@ impl State {
             expires,
             holder,
             origin: self.origin_of(envelope.actor, user),
+            // A token that is created by the user in person, and not by another token, comes from a login.
             is_of_login: user.is_some_and(|person| envelope.actor == Actor::Person(person)),
             dead: false,
             is_logged_out: false,
@@ -321,7 +323,7 @@ impl State {
         self.token_hashes.insert(hash, id);
     }
 
-    pub(crate) fn kill_token(&mut self, id: TokenId) {
+    pub(crate) fn invalidate_token(&mut self, id: TokenId) {
         if let Some(token) = self.tokens.get_mut(&id) {
             token.dead = true;
             self.token_hashes.remove(&token.hash);

@@ -289,13 +289,13 @@ impl Webhook {
 
         match event {
             WebhookEvent::KeyChanged { key, .. } => self.key = *key,
-            WebhookEvent::Tested { .. } => self.wait(envelope.id),
+            WebhookEvent::Tested { .. } => self.enqueue(envelope.id),
             WebhookEvent::Served { delivered, given_up, .. } => self.serve(delivered, given_up, envelope.at),
             WebhookEvent::Suspended { why, .. } => self.suspended = Some(why.clone()),
             WebhookEvent::Retried { by, .. } => {
-                for event in self.again(*by) {
+                for event in self.events_to_resend(*by) {
                     self.given_up.remove(&event);
-                    self.wait(event);
+                    self.enqueue(event);
                 }
                 self.suspended = None;
                 self.in_a_row = 0;
@@ -306,7 +306,7 @@ impl Webhook {
         }
     }
 
-    fn wait(&mut self, event: EventId) {
+    fn enqueue(&mut self, event: EventId) {
         self.waiting.insert(event);
         if self.waiting.len() > WEBHOOK_QUEUE_MAX {
             self.waiting.remove_min();
@@ -322,7 +322,7 @@ impl Webhook {
 
     /// The events that a retry sends again. The platform's own retry sends only what was missed since the
     /// last delivery: receivers drop older events unless a user asked for them.
-    pub fn again(&self, by: Author) -> Vec<EventId> {
+    pub fn events_to_resend(&self, by: Author) -> Vec<EventId> {
         match by {
             Author::Platform => self.missed().map(|dead_letter| dead_letter.event).collect(),
             Author::Person(_) | Author::Token(_) => self.given_up.keys().copied().collect(),
@@ -386,7 +386,7 @@ impl Webhooks {
         let want = self.of(org).filter(|(_, webhook)| webhook.wants(path, kind));
         for id in want.map(|(id, _)| id).collect::<Vec<_>>() {
             if let Some(webhook) = self.all.get_mut(&id) {
-                Arc::make_mut(webhook).wait(event);
+                Arc::make_mut(webhook).enqueue(event);
             }
         }
     }
@@ -436,6 +436,7 @@ impl State {
                 failure:
                     DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. } | DeployFailure::Task { .. },
             } => ("deploy.failed", self.deploys.get(deploy).and_then(|deploy| self.org_of(deploy.env))),
+            // An old certificate matters only while it serves a host.
             Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })
                 if *age != Age::Valid =>
             {
@@ -472,7 +473,7 @@ impl State {
         }
         for id in recipients {
             if let Some(webhook) = self.webhooks.all.get_mut(&id) {
-                Arc::make_mut(webhook).wait(envelope.id);
+                Arc::make_mut(webhook).enqueue(envelope.id);
             }
         }
     }
@@ -508,7 +509,8 @@ pub(crate) fn decide(
                 return Ok(done(Vec::new(), "nothing to retry"));
             }
 
-            let summary = format!("resending {} events to {}", webhook.again(by).len(), webhook.name);
+            let event_count = webhook.events_to_resend(by).len();
+            let summary = format!("resending {event_count} events to {}", webhook.name);
             Ok(one_event(WebhookEvent::Retried { webhook: *id, by }, summary))
         }
         WebhookCommand::Delete { webhook: id } => {
@@ -649,6 +651,8 @@ fn record_deliveries(
     let given_up: Vec<GivenUp> =
         given_up.iter().filter(|dead_letter| webhook.waiting.contains(&dead_letter.event)).cloned().collect();
     let total = delivered.len() + given_up.len();
+
+    // Only the system delivers events, so a report from any other actor is ignored.
     if context.actor != Actor::System || total == 0 {
         return Ok(Decision::default());
     }
@@ -658,14 +662,16 @@ fn record_deliveries(
 
     // Any successful delivery resets the count of consecutive failures.
     let earlier_failures = if delivered.is_empty() { webhook.in_a_row } else { 0 };
-    let in_a_row = earlier_failures + given_up.len() as u32;
-    let must_suspend = in_a_row >= WEBHOOK_SUSPEND_AFTER && webhook.suspended.is_none();
+    let failures_in_a_row = earlier_failures + given_up.len() as u32;
+    let must_suspend = failures_in_a_row >= WEBHOOK_SUSPEND_AFTER && webhook.suspended.is_none();
     let last_error = given_up.last().map(|dead_letter| dead_letter.why.clone());
 
     let summary = format!("{} of {} events reached {}", delivered.len(), total, webhook.name);
     let mut events = vec![Event::Webhook(WebhookEvent::Served { webhook: id, delivered, given_up })];
     if must_suspend && let Some(why) = last_error {
-        let why = format!("{in_a_row} events in a row were not delivered, the last one because {why}").into();
+        let why =
+            format!("{failures_in_a_row} events in a row were not delivered, the last one because {why}")
+                .into();
         events.push(Event::Webhook(WebhookEvent::Suspended { webhook: id, why }));
     }
     Ok(done(events, summary))

@@ -57,7 +57,7 @@ pub(crate) fn rows<Q>(read: &Read<Q>, org: OrgId, selection: Selection) -> Vec<C
     }
 
     let mut in_use = BTreeSet::new();
-    for (owner, _, certificate) in state.in_use() {
+    for (owner, _, certificate) in state.certificates_in_use() {
         if owner == org || owner == NO_ORG {
             in_use.insert(&certificate.facts().fingerprint);
         }
@@ -197,7 +197,7 @@ pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<Guard
     let fingerprint = facts.fingerprint.clone();
 
     let served: Vec<&HostPattern> = state
-        .served()
+        .served_certificates()
         .filter(|(owner, _, stored)| *owner == org && stored.facts().fingerprint == fingerprint)
         .map(|(_, host, _)| host)
         .collect();
@@ -257,7 +257,7 @@ pub(crate) async fn of_node(
     // An edge gets only certificates that are being served, and a disabled node gets none.
     let is_enabled = state.nodes.get(&node).is_some_and(|record| record.state != NodeState::Disabled);
     let mut granted = BTreeMap::new();
-    for (org, _host, stored) in state.served() {
+    for (org, _host, stored) in state.served_certificates() {
         let fingerprint = stored.facts().fingerprint.as_str();
         if is_enabled && requested.contains(fingerprint) {
             granted.insert(fingerprint, (org, stored));

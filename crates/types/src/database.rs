@@ -130,6 +130,11 @@ pub struct Replay {
 }
 
 impl Replay {
+    /// The position at which the replay has to stop, unless it may use all that the store has.
+    pub const fn fixed_end(&self) -> Option<WalEnd> {
+        if self.stops_at_known { self.known } else { None }
+    }
+
     /// Replays all that the store has of a series.
     pub const fn all(known: Option<WalEnd>) -> Self {
         Self { until: None, known, stops_at_known: false }

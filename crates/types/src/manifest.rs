@@ -356,6 +356,15 @@ impl Process {
         self.port(name).map(|port| port.port).or_else(|| name.as_str().parse().ok().filter(|port| *port > 0))
     }
 
+    /// The declared port with this name, or else the first one with the number that the name is.
+    pub(crate) fn port_by_name_or_number(&self, name_or_number: &Name) -> Option<&Port> {
+        if let Some(port) = self.port(name_or_number) {
+            return Some(port);
+        }
+        let number = self.port_number(name_or_number)?;
+        self.ports.iter().find(|declared| declared.port == number)
+    }
+
     /// The probe that it declares.
     pub fn probe(&self) -> Option<&Health> {
         self.health.as_ref().filter(|health| health.kind != HealthKind::None)

@@ -60,8 +60,8 @@ fn parse_bytes(text: &str) -> Result<u64, &'static str> {
     // Round the fraction up to a whole number of the next smaller unit. For example, 0.1Gi becomes 103Mi.
     let denominator = 10_u64.pow(fraction.len() as u32);
     let smaller_units = (numerator * 1024).div_ceil(denominator);
-    let smaller_unit_shift = shift.saturating_sub(10);
-    let fraction_bytes = smaller_units << smaller_unit_shift;
+    let bytes_per_smaller_unit = (1_u64 << shift) / 1024;
+    let fraction_bytes = smaller_units * bytes_per_smaller_unit;
 
     whole.checked_mul(1 << shift).and_then(|bytes| bytes.checked_add(fraction_bytes)).ok_or("is too large")
 }

@@ -61,7 +61,7 @@ impl State {
         if self.kept_env(id).is_none() {
             self.secrets.bundles.remove(&id);
         }
-        self.touch_sleepers(envelope, id);
+        self.touch_sleep_plans(envelope, id);
         self.end_grants(envelope, id, |_| true);
         self.forget_env(id);
     }

@@ -44,23 +44,24 @@ pub(super) fn correct(
 impl State {
     /// Sets the log's clock back to `to`, and moves the start of every running timeout back with it.
     ///
-    /// `horizon` is the new time before which request ids are rejected as too old. `spent` lists the requests after
-    /// that time which were decided and have since been forgotten.
+    /// `horizon` is the new time before which request ids are rejected as too old. `forgotten_requests` lists the
+    /// requests after that time which were decided, but whose verdicts are no longer stored.
     pub(crate) fn apply_corrected(
         &mut self,
         envelope: &Envelope,
         to: Timestamp,
         horizon: Timestamp,
-        spent: &[RequestId],
+        forgotten_requests: &[RequestId],
     ) {
         self.cluster_sequence = envelope.sequence;
         self.at = to;
 
         // Moving the horizon back would let the forgotten requests run again, so record them as voided.
-        for request in spent {
+        let no_body_hash = [0; 32];
+        for request in forgotten_requests {
             let decided = Decided {
                 principal: Actor::System,
-                body: [0; 32],
+                body: no_body_hash,
                 verdict: Verdict::Voided,
                 event: envelope.id,
                 at: to,
@@ -91,12 +92,14 @@ impl State {
             |instance| {
                 instance.since = to;
                 instance.allocated = instance.allocated.min(to);
-                instance.fell = instance.fell.map(|fell| fell.min(to));
+                instance.fell = instance.fell.map(|unready_since| unready_since.min(to));
             },
         );
 
         self.correct_tokens(to);
         self.correct_previews(to);
+
+        // These namespaces have a staged rollout in progress, whose stages are timed too.
         for id in self.config.staged.clone() {
             let Some(namespace) = self.config.namespaces.get_mut(&id) else { continue };
             if let Some(rollout) = &mut Arc::make_mut(namespace).rollout {

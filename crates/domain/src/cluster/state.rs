@@ -60,7 +60,7 @@ impl State {
                 let sequence = envelope.sequence;
                 let made = MemberState { name, peer, api, votes, admitted, removed: None, sequence };
                 self.members.insert(id, made);
-                join.into_iter().for_each(|join| self.kill_token(join));
+                join.into_iter().for_each(|join| self.invalidate_token(join));
             }
             Event::MemberRemoved { .. } => {
                 if let Some(member) = self.members.get_mut(&id) {

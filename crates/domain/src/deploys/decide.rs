@@ -18,7 +18,7 @@ use crate::{
         ports::Ports,
     },
     runs::{RunRefusal, deploy_tasks},
-    secret_versions::schedule,
+    secret_versions::schedule_secrets_rollout,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use holdfast_types::{DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};
@@ -70,15 +70,16 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     requirements::check_store(state, org, manifest)?;
     microvms::check_deploy(state, org, env_name, manifest)?;
 
-    let names = (&manifest.app, env_name);
-    let new_env = EnvId::from_parts(context.now, context.random_bits(1));
-    let Target { app, env, mut events } = resolve_target(state, org, names, new_env, context)?;
+    let id_if_new = EnvId::from_parts(context.now, context.random_bits(1));
+    let Target { app, env, mut events } =
+        resolve_target(state, org, (&manifest.app, env_name), id_if_new, context)?;
     requirements::check_secrets(state, env, env_name, manifest)?;
     requirements::check_variable_authors(state, org, env, manifest)?;
 
     let existing = state.envs.get(&env).map(Arc::as_ref);
     let mut counts = state.replicas(existing, manifest);
     if let Some(existing) = existing {
+        // Stopped processes stay at zero instances.
         counts = existing.stopped.limit(counts);
     }
     // The environment may be new. Create it in a copy of the state, so that the check can look up its settings.
@@ -91,7 +92,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     events.extend(new_routes(state, routes, context)?);
     Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
 
-    let ports_note = ports.confirmed_by(&events);
+    let ports_note = ports.takeover_note(&events);
     let scale_note = manual_scale_note(state, existing, manifest);
     let mut done = Done { app: Some(app), env: Some(env), release: Some(release), ..Done::default() };
 
@@ -116,7 +117,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     stops::check_tasks(state, env, release, manifest)?;
 
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
-    events.extend(schedule(state, env, manifest, deploy));
+    events.extend(schedule_secrets_rollout(state, env, manifest, deploy));
 
     done.deploy = Some(deploy);
     done.summary = format!("deploying release {number} of {}{ports_note}{scale_note}", manifest.app);
@@ -318,10 +319,13 @@ fn restart_process(
     }
 
     if env.stopped.contains(process) {
-        let start = state.start_command(id, &[process]);
-        return Err(
-            RunRefusal::Stopped { what: process.to_string(), cannot: "restart".to_owned(), start }.into()
-        );
+        let start_command = state.start_command(id, &[process]);
+        let refusal = RunRefusal::Stopped {
+            what: process.to_string(),
+            cannot: "restart".to_owned(),
+            start: start_command,
+        };
+        return Err(refusal.into());
     }
 
     // Refuse while a deploy is in progress. The restart would supersede that deploy, and leave the other processes
@@ -420,7 +424,7 @@ fn redeploy(
     if let Some(Event::DeployStarted { only: restarted, .. }) = events.last_mut() {
         *restarted = only.cloned();
     }
-    events.extend(schedule(state, id, manifest, deploy));
+    events.extend(schedule_secrets_rollout(state, id, manifest, deploy));
 
     let verb = match kind {
         DeployKind::Rollback => "rolling back to",

@@ -78,7 +78,7 @@ impl State {
     }
 
     /// The numbers that a deploy begins with.
-    fn first_scale(&self, env: EnvId, release: ReleaseId) -> BTreeMap<Name, u32> {
+    fn initial_scale(&self, env: EnvId, release: ReleaseId) -> BTreeMap<Name, u32> {
         let env = self.envs.get(&env).map(Arc::as_ref);
         match self.releases.get(&release) {
             Some(release) => self.replicas(env, &release.manifest),
@@ -106,7 +106,7 @@ impl State {
         };
         let Some(env) = changed_env else {
             self.update_deploy_records(envelope);
-            self.note_volumes_of_deploy(envelope);
+            self.record_volumes_of_deploy(envelope);
             return;
         };
 
@@ -114,12 +114,12 @@ impl State {
         let old_names = self.service_names(env);
 
         self.update_deploy_records(envelope);
-        self.touch_sleepers(envelope, env);
+        self.touch_sleep_plans(envelope, env);
         if self.service_names(env) != old_names {
             self.assign_service_addresses(env);
-            self.touch_services(envelope, &self.callers(env));
+            self.touch_service_plans(envelope, &self.callers(env));
         }
-        self.note_volumes_of_deploy(envelope);
+        self.record_volumes_of_deploy(envelope);
 
         // A node's plan lists which environments may connect to each other. If that changed, update the plan of every
         // node that runs this environment.
@@ -128,7 +128,7 @@ impl State {
             self.change_grants(envelope, env, &old_allowed, &new_allowed);
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
             for node in nodes {
-                self.touch_node(envelope, node);
+                self.touch_node_plan(envelope, node);
             }
         }
     }
@@ -151,7 +151,7 @@ impl State {
 
         // The plan of a node has the labels of its volumes.
         for node in self.name_volumes_as(release) {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 
@@ -174,16 +174,16 @@ impl State {
                     failure: None,
                     ended: None,
                     secrets: None,
-                    scale: self.first_scale(*env, *release),
+                    scale: self.initial_scale(*env, *release),
                     sequence: envelope.sequence,
                 };
                 self.deploys.insert(*deploy, Arc::new(record));
 
                 // When an operator deploys a release, its registries are allowed to be on a private network. A Git
                 // push does not count, even if it runs under an operator's identity.
-                let is_git_push = envelope.request.is_none() && self.has_push_acting_as_user(*env);
+                let is_git_push = self.is_push_under_user_identity(envelope, *env);
                 if self.operates_cluster(envelope.actor) && !is_git_push {
-                    self.name_registries(*release);
+                    self.allow_private_registries_of(*release);
                 }
 
                 self.begin_rolling(envelope, *env, *deploy);
@@ -195,13 +195,14 @@ impl State {
                 if let Some(env) = self.step_deploy(envelope, *deploy, DeployState::Cutover)
                     && let Some(record) = self.deploys.get(deploy)
                 {
+                    // From the cutover on, the deploy's replica counts are those of the environment.
                     let scale = record.scale.clone();
                     self.with_env(env, envelope, |env| env.scale = scale);
                 }
             }
             Event::DeploySucceeded { deploy } => {
                 if let Some(env) = self.step_deploy(envelope, *deploy, DeployState::Succeeded) {
-                    self.serve(envelope, env, *deploy);
+                    self.set_serving_deploy(envelope, env, *deploy);
                 }
             }
             Event::DeployFailed { deploy, failure } => {
@@ -214,7 +215,7 @@ impl State {
                         }
                     });
                 }
-                self.note_failure(*deploy, failure);
+                self.record_deploy_failure(*deploy, failure);
             }
             _ => {}
         }
@@ -239,7 +240,7 @@ impl State {
     }
 
     /// A deploy has succeeded: it is what its environment serves, and the one before is forgotten.
-    fn serve(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId) {
+    fn set_serving_deploy(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId) {
         let mut replaced = None;
         let release = self.release_of(Some(deploy)).cloned();
         let mut forgets_stop = false;
@@ -267,7 +268,7 @@ impl State {
 
     fn step_deploy(&mut self, envelope: &Envelope, id: DeployId, to: DeployState) -> Option<EnvId> {
         let deploy = Arc::make_mut(self.deploys.get_mut(&id)?);
-        deploy.go(to);
+        deploy.transition_to(to);
         deploy.sequence = envelope.sequence;
         deploy.ended = if to.is_active() { None } else { Some(envelope.at) };
         let env = deploy.env;
@@ -275,7 +276,7 @@ impl State {
         Some(env)
     }
 
-    fn note_failure(&mut self, id: DeployId, failure: &DeployFailure) {
+    fn record_deploy_failure(&mut self, id: DeployId, failure: &DeployFailure) {
         let Some(deploy) = self.deploys.get_mut(&id) else { return };
         Arc::make_mut(deploy).failure = Some(failure.clone());
 

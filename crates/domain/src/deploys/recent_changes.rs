@@ -154,7 +154,7 @@ impl State {
     }
 
     /// Notes who changes an environment. Called before the event is applied.
-    pub(crate) fn note_recent_change(&mut self, envelope: &Envelope) {
+    pub(crate) fn record_recent_change(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::DeployStarted {
                 deploy,

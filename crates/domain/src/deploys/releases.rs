@@ -139,7 +139,7 @@ impl Release {
         if has_settled { DurationMs::from_ms(0) } else { self.manifest.deploy.settling() }
     }
 
-    pub(crate) fn go(&mut self, to: ReleaseState) {
+    pub(crate) fn transition_to(&mut self, to: ReleaseState) {
         if TRANSITIONS.contains(&(self.state, to)) {
             self.state = to;
         }
@@ -157,7 +157,7 @@ impl State {
             _ => return,
         };
         let Some(release) = self.releases.get_mut(&id).map(Arc::make_mut) else { return };
-        release.go(to);
+        release.transition_to(to);
         release.sequence = envelope.sequence;
         if to == ReleaseState::Promoted {
             let env = release.env;
@@ -183,10 +183,10 @@ impl State {
             _ => (declared, None),
         };
 
-        // Restricted images are pulled with a developer's rights. That applies to all images of a Git push, because
-        // no operator has chosen them.
-        let is_git_push = envelope.request.is_none() && self.has_push_acting_as_user(env);
-        let restricted = if is_git_push {
+        // Some images may be pulled only with a developer's rights, and not with an operator's. That applies to all
+        // images of a Git push, because no operator has chosen them.
+        let is_git_push = self.is_push_under_user_identity(envelope, env);
+        let developer_images = if is_git_push {
             images.all().map(|image| image.pinned.clone()).collect()
         } else {
             self.restricted_images(envelope.actor, env, &images)
@@ -200,7 +200,7 @@ impl State {
             volume_names: VolumeNames::default(),
             manifest,
             declared: original_manifest,
-            restricted,
+            restricted: developer_images,
             images,
             content,
             state: ReleaseState::Created,
@@ -251,7 +251,7 @@ impl State {
     }
 
     /// Allows the registries of a release to be inside a private network, for all users of its org.
-    pub(crate) fn name_registries(&mut self, release: ReleaseId) {
+    pub(crate) fn allow_private_registries_of(&mut self, release: ReleaseId) {
         let Some(release) = self.releases.get(&release) else { return };
         let Some(org) = self.org_of(release.env) else { return };
         for registry in release.images.all().filter_map(|image| registry_of(&image.pinned.reference)) {

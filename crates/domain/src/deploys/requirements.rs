@@ -41,7 +41,11 @@ pub(crate) fn check_room(
         let memory = state.replica_memory(id, name, process);
         let nodes = candidate_nodes(state, Sharer { env: id, manifest, name }, process);
         let stops_old_first = process.unique || manifest.volumes_of(name).next().is_some();
-        if stops_old_first || nodes.iter().any(|(_, node)| node.free() >= memory) {
+        if stops_old_first {
+            continue;
+        }
+        let fits_in_free_memory = nodes.iter().any(|(_, node)| node.free() >= memory);
+        if fits_in_free_memory {
             continue;
         }
 
@@ -53,7 +57,7 @@ pub(crate) fn check_room(
             // First try the node with all instances that would keep running during the deploy.
             let mut others: Vec<&Instance> =
                 state.instances_on(node_id).map(|(_, other)| other.as_ref()).collect();
-            others.retain(|other| remains(state, id, env, other));
+            others.retain(|other| holds_memory_during_deploy(state, id, env, other));
             fits_beside_old |= new.fits(state, node, &others);
 
             // Then try it without the instances that the deploy replaces.
@@ -110,7 +114,7 @@ fn candidate_nodes<'a>(state: &'a State, sharer: Sharer<'_>, process: &Process) 
 
 /// Whether an instance holds its memory throughout a new deploy of the environment `id`. What drains is gone soon, and
 /// so is what a deploy leaves behind that is replaced itself.
-fn remains(state: &State, id: EnvId, env: &Environment, instance: &Instance) -> bool {
+fn holds_memory_during_deploy(state: &State, id: EnvId, env: &Environment, instance: &Instance) -> bool {
     if !instance.is_live() || instance.is_run {
         return false;
     }

@@ -107,7 +107,7 @@ impl Deploy {
         })
     }
 
-    pub(crate) fn go(&mut self, to: DeployState) {
+    pub(crate) fn transition_to(&mut self, to: DeployState) {
         if self.state.may_go(to) {
             self.state = to;
         }
@@ -207,15 +207,14 @@ impl State {
                 self.envs.insert(id, Arc::new(env));
             }
             Event::ScaleSet { process, replicas, .. } => {
-                let mut rolling = None;
                 self.with_env(id, envelope, |env| {
                     env.scale.insert(process.clone(), replicas);
                     env.sequence = envelope.sequence;
-                    rolling = env.rolling;
                 });
 
                 // Update a deploy in progress too. Its scale overwrites the environment's when it cuts over.
-                if let Some(deploy) = rolling.and_then(|id| self.deploys.get_mut(&id)) {
+                let rolling_deploy = self.envs.get(&id).and_then(|env| env.rolling);
+                if let Some(deploy) = rolling_deploy.and_then(|deploy| self.deploys.get_mut(&deploy)) {
                     Arc::make_mut(deploy).scale.insert(process, replicas);
                 }
             }

@@ -235,6 +235,7 @@ pub(super) fn start(
         return Ok(done(events, format!("already started: {subject}")).with_env(env.app, id));
     }
 
+    // The instances that start must leave enough room for the processes that ask for a spare host.
     let new_state = applied(state, &events, context);
     if let Some(Demand { counts, .. }) = new_state.newest_demand(id) {
         spare_host::check(state, id, Demand { manifest, counts })?;

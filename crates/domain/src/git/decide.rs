@@ -88,13 +88,14 @@ fn connect(
     }
     check_count(state, org, env)?;
 
-    // By default the connection gets new tokens.
+    // Decide which of its tokens the connection keeps. `Ended` means none, so that new ones are created below.
     let mut identity = Identity::Ended;
     if let Some(connection) = state.git.get(&env) {
         // The old tokens carry grants and a build cache, so keep them only if the same code is deployed.
         if connection.settings.has_same_code(settings) {
             identity = connection.identity;
         }
+        // Pull requests come from the forge, so another forge must not inherit the token for previews.
         let has_other_forge = !connection.settings.has_same_forge(settings);
         if has_other_forge && let Identity::Tokens { previews: previews_token, .. } = &mut identity {
             *previews_token = None;
@@ -103,8 +104,9 @@ fn connect(
         // Cancel the pending pushes that the new settings make obsolete.
         let old = Connected { state, env, connection, context };
         if !connection.settings.deploys_like(settings) {
-            let no_pull_request = None;
-            target.events.extend(old.cancel(no_pull_request, "the connection was changed")?);
+            // Pushes are stored by pull request number, and those of the branch under `None`.
+            let branch_key = None;
+            target.events.extend(old.cancel(branch_key, "the connection was changed")?);
         }
         let has_other_url = connection.settings.source.url != settings.source.url;
         if has_other_forge || has_other_url || !settings.source.previews {
@@ -181,7 +183,7 @@ impl Connected<'_> {
                 self.revoke_grant(grant)?
             }
             GitStep::Identify => self.identify(),
-            // Ignore a commit that was found before the connection's settings last changed.
+            // `since` identifies the settings under which the commit was found. Ignore it if they have changed.
             GitStep::See { since, .. } if since != self.connection.since => Vec::new(),
             GitStep::See { commit, pull, .. } => self.see(commit, pull)?,
             GitStep::Close { pull } => self.close(pull)?,
@@ -406,7 +408,7 @@ impl Connected<'_> {
     ///
     /// A push to the branch targets the connected environment. A push to a pull request targets its preview
     /// environment, which is created or renewed.
-    fn in_target(&self, push: &Push, command: Command) -> Result<Decision, Rejection> {
+    fn decide_for_push(&self, push: &Push, command: Command) -> Result<Decision, Rejection> {
         let Self { state, env, context, .. } = *self;
         self.check_active()?;
         if state.push_actor(env, push.kind()) != Some(context.actor) {
@@ -448,7 +450,7 @@ impl Connected<'_> {
         let org = self.state.org_of(self.env).ok_or_else(|| missing("its org"))?;
 
         let start = RunCommand::Build { org, label, push: Some((self.env, number)) };
-        let mut events = self.in_target(push, Command::Run(start))?.events;
+        let mut events = self.decide_for_push(push, Command::Run(start))?.events;
 
         let building = events.iter().find_map(|event| match event {
             Event::Run(RunEvent::Created { run, new }) => {
@@ -497,7 +499,7 @@ impl Connected<'_> {
 
     fn apply(&self, number: u64, apply: Command, notes: &[String]) -> Events {
         let push = self.push_in(number, PushState::Built)?;
-        let Decision { mut events, done } = self.in_target(push, apply)?;
+        let Decision { mut events, done } = self.decide_for_push(push, apply)?;
         let target = match push.run {
             Some((_, built_for)) if done.env == Some(built_for) => built_for,
             _ => return Err(conflict("the environment that it was built for", "gone", "be deployed")),

@@ -190,19 +190,21 @@ impl State {
 
         let is_preview = self.is_preview(env);
         for route in manifest.routes.iter().filter_map(|route| route.key()) {
-            if self.routes_of(env).any(|(_, own)| own.matches == route) {
+            let is_existing_route = self.routes_of(env).any(|(_, existing)| existing.matches == route);
+            if is_existing_route {
                 continue;
             }
 
             let needs_operator = ports.needs_operator(&route);
-            let needs_developer = is_preview && !self.is_generated_route(&route);
+            // A preview gets any route other than its generated ones only if a user has granted it.
+            let needs_grant = is_preview && !self.is_generated_route(&route);
             let privilege = Privilege::Route(route);
 
             // If a user has granted this privilege to the actor, that user's roles count instead of the actor's.
             let effective_actor = self.lender(actor, &privilege);
             let has_grant = effective_actor != actor;
             let lacks_operator = needs_operator && !self.operates_cluster(effective_actor);
-            let lacks_grant = needs_developer && !has_grant;
+            let lacks_grant = needs_grant && !has_grant;
             if lacks_operator || lacks_grant {
                 missing.insert(privilege);
             }

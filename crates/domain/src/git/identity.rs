@@ -113,8 +113,8 @@ fn token_for(
     };
     let token = TokenId::from_parts(context.now, context.random_bits(random_index));
 
-    // Fill the hash from the next random number and the token's id. No known secret has this hash, so no request can
-    // authenticate with the token.
+    // The token is only an identity, and has no secret. Make up its hash from the next random number and the token's
+    // id. No known secret has this hash, so no request can authenticate with the token.
     let mut hash = [0; 32];
     hash[..16].copy_from_slice(&context.random_bits(random_index + 1).to_be_bytes());
     hash[16..].copy_from_slice(&token.as_u128().to_be_bytes());
@@ -250,6 +250,13 @@ impl State {
     pub(crate) fn was_push_token(&self, actor: Actor) -> bool {
         let Actor::Token(token) = actor else { return false };
         self.tokens.get(&token).is_some_and(|token| token.connection.is_some())
+    }
+
+    /// Whether a Git push caused this event about `env`, while acting as the user who connected the repository.
+    ///
+    /// Version 1.0 records such a push as that user's action. Unlike the user's own commands, it has no request id.
+    pub(crate) fn is_push_under_user_identity(&self, envelope: &crate::Envelope, env: EnvId) -> bool {
+        envelope.request.is_none() && self.has_push_acting_as_user(env)
     }
 
     /// Whether a deploy to `env` without a request comes from a push that acts as the maker of its connection. The events of

@@ -194,7 +194,8 @@ impl Connection {
             }
             GitChange::Pushed { commit, pull, is_retry } => {
                 // On a retry of the branch, forget which files are deployed, so that it is not skipped as unchanged.
-                if *is_retry && pull.is_none() {
+                let is_branch_push = pull.is_none();
+                if *is_retry && is_branch_push {
                     self.deployed_files = None;
                 }
                 self.add(Push::new(commit, *pull, envelope.at));
@@ -225,9 +226,11 @@ impl Connection {
                 push.approver = Some(Grantor::of(envelope));
                 push.requested.clear();
                 // A push that was built before it had to wait is not built again.
-                push.state = if push.request.is_some() { PushState::Built } else { PushState::Queued };
+                let is_built = push.request.is_some();
+                push.state = if is_built { PushState::Built } else { PushState::Queued };
             }),
             GitChange::Applied { push: number, deploy, notes, .. } => {
+                // Remember the files of a push to the branch, so that a later push with the same files is skipped.
                 if let Some(push) = self.pushes.get(number)
                     && push.pull.is_none()
                 {
@@ -366,12 +369,13 @@ impl State {
 
         // Deploy the branch's latest commit again if it failed before its deploy started, or if the new settings
         // would build a different release. Forgetting the commit makes it look new.
-        let no_pull_request = None;
+        // Latest commits are stored by pull request number, and that of the branch under `None`.
+        let branch_key = None;
         let has_failed = old
-            .head(no_pull_request)
+            .head(branch_key)
             .is_some_and(|(_, push)| push.state == PushState::Failed && push.deploy.is_none());
         if has_failed || !old.settings.deploys_like(settings) {
-            connection.heads.remove(&no_pull_request);
+            connection.heads.remove(&branch_key);
             connection.deployed_files = None;
         }
         self.git.insert(env, Arc::new(connection));
@@ -383,7 +387,7 @@ impl State {
             Event::EnvironmentDeleted { env, .. } => {
                 let Some(connection) = self.git.remove(env) else { return };
                 for token in connection.identity.tokens() {
-                    self.kill_token(token);
+                    self.invalidate_token(token);
                 }
             }
             // A deploy with a request id was started by a user. Skip the pending push, which would overwrite it.
@@ -391,8 +395,8 @@ impl State {
                 if envelope.request.is_some() =>
             {
                 let Some(connection) = self.git.get_mut(env).map(Arc::make_mut) else { return };
-                let no_pull_request = None;
-                if let Some((number, push)) = connection.head(no_pull_request)
+                let branch_key = None;
+                if let Some((number, push)) = connection.head(branch_key)
                     && push.state.is_pending()
                 {
                     let why = "a user deployed or rolled back meanwhile; deploy it anyway with: holdfast git deploy";

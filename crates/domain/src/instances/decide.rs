@@ -149,10 +149,11 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
 
     let sharer = Sharer { env, manifest, name: process };
     let mut events = sharer.attach(state, instance, node_id)?;
+    // So far there is one event for each shared volume that the instance attaches.
+    let mounts_shared_volume = !events.is_empty();
 
     // An instance whose volumes are on this node cannot run anywhere else. It is accepted even if the node is
     // draining or lacks a required label.
-    let mounts_shared_volume = !events.is_empty();
     let is_usable_node = state.is_reachable(node_id) && !state.is_disabled(node_id);
     let has_env_volumes_here = is_usable_node && state.home(env, manifest) == Some(Home::Fixed(node_id));
     let must_run_here = mounts_shared_volume || has_env_volumes_here;
@@ -169,10 +170,9 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
 
     let cap = state.first_cap(instance, env, process, workload);
     let memory = with_overhead(cap, workload.microvm(state.required_microvm(env)));
-    let source = match state.runs.get(instance) {
-        Some(_) => MemorySource::of_run(manifest),
-        None => MemorySource::of_replica(manifest, process),
-    };
+    let is_run = state.runs.get(instance).is_some();
+    let source =
+        if is_run { MemorySource::of_run(manifest) } else { MemorySource::of_replica(manifest, process) };
     let cost = state.memory_cost(node_id, env, memory, source);
     if node.free() < cost {
         return Err(Rejection::NoMemory { node: node.name.to_string(), free: node.free(), wanted: cost });
@@ -233,7 +233,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
         state.is_unique(instance) || State::declares_unique(state.release_of(target), &instance.process);
     let stops_first = is_unique || state.strategy(env) == Strategy::Recreate;
     if stops_first {
-        let is_being_replaced = target.is_none_or(|target| !stays(state, id, instance, target));
+        let is_being_replaced = target.is_none_or(|target| !is_kept_by_deploy(state, id, instance, target));
         if is_being_replaced {
             return Ok(());
         }
@@ -241,7 +241,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
 
     // A process that the target release no longer declares needs no instances.
     let wanted = wanted_count.unwrap_or(0) as usize;
-    let left = ready_others(state, id, instance);
+    let left = count_other_ready_instances(state, id, instance);
     if left < wanted {
         let situation = format!("needed: {wanted} are desired and only {left} others are ready");
         return Err(conflict(format!("instance {id}"), situation, "drain"));
@@ -250,7 +250,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
 }
 
 /// Whether a deploy has no reason to replace or move an instance.
-fn stays(state: &State, id: InstanceId, instance: &Instance, target: DeployId) -> bool {
+fn is_kept_by_deploy(state: &State, id: InstanceId, instance: &Instance, target: DeployId) -> bool {
     state.is_as_of(instance, target)
         && takes_instances(state, instance.node)
         && !state.has_outdated_cap(instance)
@@ -258,7 +258,7 @@ fn stays(state: &State, id: InstanceId, instance: &Instance, target: DeployId) -
 }
 
 /// How many other instances of its process are ready, on the route to an instance that has the fewest.
-fn ready_others(state: &State, id: InstanceId, instance: &Instance) -> usize {
+fn count_other_ready_instances(state: &State, id: InstanceId, instance: &Instance) -> usize {
     let mut ready_by_release = BTreeMap::<ReleaseId, usize>::new();
     for (other_id, other) in state.instances_of(instance.env) {
         if other_id != id && other.process == instance.process && other.state == InstanceState::Ready {

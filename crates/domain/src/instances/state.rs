@@ -222,9 +222,9 @@ impl State {
 
         match &envelope.event {
             Event::InstanceAllocated { .. } => self.apply_allocated(envelope),
-            Event::InstanceChanged { report, change, .. } => {
+            Event::InstanceChanged { report: report_number, change, .. } => {
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
-                    instance.report = *report;
+                    instance.report = *report_number;
                 }
 
                 // If the instance executes a one-off run, the run handles the report first and may consume it.
@@ -244,13 +244,13 @@ impl State {
                     instance.changed = envelope.id;
                     let node = instance.node;
                     let env = instance.env;
-                    self.touch_node(envelope, node);
+                    self.touch_node_plan(envelope, node);
                     self.touch_env(env, envelope);
                 }
             }
             Event::InstanceLost { .. } => {
                 // The instance keeps its memory until its node comes back and stops it.
-                self.note_reason(id, Reason::NodeLost, "its node was lost");
+                self.set_reason(id, Reason::NodeLost, "its node was lost");
                 self.step_instance(envelope, id, Failed);
             }
             _ => {}
@@ -324,7 +324,7 @@ impl State {
             secrets,
             sequence: envelope.sequence,
         };
-        self.note_exposure(&instance);
+        self.record_exposure(&instance);
         self.instances.insert(id, Arc::new(instance));
 
         // The host name is set last, because its lookup needs the instance to be in the state.
@@ -343,13 +343,13 @@ impl State {
         }
 
         // Update the plans that depend on the new instance.
-        self.note_past_host(envelope, env, node);
+        self.record_past_host(envelope, env, node);
         self.touch_closed_routes(envelope, env);
-        self.touch_node(envelope, node);
+        self.touch_node_plan(envelope, node);
 
         let instance = Arc::clone(&self.instances[&id]);
         self.charge_for(&instance, self.memory_of(id), cpu, Charge::Take);
-        self.note_liveness(envelope, &instance);
+        self.touch_plans_on_liveness_change(envelope, &instance);
         self.touch_env(env, envelope);
     }
 
@@ -398,15 +398,15 @@ impl State {
             }
             Change::Ready => {
                 self.step_instance(envelope, id, Ready);
-                self.note_ready(envelope, id);
+                self.record_ready(envelope, id);
             }
             Change::Unready { detail } => {
                 self.count_failure(envelope, id, Reason::HealthLost, detail);
-                self.note_reason(id, Reason::HealthLost, detail);
+                self.set_reason(id, Reason::HealthLost, detail);
                 self.step_instance(envelope, id, Booting);
             }
             Change::Waiting { reason, detail } => {
-                self.note_reason(id, *reason, detail);
+                self.set_reason(id, *reason, detail);
 
                 // Wake the planner, which can now stop the old instance that is using the volume.
                 if *reason == Reason::VolumeInUse
@@ -423,7 +423,7 @@ impl State {
             }
             // An interruption is no fault of the release, so it is not counted as a failure.
             Change::Crashed { reason: Reason::Interrupted, detail, restarts } => {
-                self.note_reason(id, Reason::Interrupted, detail);
+                self.set_reason(id, Reason::Interrupted, detail);
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     instance.restarts = *restarts;
                 }
@@ -431,8 +431,8 @@ impl State {
             }
             Change::Crashed { reason, detail, restarts } => {
                 self.count_failure(envelope, id, *reason, detail);
-                self.note_reason(id, *reason, detail);
-                self.note_last_crash(id, *reason, detail, *restarts);
+                self.set_reason(id, *reason, detail);
+                self.record_if_final_crash(id, *reason, detail, *restarts);
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     instance.restarts = *restarts;
                     instance.record_crash(envelope.at, *reason, detail);
@@ -441,7 +441,7 @@ impl State {
             }
             Change::Failed { reason, detail } => {
                 self.count_failure(envelope, id, *reason, detail);
-                self.note_reason(id, *reason, detail);
+                self.set_reason(id, *reason, detail);
                 self.step_instance(envelope, id, Failed);
             }
             Change::Stopped => self.stop_instance(envelope, id),
@@ -468,12 +468,12 @@ impl State {
         }
         if is_worker {
             self.step_instance(envelope, id, Ready);
-            self.note_ready(envelope, id);
+            self.record_ready(envelope, id);
             if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                 instance.clean_exit = Some(exit);
             }
         } else if exit == CleanExit::Finished {
-            self.note_reason(id, Reason::Exited, &format!("exit status 0; {STAYS_DOWN}"));
+            self.set_reason(id, Reason::Exited, &format!("exit status 0; {STAYS_DOWN}"));
         }
     }
 
@@ -492,7 +492,7 @@ impl State {
     }
 
     /// Notes a crash after which the agent starts the instance no more. A deploy has no further attempt to wait for.
-    fn note_last_crash(&mut self, id: InstanceId, reason: Reason, detail: &str, crashes: u32) {
+    fn record_if_final_crash(&mut self, id: InstanceId, reason: Reason, detail: &str, crashes: u32) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
         let declared = self
             .releases
@@ -502,7 +502,7 @@ impl State {
             return;
         }
 
-        self.note_reason(id, reason, &format!("{detail}; {STAYS_DOWN}"));
+        self.set_reason(id, reason, &format!("{detail}; {STAYS_DOWN}"));
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy)
             && deploy.state.is_active()
         {
@@ -534,10 +534,10 @@ impl State {
         }
         // Other nodes resolve service names to ready instances and to booting replicas.
         if changes_readiness || (is_replica && changes_booting) {
-            self.touch_remote(envelope, env, node);
+            self.touch_remote_plans(envelope, env, node);
         }
         if let Some(instance) = ending_instance {
-            self.note_liveness(envelope, &instance);
+            self.touch_plans_on_liveness_change(envelope, &instance);
         }
 
         let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) else { return };
@@ -549,24 +549,25 @@ impl State {
         }
         instance.state = to;
         instance.changed = envelope.id;
+        // Edge proxies know about this change once they have acknowledged this generation of their plan.
         instance.routed = self.edge_generation;
 
         if is_ending {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
         self.touch_env(env, envelope);
     }
 
     /// Notes that a live instance comes or goes. That decides whether its environment may sleep, and which agents wake it.
-    fn note_liveness(&mut self, envelope: &Envelope, instance: &Instance) {
-        self.touch_sleepers(envelope, instance.env);
+    fn touch_plans_on_liveness_change(&mut self, envelope: &Envelope, instance: &Instance) {
+        self.touch_sleep_plans(envelope, instance.env);
         if instance.is_woken_by_edges() && self.is_routed(instance.env, &instance.process) {
             self.edge_generation = self.generation_of(envelope.id);
         }
     }
 
     /// Failures were in a row until one became ready.
-    fn note_ready(&mut self, envelope: &Envelope, id: InstanceId) {
+    fn record_ready(&mut self, envelope: &Envelope, id: InstanceId) {
         if let Some(instance) = self.instances.get_mut(&id)
             && instance.state == Ready
         {
@@ -578,7 +579,7 @@ impl State {
         }
     }
 
-    fn note_reason(&mut self, id: InstanceId, reason: Reason, detail: &str) {
+    fn set_reason(&mut self, id: InstanceId, reason: Reason, detail: &str) {
         if let Some(instance) = self.instances.get_mut(&id) {
             Arc::make_mut(instance).reason = Some((reason, detail.to_owned()));
         }
@@ -608,7 +609,7 @@ impl State {
     }
 
     /// Adds a node to [`Environment::past_hosts`](crate::state::Environment::past_hosts), and drops removed nodes.
-    fn note_past_host(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+    fn record_past_host(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
         let Some(record) = self.envs.get(&env) else { return };
         if record.past_hosts.contains(&node) {
             return;
@@ -632,8 +633,8 @@ impl State {
                 self.remove_hosted(envelope, gone.env, gone.node);
             }
             self.touch_closed_routes(envelope, gone.env);
-            self.touch_node(envelope, gone.node);
-            self.touch_sleepers(envelope, gone.env);
+            self.touch_node_plan(envelope, gone.node);
+            self.touch_sleep_plans(envelope, gone.env);
             self.touch_env(gone.env, envelope);
             self.forget_env(gone.env);
         }

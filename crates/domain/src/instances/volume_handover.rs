@@ -142,7 +142,7 @@ impl<'a> ReplicaSlot<'a> {
     }
 
     /// What an instance adds to the memory that its node is charged for.
-    pub(crate) fn charge(self, state: &State, predecessors: &Predecessors, node: NodeId) -> ByteSize {
+    pub(crate) fn added_memory(self, state: &State, predecessors: &Predecessors, node: NodeId) -> ByteSize {
         let credit = predecessors.memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
         let memory = state.replica_memory(self.env, self.process, &self.manifest.processes[self.process]);
         let more = ByteSize::from_bytes(memory.bytes().saturating_sub(credit));
@@ -389,18 +389,19 @@ pub(super) fn allocate(
 
     let predecessors = replica_slot.predecessors(state, &blockers, node);
     let free = state.nodes[&node].free();
-    let wanted = replica_slot.charge(state, &predecessors, node);
+    let wanted = replica_slot.added_memory(state, &predecessors, node);
     if free < wanted {
         return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
     }
 
-    let mut events = attach_own(state, replica_slot, instance, node, context)?;
-    let last_own_volume = last_attached(&events);
+    let mut events = attach_own_volumes(state, replica_slot, instance, node, context)?;
+    let last_own_volume = last_attached_volume(&events);
     for (volume, _) in replica_slot.sharer().volumes(state) {
         events.push(VolumeEvent::Attached { volume, instance });
     }
 
-    // If old instances still use the volumes, the new instance waits until they have stopped.
+    // If old instances still use the volumes, the new instance waits until they have stopped. An event needs one
+    // volume as its subject, so use the last one of the replica.
     if !predecessors.awaited.is_empty()
         && let Some(volume) = last_own_volume
     {
@@ -410,7 +411,7 @@ pub(super) fn allocate(
 }
 
 /// The events that give an instance the volumes that a replica has to itself, and create those that are missing.
-pub(crate) fn attach_own(
+pub(crate) fn attach_own_volumes(
     state: &State,
     replica_slot: ReplicaSlot<'_>,
     instance: InstanceId,
@@ -437,7 +438,7 @@ pub(crate) fn attach_own(
 }
 
 /// The volume that the last of these events attaches.
-pub(crate) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
+pub(crate) fn last_attached_volume(events: &[VolumeEvent]) -> Option<VolumeId> {
     match events.last() {
         Some(VolumeEvent::Attached { volume, .. }) => Some(*volume),
         _ => None,
@@ -455,7 +456,11 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
 
     let is_wanted = match borrowing_run {
         Some(run) => run.may_start(),
-        None => state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)),
+        None => {
+            // A replica is wanted if the current deploy would start it with the same release and secrets.
+            let current_deploy = state.placed_for(env);
+            current_deploy.is_some_and(|deploy| state.is_as_of(instance, deploy))
+        }
     };
     if !instance.is_live() || !is_wanted || state.has_outdated_cap(instance) {
         return Some("it is no longer wanted".to_owned());
@@ -492,9 +497,9 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
         }
     }
 
-    let wanted = state.wanted(env).get(&instance.process).copied().unwrap_or(0);
-    let down = (0..wanted).find(|replica| !served_replicas.contains(replica))?;
-    Some(format!("replica {down} is not ready, and one replica stops at a time"))
+    let replica_count = state.wanted(env).get(&instance.process).copied().unwrap_or(0);
+    let down_replica = (0..replica_count).find(|replica| !served_replicas.contains(replica));
+    down_replica.map(|down| format!("replica {down} is not ready, and one replica stops at a time"))
 }
 
 fn has_ready_predecessor(state: &State, id: InstanceId) -> bool {

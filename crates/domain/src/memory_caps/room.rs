@@ -78,7 +78,8 @@ fn shortage_if_replacing(
         (is_new, Reverse(memory(state, *slot)))
     });
     for &(slot, current_node) in &slots {
-        if !room.take(slot, current_node) {
+        let fits = room.take(slot, current_node);
+        if !fits {
             return Some(Shortage::of_slot(state, slot, ShortageKind::Replica));
         }
     }
@@ -86,8 +87,13 @@ fn shortage_if_replacing(
     // A rolling deploy runs only one extra instance at a time. So try each process once, using its first replica, on
     // a fresh copy of the free memory.
     for &(slot, _) in &slots {
-        let needs_extra_instance = slot.replica == 0 && rolls(slot) && is_replaced(slot.process);
-        if needs_extra_instance && !room.clone().take_anywhere(slot) {
+        let needs_extra_instance =
+            slot.replica == 0 && starts_before_old_stops(slot) && is_replaced(slot.process);
+        if !needs_extra_instance {
+            continue;
+        }
+        let fits = room.clone().take_anywhere(slot);
+        if !fits {
             return Some(Shortage::of_slot(state, slot, ShortageKind::RollingDeploy));
         }
     }
@@ -204,7 +210,7 @@ pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) ->
 
         // A rolling replacement starts before the old instance stops. Any other replacement starts afterwards.
         let fits;
-        if rolls(slot) {
+        if starts_before_old_stops(slot) {
             fits = room.take_anywhere(slot);
             room.give_back(id);
         } else {
@@ -223,7 +229,7 @@ fn memory(state: &State, slot: ReplicaSlot<'_>) -> ByteSize {
 }
 
 /// Whether a new instance starts before the old one stops.
-fn rolls(ReplicaSlot { manifest, process, .. }: ReplicaSlot<'_>) -> bool {
+fn starts_before_old_stops(ReplicaSlot { manifest, process, .. }: ReplicaSlot<'_>) -> bool {
     manifest.deploy.strategy == Strategy::Rolling
         && !manifest.processes[process].unique
         && manifest.volumes_of(process).next().is_none()

@@ -127,7 +127,7 @@ impl State {
             instance.cap = cap;
             instance.cap_planned = generation;
         }
-        self.touch_node(envelope, instance.node);
+        self.touch_node_plan(envelope, instance.node);
     }
 
     pub(crate) fn apply_cap_acknowledged(&mut self, envelope: &Envelope, id: InstanceId) {

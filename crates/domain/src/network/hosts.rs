@@ -29,6 +29,9 @@ use std::{
 /// Hosts in one event.
 pub const CHANGES_MAX: usize = 64;
 
+const USUAL_HTTP_PORT: u16 = 80;
+const USUAL_HTTPS_PORT: u16 = 443;
+
 /// The addresses of a node or server. Stored in events: its shape must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
@@ -87,7 +90,7 @@ const fn is_private(address: &IpAddr) -> bool {
 
 /// Returns the hosts whose current addresses differ from those recorded in the log. A removed host maps to `None`.
 ///
-/// `servers` must list all cluster members. A member that did not answer has an empty [`Host::own`].
+/// `servers` must list all cluster members. A member that did not answer is listed without interface addresses.
 pub fn changes(
     state: &State,
     observed: &Observed,
@@ -96,15 +99,15 @@ pub fn changes(
 ) -> Vec<(NodeId, Option<Host>)> {
     let recorded = &state.network.hosts;
 
-    // List nodes before servers. An edge that shares a server's machine is then recorded first, so its ports are
-    // never blocked.
+    // List nodes before servers, because changes are recorded in this order. If a server shares its machine with an
+    // edge and were recorded first, instances would be blocked from the edge's ports until the edge is recorded too.
     let mut hosts = Vec::new();
     for (id, node) in &state.nodes {
         let earlier = recorded.get(id).cloned().unwrap_or_default();
-        hosts.push((*id, of_node(state, observed, *id, node, earlier)));
+        hosts.push((*id, node_host(state, observed, *id, node, earlier)));
     }
     let server_hosts: Vec<(NodeId, Host)> =
-        servers.iter().map(|(id, server)| (*id, of_server(server, recorded.get(id), &hosts))).collect();
+        servers.iter().map(|(id, server)| (*id, server_host(server, recorded.get(id), &hosts))).collect();
     hosts.extend(server_hosts);
 
     // Record nothing until the cluster spans several machines and its edges have reported their ports.
@@ -114,7 +117,8 @@ pub fn changes(
 
     let mut changes = Vec::new();
     for (id, host) in hosts {
-        let new_record = if host == Host::default() { None } else { Some(host) };
+        let has_no_addresses = host == Host::default();
+        let new_record = if has_no_addresses { None } else { Some(host) };
         if new_record.as_ref() != recorded.get(&id) {
             changes.push((id, new_record));
         }
@@ -128,7 +132,7 @@ pub fn changes(
 }
 
 /// The addresses of a server. One that does not answer keeps the interfaces that were recorded.
-fn of_server(reported: &Host, recorded: Option<&Host>, nodes: &[(NodeId, Host)]) -> Host {
+fn server_host(reported: &Host, recorded: Option<&Host>, nodes: &[(NodeId, Host)]) -> Host {
     let own = if reported.own.is_empty() {
         recorded.map(|host| host.own.clone()).unwrap_or_default()
     } else {
@@ -176,7 +180,7 @@ fn has_role(state: &State, id: NodeId, role: NodeRole) -> bool {
 }
 
 /// Updates the recorded addresses of a node with its leases and its endpoint.
-pub(super) fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host: Host) -> Host {
+pub(super) fn node_host(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host: Host) -> Host {
     // What it has reported may be the addresses of others.
     if node.is_revoked {
         return Host::default();
@@ -302,10 +306,10 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
             let machines = machines_by_address.entry(address).or_default();
             let listeners = machines.entry(&host.own).or_default();
             listeners.is_edge |= host.is_edge();
-            listeners.ports.extend(host.ports(address, host.tls, 443));
+            listeners.ports.extend(host.ports(address, host.tls, USUAL_HTTPS_PORT));
             // Open the HTTP port only if a route uses it. Otherwise another program may be listening there.
             if has_http {
-                listeners.ports.extend(host.ports(address, host.http, 80));
+                listeners.ports.extend(host.ports(address, host.http, USUAL_HTTP_PORT));
             }
         }
     }
@@ -380,7 +384,7 @@ impl State {
     pub(crate) fn touch_routed_ports(&mut self, envelope: &Envelope, env: EnvId) {
         if !self.network.hosts.is_empty() {
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
-            nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+            nodes.into_iter().for_each(|node| self.touch_node_plan(envelope, node));
         }
     }
 

@@ -35,19 +35,22 @@ pub(crate) fn unknown_to_edges(state: &State, observed: &Observed, now: Timestam
         if observed.agent(*id).is_none() || has_instances {
             continue;
         }
-        let host = hosts::of_node(state, observed, *id, node, hosts::Host::default());
+        let host = hosts::node_host(state, observed, *id, node, hosts::Host::default());
 
         for address in host.instance_sources() {
             let mut unaware_edges: Vec<&RoleStatus> = Vec::new();
-            for group in edges_by_list.values().filter(|group| !knows(group[0], address)) {
-                unaware_edges.extend(group.iter().copied().filter(|edge| !is_on_host(edge, &host)));
+            for group in edges_by_list.values() {
+                // All edges of a group know the same addresses, so ask only the first.
+                if !knows_address(group[0], address) {
+                    unaware_edges.extend(group.iter().copied().filter(|edge| !is_on_host(edge, &host)));
+                }
             }
             if unaware_edges.is_empty() {
                 continue;
             }
 
             let is_trusted_as_proxy = unaware_edges.iter().any(|edge| trusts(edge, address));
-            if is_trusted_as_proxy || opens_route(state, address) {
+            if is_trusted_as_proxy || admits_only_while_unknown(state, address) {
                 unknown.insert(*id);
             }
         }
@@ -59,7 +62,7 @@ fn is_on_host(edge: &RoleStatus, host: &hosts::Host) -> bool {
     hosts::routable(&edge.ports.addresses).is_subset(&host.own)
 }
 
-fn knows(edge: &RoleStatus, address: IpAddr) -> bool {
+fn knows_address(edge: &RoleStatus, address: IpAddr) -> bool {
     edge.instance_sources.as_ref().is_some_and(|sources| sources.contains(&IpPrefix::from(address)))
 }
 
@@ -68,7 +71,7 @@ fn trusts(edge: &RoleStatus, address: IpAddr) -> bool {
 }
 
 /// Whether a route admits the address only as long as it is not known as that of a host.
-fn opens_route(state: &State, address: IpAddr) -> bool {
+fn admits_only_while_unknown(state: &State, address: IpAddr) -> bool {
     state.routes.values().any(|route| {
         route.rules.admits(address, || ClientKind::Ordinary)
             && !route.rules.admits(address, || ClientKind::SharedHost)

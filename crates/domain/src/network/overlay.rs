@@ -183,7 +183,7 @@ impl State {
                 let member = Member { announcement: announcement.clone(), is_key_retired };
                 let is_new_member = self.overlay.members.insert(*node, member).is_none();
                 if is_new_member {
-                    self.note_announced(envelope);
+                    self.touch_all_remote_plans(envelope);
                 }
             }
             Event::Overlay(OverlayEvent::KeyRetired { node }) => {

@@ -105,14 +105,17 @@ pub(crate) fn assign(
         agents.push((id, None));
     }
 
-    // Agents need IPv4 prefixes only once there are several of them.
-    let needs_ipv4 = agents.len() > 1 && addressing.host_networks.is_some();
+    // Agents need IPv4 prefixes only once there are several of them. None are assigned if the host's networks are
+    // unknown, because they could overlap.
+    let knows_host_networks = addressing.host_networks.is_some();
+    let needs_ipv4 = agents.len() > 1 && knows_host_networks;
     if needs_ipv4 && ranges.ipv4.is_none() {
         let unused = IPV4_RANGES.into_iter().find(|range| addressing.overlap(*range).is_none());
         ranges.ipv4 = Some(unused.unwrap_or(IPV4_RANGES[0]));
     }
     addressing.check(state, ranges)?;
 
+    // Give an IPv4 prefix to each agent that has none yet.
     let mut ipv4 = Vec::new();
     if needs_ipv4 && let Some(range) = ranges.ipv4 {
         let start_index = 0;
@@ -131,8 +134,8 @@ pub(crate) fn assign(
         return Err(RangeRefusal::Exhausted { range }.into());
     };
 
-    let is_new = ranges != recorded || !ipv4.is_empty();
-    let event = is_new.then_some(Event::PrefixesAssigned { ranges, ipv4 });
+    let has_changes = ranges != recorded || !ipv4.is_empty();
+    let event = if has_changes { Some(Event::PrefixesAssigned { ranges, ipv4 }) } else { None };
     Ok((prefix, event))
 }
 
@@ -171,7 +174,7 @@ impl Node {
 
 impl State {
     /// Notes a node that was enrolled or is being removed.
-    pub(crate) fn note_prefix(&mut self, envelope: &Envelope, id: NodeId) {
+    pub(crate) fn record_node_prefix(&mut self, envelope: &Envelope, id: NodeId) {
         let Some(node) = self.nodes.get(&id) else { return };
         self.network.assigned.insert(IpPrefix::v6(node.prefix, NODE_IPV6_BITS));
         if node.roles.contains(&NodeRole::Edge) {

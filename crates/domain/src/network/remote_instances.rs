@@ -77,7 +77,7 @@ impl State {
     }
 
     /// Notes that an instance was placed, was removed, was started, or changed its readiness.
-    pub(crate) fn touch_remote(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
+    pub(crate) fn touch_remote_plans(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
         for env in self.related(env).into_iter().chain([env]) {
             self.mark(envelope, env, node);
         }
@@ -96,7 +96,7 @@ impl State {
     /// Notes an instance that was placed.
     pub(crate) fn add_hosted(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
         *self.network.hosted.entry((node, env)).or_default() += 1;
-        self.touch_remote(envelope, env, node);
+        self.touch_remote_plans(envelope, env, node);
     }
 
     /// Notes an instance that was removed.
@@ -105,7 +105,7 @@ impl State {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.network.hosted.remove(&(node, env))),
         }
-        self.touch_remote(envelope, env, node);
+        self.touch_remote_plans(envelope, env, node);
     }
 
     /// Notes that two environments became related or ceased to be: the hosts of each gain or lose the other.
@@ -136,14 +136,14 @@ impl State {
             };
             if let Some(client) = self.env_of(org, label) {
                 self.touch_relation(envelope, env, client);
-                self.touch_services(envelope, &[client]);
+                self.touch_service_plans(envelope, &[client]);
             }
         }
     }
 
     /// Ends the relations of an environment that is about to be deleted.
     pub(crate) fn end_relations(&mut self, envelope: &Envelope, env: EnvId) {
-        self.touch_services(envelope, &[env]);
+        self.touch_service_plans(envelope, &[env]);
         for target in self.targets(env) {
             self.touch_relation(envelope, env, target);
         }
@@ -152,7 +152,7 @@ impl State {
         // Grants within one node end too.
         if !before.is_empty() {
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
-            nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+            nodes.into_iter().for_each(|node| self.touch_node_plan(envelope, node));
         }
     }
 
@@ -164,16 +164,16 @@ impl State {
 
         let allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         self.change_grants(envelope, env, &BTreeSet::new(), &allowed);
-        self.touch_services(envelope, &self.callers(env));
+        self.touch_service_plans(envelope, &self.callers(env));
 
         let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
         for node in nodes {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 
     /// Notes that a node has entered the overlay: names resolve to more instances.
-    pub(crate) fn note_announced(&mut self, envelope: &Envelope) {
+    pub(crate) fn touch_all_remote_plans(&mut self, envelope: &Envelope) {
         self.network.all_changed = self.generation_of(envelope.id);
     }
 
@@ -188,7 +188,7 @@ struct Grant {
     target: EnvId,
     client: EnvId,
     /// The one of the two that need not be on the node.
-    other: EnvId,
+    counterpart: EnvId,
 }
 
 /// Builds the part of a node's plan that describes other hosts and their instances.
@@ -196,48 +196,50 @@ struct Grant {
 /// `allowed` maps each environment to the environments that may connect to it. This function adds the pairs in which
 /// one side runs on another node.
 pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
-    // Collect the environments on this node, and those that they may talk to in either direction.
+    // Collect the environments on this node, and their counterparts: those that they may talk to in either direction.
     let mut relevant_envs = BTreeSet::new();
     let mut grants = Vec::new();
     for env in state.envs_on(id) {
         relevant_envs.insert(env);
         for client in state.clients(env) {
             relevant_envs.insert(client);
-            grants.push(Grant { target: env, client, other: client });
+            grants.push(Grant { target: env, client, counterpart: client });
         }
         for target in state.targets(env) {
             relevant_envs.insert(target);
-            grants.push(Grant { target, client: env, other: target });
+            grants.push(Grant { target, client: env, counterpart: target });
         }
     }
 
-    let mut envs = BTreeMap::new();
+    let mut remote_envs = BTreeMap::new();
     for env in relevant_envs {
         if let Some(remote) = remote_env(state, env, id) {
-            envs.insert(env, remote);
+            remote_envs.insert(env, remote);
         }
     }
 
-    // A grant matters here only if the other environment has instances on other nodes.
-    for grant in grants.iter().filter(|grant| envs.contains_key(&grant.other)) {
+    // A grant matters here only if the counterpart has instances on other nodes.
+    for grant in grants.iter().filter(|grant| remote_envs.contains_key(&grant.counterpart)) {
         allowed.entry(grant.target).or_default().insert(grant.client);
     }
 
     let edges =
         state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
     let this_node = state.nodes.get(&id);
-    let ipv4 = state
-        .instances_on(id)
-        .filter_map(|(instance_id, instance)| Some((instance_id, this_node?.ipv4_of(instance)?)));
+    let ipv4 = state.instances_on(id).filter_map(|(instance_id, instance)| {
+        let address = this_node?.ipv4_of(instance)?;
+        Some((instance_id, address))
+    });
 
     let mut remote = Remote {
-        envs,
+        envs: remote_envs,
         edges: edges.map(|(_, node)| node.overlay_address()).collect(),
         ipv4: ipv4.collect(),
         hosts: super::hosts::groups(state),
         routed: None,
         routed_udp: Default::default(),
     };
+    // Once the addresses of hosts are recorded, edges may connect only to the ports that routes lead to.
     if !state.network.hosts.is_empty() {
         remote.routed = Some(routed_ports(state, id, &[RouteMode::Tls, RouteMode::Tcp, RouteMode::Http]));
         remote.routed_udp = routed_ports(state, id, &[RouteMode::Udp]);
@@ -257,7 +259,8 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
         let is_other_in_overlay = state.overlay.announced(instance.node).is_some();
         let is_connected = match (is_in_overlay, is_other_in_overlay) {
             (true, true) => true,
-            // Without the overlay, only nodes on the same machine are connected. Only those have IPv4 prefixes.
+            // Without the overlay, only nodes on the same machine are connected. Nodes outside the overlay get IPv4
+            // prefixes only if they share a machine, so the prefix shows that they do.
             (false, false) => has_ipv4,
             _ => false,
         };

@@ -28,8 +28,8 @@ impl State {
     }
 
     /// Notes that the instances of these environments may use other names.
-    pub(crate) fn touch_services(&mut self, envelope: &Envelope, envs: &[EnvId]) {
-        self.nodes_of(envs).into_iter().for_each(|node| self.touch_node(envelope, node));
+    pub(crate) fn touch_service_plans(&mut self, envelope: &Envelope, envs: &[EnvId]) {
+        self.nodes_of(envs).into_iter().for_each(|node| self.touch_node_plan(envelope, node));
     }
 }
 

@@ -204,7 +204,7 @@ impl State {
     }
 
     /// Records which secrets, config namespaces and registry logins a node can fetch because it runs `instance`.
-    pub(crate) fn note_exposure(&mut self, instance: &Instance) {
+    pub(crate) fn record_exposure(&mut self, instance: &Instance) {
         let key = (instance.node, instance.env);
         let Some(org) = self.org_of(instance.env) else { return };
 
@@ -214,6 +214,7 @@ impl State {
 
         let mut exposure = match self.node_access.exposures.get(&key) {
             Some(recorded) => {
+                // `secrets` is the version number of the environment's secrets, so a higher one is newer.
                 let is_up_to_date = recorded.release == instance.release
                     && recorded.secrets >= instance.secrets
                     && registry.as_ref().is_none_or(|registry| recorded.registries.contains(registry));

@@ -140,6 +140,13 @@ fn disable(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) ->
 /// The invariant to acknowledge when an offline node is removed: its instances may still run.
 pub const PARTIAL_VIEW_REMOVES_NOTHING: &str = "partial_view_removes_nothing";
 
+impl Confirmed {
+    /// Whether the user has acknowledged that an offline node is really switched off.
+    pub(crate) fn declares_node_off(&self) -> bool {
+        self.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING)
+    }
+}
+
 /// Removes a disabled node. If it is reachable, its instances must have stopped; if it is offline, the
 /// operator must confirm that it is off (`partial_view_removes_nothing`).
 fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> Result<Decision, Rejection> {
@@ -155,7 +162,7 @@ fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> 
     state.node_has_no_volumes(id)?;
 
     let stopping = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
-    let is_declared_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
+    let is_declared_off = confirmed.declares_node_off();
     match node.health {
         NodeHealth::Reachable if stopping > 0 => {
             return Err(conflict(what, format!("still stopping {stopping} instances"), "be removed yet"));

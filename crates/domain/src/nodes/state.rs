@@ -76,7 +76,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub(crate) fn go(&mut self, to: NodeState) {
+    pub(crate) fn transition_to(&mut self, to: NodeState) {
         if TRANSITIONS.contains(&(self.state, to)) {
             self.state = to;
         }
@@ -98,7 +98,8 @@ impl Node {
 impl State {
     /// Applies an event that enrols, changes or removes the node `id`.
     pub(crate) fn apply_node(&mut self, envelope: &Envelope, id: NodeId) {
-        let generation = self.generation_of(envelope.id);
+        // Setting a plan's generation to this value marks that plan as changed, so that it is sent out again.
+        let new_plan_generation = self.generation_of(envelope.id);
 
         if let Event::NodeEnrolled { name, roles, capacity, prefix, join, .. } = envelope.event.clone() {
             self.node_names.insert(name.clone(), id);
@@ -117,13 +118,13 @@ impl State {
                 state: NodeState::Enrolled,
                 health: NodeHealth::Reachable,
                 is_revoked: false,
-                generation,
+                generation: new_plan_generation,
                 changed: envelope.id,
                 sequence: envelope.sequence,
             };
             self.nodes.insert(id, Arc::new(node));
-            self.note_prefix(envelope, id);
-            self.kill_token(join);
+            self.record_node_prefix(envelope, id);
+            self.invalidate_token(join);
             return;
         }
 
@@ -133,18 +134,18 @@ impl State {
         node.sequence = envelope.sequence;
 
         match envelope.event {
-            Event::NodeActivated { .. } => node.go(NodeState::Active),
-            Event::NodeDraining { .. } => node.go(NodeState::Draining),
+            Event::NodeActivated { .. } => node.transition_to(NodeState::Active),
+            Event::NodeDraining { .. } => node.transition_to(NodeState::Draining),
             Event::NodeConfigured { ref labels, drain_parallel, capacity, .. } => {
-                // The node's plan divides its free memory among sleeping environments, so it depends on the capacity.
+                // A new capacity needs a new plan, which tells the node how much memory is free for waking instances.
                 if node.capacity != capacity {
-                    node.generation = generation;
+                    node.generation = new_plan_generation;
                 }
                 node.capacity = capacity;
                 node.labels = labels.clone();
                 node.drain_parallel = drain_parallel;
             }
-            Event::NodeDisabled { .. } => node.go(NodeState::Disabled),
+            Event::NodeDisabled { .. } => node.transition_to(NodeState::Disabled),
             Event::NodeHealthChanged { health, .. } => node.health = health,
             Event::NodeRemoved { .. } => return self.remove_node(envelope, id),
             _ => {}
@@ -154,7 +155,7 @@ impl State {
         let is_disabled = node.state == NodeState::Disabled;
         let is_toggled = is_disabled != was_disabled;
         if is_toggled && node.roles.contains(&NodeRole::Edge) {
-            self.edge_generation = generation;
+            self.edge_generation = new_plan_generation;
         }
     }
 
@@ -167,7 +168,7 @@ impl State {
         }
         self.kill_credentials(id);
         self.node_access.forget_node(id);
-        self.note_prefix(envelope, id);
+        self.record_node_prefix(envelope, id);
         if let Some(node) = self.nodes.remove(&id)
             && self.node_names.get(&node.name) == Some(&id)
         {
@@ -178,10 +179,10 @@ impl State {
     pub(super) fn kill_credentials(&mut self, id: NodeId) {
         let credentials: Vec<TokenId> =
             self.tokens.iter().filter(|(_, token)| token.node == Some(id)).map(|(token, _)| *token).collect();
-        credentials.into_iter().for_each(|token| self.kill_token(token));
+        credentials.into_iter().for_each(|token| self.invalidate_token(token));
     }
 
-    pub(crate) fn touch_node(&mut self, envelope: &Envelope, id: NodeId) {
+    pub(crate) fn touch_node_plan(&mut self, envelope: &Envelope, id: NodeId) {
         let generation = self.generation_of(envelope.id);
         if let Some(node) = self.nodes.get_mut(&id) {
             Arc::make_mut(node).generation = generation;

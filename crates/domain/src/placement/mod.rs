@@ -144,7 +144,7 @@ impl Slot {
         self.container_obstacle = container_obstacle(agent);
     }
 
-    fn set(&mut self, free: u64, cpu_used: u64) {
+    fn set_load(&mut self, free: u64, cpu_used: u64) {
         let cpu = i64::from(self.node.capacity.cpu.get());
         self.free = free;
         self.cpu_used = cpu_used;
@@ -153,7 +153,7 @@ impl Slot {
 
     /// Takes what one instance needs.
     pub(crate) fn take(&mut self, ask: &Ask) {
-        self.set(self.free - ask.memory.bytes(), self.cpu_used + u64::from(ask.cpu.get()));
+        self.set_load(self.free - ask.memory.bytes(), self.cpu_used + u64::from(ask.cpu.get()));
     }
 
     /// The hard rule that forbids another instance here, beside `kept` of its process.
@@ -213,6 +213,14 @@ struct Tally {
     env: u32,
 }
 
+impl Tally {
+    const fn count_new_instance(&mut self) {
+        self.kept += 1;
+        self.process += 1;
+        self.env += 1;
+    }
+}
+
 /// The order of nodes within a zone: the least is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -258,7 +266,7 @@ pub struct Fleet {
     /// Agents that take nothing, and why.
     refusals: BTreeMap<NodeId, String>,
     /// Those among them that still take instances whose volumes they have.
-    bound_only: BTreeMap<NodeId, Slot>,
+    only_for_local_volumes: BTreeMap<NodeId, Slot>,
     /// The hosts that were chosen for environments that may sleep.
     homes: BTreeMap<EnvId, NodeId>,
 }
@@ -289,7 +297,7 @@ impl Fleet {
             let Some(refusal) = refusal else {
                 let slot = fleet.add(*id, node);
                 slot.set_agent(agent);
-                slot.set(node.free().bytes(), u64::from(node.cpu_used.get()));
+                slot.set_load(node.free().bytes(), u64::from(node.cpu_used.get()));
                 continue;
             };
             fleet.refusals.insert(*id, refusal);
@@ -302,7 +310,7 @@ impl Fleet {
                 let mut slot = Slot::new(*id, node, any_zone);
                 slot.set_agent(agent);
                 slot.free = node.free().bytes();
-                fleet.bound_only.insert(*id, slot);
+                fleet.only_for_local_volumes.insert(*id, slot);
             }
         }
         fleet
@@ -312,7 +320,7 @@ impl Fleet {
     pub(crate) fn empty(state: &State) -> Self {
         let mut fleet = Self::default();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.takes_instances()) {
-            fleet.add(*id, node).set(node.capacity.memory.bytes().saturating_sub(node.pool.bytes()), 0);
+            fleet.add(*id, node).set_load(node.capacity.memory.bytes().saturating_sub(node.pool.bytes()), 0);
         }
         fleet
     }
@@ -333,14 +341,17 @@ impl Fleet {
     fn any_slot(&mut self, node: NodeId) -> Option<&mut Slot> {
         match self.find(node) {
             Some(index) => Some(&mut self.slots[index]),
-            None => self.bound_only.get_mut(&node),
+            None => self.only_for_local_volumes.get_mut(&node),
         }
     }
 
     /// Reckons as if an instance were gone.
     pub(crate) fn give_back(&mut self, gone: &Instance) {
         let Some(slot) = self.any_slot(gone.node) else { return };
-        slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
+        slot.set_load(
+            slot.free + gone.memory.bytes(),
+            slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())),
+        );
     }
 
     /// Chooses a node for each of the `ask.count` new instances, and reserves their resources.
@@ -353,22 +364,24 @@ impl Fleet {
         let mut tallies = self.tallies(state, ask);
         let mut zones = self.candidates(state, ask, &tallies);
 
-        // The heap holds the best node of each zone. Take the best of them for each instance.
+        // Each zone offers its best node. Give each instance to the best of those offers.
         let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
-        while nodes.len() < ask.count as usize
-            && let Some(Reverse(best)) = offers.pop()
-        {
+        while nodes.len() < ask.count as usize {
+            let Some(Reverse(best)) = offers.pop() else { break };
             let index = best.rank.index;
-            let Tally { kept, process, env } = tallies[index];
-            tallies[index] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
+            tallies[index].count_new_instance();
             self.slots[index].take(ask);
             nodes.push(self.slots[index].id);
 
             // Only the chosen node and its zone have changed, so rank the node again and renew that zone's offer.
             let zone = &mut zones[self.slots[index].zone];
             zone.kept += 1;
-            zone.nodes.extend(self.rank(index, ask, tallies[index]));
-            offers.extend(zone.offer());
+            if let Some(new_rank) = self.rank(index, ask, tallies[index]) {
+                zone.nodes.push(new_rank);
+            }
+            if let Some(new_offer) = zone.offer() {
+                offers.push(new_offer);
+            }
         }
 
         let is_complete = nodes.len() == ask.count as usize;
@@ -408,6 +421,7 @@ impl Fleet {
             // the difference between the new total and the previous one.
             let total_memory = ByteSize::from_bytes(ask.memory.bytes() * count);
             let total_cost = state.memory_cost(node, ask.env, total_memory, ask.source);
+            // The node is already chosen, so no placement rules apply.
             let next_instance = Ask {
                 rules: Placement::default(),
                 memory: ByteSize::from_bytes(total_cost.bytes() - taken_bytes),

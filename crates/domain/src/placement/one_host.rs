@@ -48,13 +48,14 @@ impl Fleet {
                 verdicts.retain(|(node, _)| {
                     *node == home || self.has_room_for_all(state, ask.env, manifest, *node)
                 });
-                verdicts.sort_by_key(|(node, _)| *node != home);
+                verdicts.sort_by_key(|(node, _)| if *node == home { 0 } else { 1 });
             }
             // Sort the nodes that have room for the whole environment to the front.
             None => verdicts
                 .sort_by_cached_key(|(node, _)| !self.has_room_for_all(state, ask.env, manifest, *node)),
         }
 
+        // A node that is otherwise usable may still be unable to take another instance that sleeps.
         for (node, why) in verdicts.iter_mut().filter(|(_, why)| why.is_none()) {
             let new_instances = 1;
             *why = state.sleepers_obstacle(*node, ask.env, new_instances);

@@ -150,12 +150,13 @@ pub(crate) fn shortfalls(
         keep_running(state, &mut fleet, ask);
     }
 
-    // Place the instances that are still missing, and collect the memory sizes of all instances by host.
+    // Place the instances that are still missing, and collect the memory sizes of all instances by host. In an ask,
+    // `count` is the number of missing instances, and `kept` lists the node of each instance that has one.
     let mut sizes = vec![Vec::new(); fleet.slots.len()];
     for ask in &mut asks {
-        let placed = fleet.place(state, ask).nodes;
-        ask.count -= placed.len() as u32;
-        ask.kept.extend(placed);
+        let chosen_nodes = fleet.place(state, ask).nodes;
+        ask.count -= chosen_nodes.len() as u32;
+        ask.kept.extend(chosen_nodes);
         for index in ask.kept.iter().filter_map(|node| fleet.find(*node)) {
             sizes[index].push(ask.memory.bytes());
         }

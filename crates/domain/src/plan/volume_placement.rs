@@ -136,7 +136,7 @@ impl VolumePlacer {
         let ReplicaSlot { env, manifest, process, .. } = replica_slot;
 
         let predecessors = replica_slot.predecessors(state, blockers, node);
-        let memory = replica_slot.charge(state, &predecessors, node);
+        let memory = replica_slot.added_memory(state, &predecessors, node);
         let slot = fleet.find(node);
         let free = match slot {
             Some(index) => ByteSize::from_bytes(fleet.slots[index].free),

@@ -66,7 +66,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
             // Memory and instance limits apply to the total. Other limits are ceilings for a single instance.
             let is_summed = matches!(resource, Resource::Memory | Resource::Instances);
             if !is_summed {
-                if let Some(declared) = further_run_above_ceiling(after, id, instance, resource, limit) {
+                if let Some(declared) = concurrent_run_above_ceiling(after, id, instance, resource, limit) {
                     let process = instance.process.clone();
                     return Err(QuotaRefusal::Ceiling { holder, resource, limit, process, declared });
                 }
@@ -75,7 +75,8 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
 
             let cost = usage::cost_of(resource, instance.memory);
             let total = usage::total(after, owner.org, app, resource).counted;
-            // The total already includes one-off runs other than builds. For any other instance, add its cost.
+            // The total comes from the manifests and the open runs. It already includes this instance if it is a
+            // one-off run other than a build. Any other instance comes on top.
             let is_in_total = instance.is_run && after.build(id).is_none();
             let needed = if is_in_total { total } else { total.saturating_add(cost) };
             if needed > limit {
@@ -85,7 +86,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
 
             // Previews together may use only a share of the limit.
             if after.is_preview(instance.env) {
-                let (needed, share) = usage::of_previews_and_share(after, owner.org, app, resource, limit);
+                let (needed, share) = usage::preview_usage_and_share(after, owner.org, app, resource, limit);
                 if needed > share {
                     return Err(QuotaRefusal::Previews { holder, resource, share, needed });
                 }
@@ -97,7 +98,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
 
 /// What a run declares, if that is above a ceiling and another run of its task is under way. A task that was deployed
 /// before its ceiling was lowered keeps one run at a time.
-fn further_run_above_ceiling(
+fn concurrent_run_above_ceiling(
     state: &State,
     id: InstanceId,
     instance: &Instance,

@@ -115,6 +115,7 @@ pub(crate) fn decide(
     let actor = context.actor;
     state.check_org_exists(org)?;
 
+    // Limits are set from one level above: those of an app by its org, and those of an org by the cluster.
     let (is_operator, scope) = match app {
         Some(_) => (state.operates_org(actor, org), "the whole org"),
         None => (state.operates_cluster(actor), "the cluster"),
@@ -168,6 +169,7 @@ pub(crate) fn check(
     // Check the app's limits first, and then the org's, for which `app` is `None`.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in before.limits(owner.org, app) {
+            // Only pushing an image takes image space, so these events cannot exceed that limit.
             if resource == Resource::ImageSpace {
                 continue;
             }
@@ -184,9 +186,11 @@ pub(crate) fn check(
             let old = usage::total(before, owner.org, app, resource);
             let new = usage::total(&after, owner.org, app, resource);
 
-            // `declared` is what the settings ask for. `counted` also includes memory that hosts have not given back
-            // yet after a cap was lowered. So raising one cap while lowering another can increase `counted` alone.
-            let grows = new.declared > old.declared || (sets_caps && new.counted > old.counted);
+            // `declared` is the usage that the settings ask for. `counted` adds memory that hosts have not given back
+            // yet after a cap was lowered. Raising one cap while lowering another increases only `counted`.
+            let declares_more = new.declared > old.declared;
+            let caps_take_more = sets_caps && new.counted > old.counted;
+            let grows = declares_more || caps_take_more;
             if grows && new.counted > limit {
                 let used = old.counted;
                 let needed = new.counted;
@@ -194,13 +198,14 @@ pub(crate) fn check(
             }
 
             if grows && after.is_preview(env) {
-                let (needed, share) = usage::of_previews_and_share(&after, owner.org, app, resource, limit);
+                let (needed, share) = usage::preview_usage_and_share(&after, owner.org, app, resource, limit);
                 if needed > share {
                     return Err(QuotaRefusal::Previews { holder, resource, share, needed }.into());
                 }
             }
 
-            // `held` also includes old instances that are still stopping. It may reach a multiple of the limit.
+            // `held` also includes old instances that are still stopping. It may reach a multiple of the limit, or of
+            // the earlier usage if that was already above the limit.
             let held_limit = limit.max(old.declared).saturating_mul(HELD_FACTOR);
             if (grows || adds_instances) && new.held > held_limit {
                 return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: new.held }.into());

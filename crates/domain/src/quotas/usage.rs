@@ -51,7 +51,7 @@ pub(super) fn total(state: &State, org: OrgId, app: Option<&Name>, resource: Res
 
 /// The part of that total which previews use, and the part of `limit` that they may use: half of what the other
 /// environments leave.
-pub(super) fn of_previews_and_share(
+pub(super) fn preview_usage_and_share(
     state: &State,
     org: OrgId,
     app: Option<&Name>,
@@ -116,6 +116,9 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     // A deploy's tasks, such as migrations, use the headroom that is reserved for rolling out its replicas. So take
     // the maximum instead of the sum.
     let declared = replicas.max(runs.of_deploys).max(largest_task);
+
+    // The quota also counts memory that hosts have not given back yet. If failed deploys have left even more running,
+    // that amount counts instead.
     let counted = (declared + above_new_caps).max(left_by_failures);
     Usage { declared: declared + runs.others, counted: counted + runs.others, held }
 }
@@ -144,7 +147,7 @@ fn run_costs(state: &State, env: EnvId, resource: Resource) -> RunCosts {
     let mut costs = RunCosts::default();
     for (id, run) in state.runs.of(env) {
         // Skip builds. A build takes all remaining quota, so counting it would block every deploy while it runs.
-        if run.of.build.is_some() {
+        if run.is_build() {
             continue;
         }
 
@@ -188,7 +191,9 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     for (release, Demand { manifest, counts }) in state.demands_by_release(env) {
         for volume in &manifest.volumes {
             for replica in 0..volume.count(&counts) {
-                let size = planned.entry((release.volume_names.present(&volume.name), replica)).or_default();
+                // A volume may have been renamed since this release declared it.
+                let name = release.volume_names.present(&volume.name);
+                let size = planned.entry((name, replica)).or_default();
                 *size = volume.size.bytes().max(*size);
             }
         }
@@ -202,11 +207,11 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
             continue;
         }
 
+        // A deploy may be about to grow the volume. Whatever remains in `planned` afterwards does not exist yet.
         let key = (&volume.name, volume.replica);
         let mut size = volume.size.bytes();
-        if volume.is_current()
-            && let Some(planned_size) = planned.remove(&key)
-        {
+        if volume.is_current() {
+            let planned_size = planned.remove(&key).unwrap_or(0);
             size = size.max(planned_size);
         }
         copies.entry(key).or_default().push(size);

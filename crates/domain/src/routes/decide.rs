@@ -86,7 +86,7 @@ pub(crate) fn new_routes(
         }
 
         let route = RouteId::from_parts(context.now, context.random_bits(FIRST_ROUTE_BITS + index as u64));
-        events.extend(created(route, env, key, declared));
+        events.extend(creation_events(route, env, key, declared));
     }
     Ok(events)
 }
@@ -108,7 +108,7 @@ fn check_reserved(
 }
 
 /// The events that create a route.
-fn created(route: RouteId, env: EnvId, matches: RouteMatch, declared: &Declared) -> Vec<Event> {
+fn creation_events(route: RouteId, env: EnvId, matches: RouteMatch, declared: &Declared) -> Vec<Event> {
     let proxy_protocol = declared.proxy_protocol;
     let (process, port) = declared.process.clone().zip(declared.port.clone()).unzip();
     let requested = Event::RouteRequested { route, env, matches, process, port, proxy_protocol };

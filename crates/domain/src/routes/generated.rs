@@ -142,7 +142,7 @@ impl<'a> Names<'a> {
     ///
     /// The process that had the short name before keeps it. Otherwise it goes to `web`, or else to the first process
     /// that needs a host name. A process that already has a long host name is never chosen.
-    fn first_process(&self, manifest: &Manifest) -> Option<String> {
+    fn short_name_holder(&self, manifest: &Manifest) -> Option<String> {
         // `org` is set if host names must include the org's name. Such orgs have no short names.
         if self.org.is_some() {
             return None;
@@ -164,14 +164,15 @@ impl<'a> Names<'a> {
         current.retain(|route| !route.is_written_in(manifest));
         earlier.retain(|route| !route.is_written_in(manifest));
 
-        // A site is a route for a whole host. Routes for paths such as `/api` count only if there is no site.
+        // A site is a route for a whole host. Routes for paths such as `/api` are eligible only if there is no site.
         let has_site = hostless_routes(manifest).any(|route| route.path.is_root());
+        let is_eligible_path = |is_root: bool| is_root || !has_site;
 
         // Look for the previous holder. Prefer a route under the current domain, and then a route for a whole host.
         let previous_holder = current
             .iter()
             .chain(&earlier)
-            .filter(|route| route.has_label(&short_label) && (route.path.is_root() || !has_site))
+            .filter(|route| route.has_label(&short_label) && is_eligible_path(route.path.is_root()))
             .filter(|route| manifest.processes.contains_key(route.process))
             .filter(|route| !self.has_long_name(route.process.as_str(), &current))
             .min_by_key(|route| {
@@ -184,12 +185,15 @@ impl<'a> Names<'a> {
         }
 
         // There is no previous holder, so take the main process if it qualifies, or else the first one that does.
-        hostless_routes(manifest)
-            .filter(|route| route.path.is_root() || !has_site)
+        let candidates: Vec<&str> = hostless_routes(manifest)
+            .filter(|route| is_eligible_path(route.path.is_root()))
             .map(process_name)
             .filter(|process| !self.has_long_name(process, &current))
-            .min_by_key(|process| *process != MAIN_PROCESS)
-            .map(str::to_owned)
+            .collect();
+        if candidates.contains(&MAIN_PROCESS) {
+            return Some(MAIN_PROCESS.to_owned());
+        }
+        candidates.first().map(|process| (*process).to_owned())
     }
 
     /// Whether one of these routes leads to a process under its long name.
@@ -241,9 +245,10 @@ impl<'a> Names<'a> {
     ///
     /// Returns a warning for each address that will lead to a different process than before.
     fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<Vec<String>, Rejection> {
+        // Work out the hosts from a copy in which all ports are known. That copy has the same routes, in order.
         let completed = manifest.with_image_defaults(images)?;
-        let first_process = self.first_process(&completed);
-        let first_process = first_process.as_deref();
+        let short_name_holder = self.short_name_holder(&completed);
+        let short_name_holder = short_name_holder.as_deref();
 
         // A site is a route for a whole host. Collect the paths that are already taken on each site's host.
         let sites: Vec<&Route> = hostless_routes(&completed).filter(|route| route.path.is_root()).collect();
@@ -268,7 +273,7 @@ impl<'a> Names<'a> {
             let first_port =
                 *first_ports.entry((&completed_route.process, &completed_route.path)).or_insert(port);
             let port_in_name = if port == first_port { None } else { port };
-            route.host = Some(self.host_of(&route, first_process, port_in_name));
+            route.host = Some(self.host_of(&route, short_name_holder, port_in_name));
 
             // If the process only has paths such as `/api`, serve them on the first site's host where possible.
             if !has_site(&route, &sites)
@@ -276,7 +281,8 @@ impl<'a> Names<'a> {
             {
                 let is_path_free = site_paths.insert((&site.process, &completed_route.path));
                 if is_path_free {
-                    route.host = Some(self.host_of(site, first_process, None));
+                    let no_port_in_name = None;
+                    route.host = Some(self.host_of(site, short_name_holder, no_port_in_name));
                 }
             }
 
@@ -323,7 +329,7 @@ impl<'a> Names<'a> {
         let mut manifest = manifest.clone();
         manifest.routes.retain(|other| other.key() != route.key());
         manifest.routes.push(Route { host: None, mode: Some(RouteMode::Http), ..route.clone() });
-        self.host_of(route, self.first_process(&manifest).as_deref(), None)
+        self.host_of(route, self.short_name_holder(&manifest).as_deref(), None)
     }
 }
 

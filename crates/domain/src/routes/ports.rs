@@ -219,7 +219,7 @@ impl Ports {
     }
 
     /// What the verdict says of new routes that take the place of another program; mostly nothing.
-    pub(crate) fn confirmed_by(&self, events: &[Event]) -> String {
+    pub(crate) fn takeover_note(&self, events: &[Event]) -> String {
         let taken = events.iter().filter_map(|event| match event {
             Event::RouteRequested { matches, .. } => Some((matches, self.in_use.get(matches)?)),
             _ => None,

@@ -68,7 +68,7 @@ impl Route {
         self.process.as_ref() == Some(process)
     }
 
-    pub(crate) fn go(&mut self, to: RouteState) {
+    pub(crate) fn transition_to(&mut self, to: RouteState) {
         if TRANSITIONS.contains(&(self.state, to)) {
             self.state = to;
         }
@@ -178,7 +178,7 @@ impl State {
             self.edge_generation = generation;
         }
         let Some(route) = self.routes.get_mut(&id) else { return };
-        route.go(to);
+        route.transition_to(to);
         route.sequence = envelope.sequence;
         if to != Active {
             route.routed = generation;

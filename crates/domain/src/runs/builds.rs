@@ -158,17 +158,19 @@ pub(super) fn place(
     limits: BuildLimits,
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
-    let env = run.of.env;
+    let env = run.env();
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
     if !run.is_pending() || !node.takes_instances() || state.is_building_for(node_id, env) {
         return Err(conflict(format!("build {id}"), "not due on this node", "be placed"));
     }
 
+    let NewRun { name, release, .. } = &run.of;
     let allocated = Event::InstanceAllocated {
         instance: id,
         env,
-        process: run.of.name.clone(),
-        release: run.of.release,
+        process: name.clone(),
+        release: *release,
+        // A build belongs to no deploy.
         deploy: DeployId::from_u128(NO_ID),
         node: node_id,
         address: address_of(node.prefix, id),

@@ -46,8 +46,12 @@ pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> 
             }
         }
         RunCommand::Lose { run, why } => {
-            let judged = RunEvent::Judged { run: *run, end: RunEnd::new(Outcome::Unknown, why) };
-            if find(state, *run)?.end.is_none() { vec![Event::Run(judged)] } else { Vec::new() }
+            let has_ended = find(state, *run)?.end.is_some();
+            if has_ended {
+                Vec::new()
+            } else {
+                vec![Event::Run(RunEvent::Judged { run: *run, end: RunEnd::new(Outcome::Unknown, why) })]
+            }
         }
         RunCommand::Alert { env, task } => alert(state, *env, task),
     };
@@ -146,8 +150,9 @@ fn first_attempt<'a>(
     let manifest = &state.releases[&release].manifest;
     if manifest.workload(name).is_none() {
         let names: Vec<&str> = manifest.workloads().map(|(name, _)| name.as_str()).collect();
-        let known = names.join(", ");
-        return Err(missing(format!("this app has {known}, but a task or process named {name}")));
+        let available = names.join(", ");
+        // `missing` completes this sentence with "does not exist".
+        return Err(missing(format!("this app has {available}, but a task or process named {name}")));
     }
 
     let task = manifest.tasks.get(name);
@@ -315,7 +320,8 @@ fn not_waiting_for(deploy: DeployId, task: &Name) -> Rejection {
 fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
     if let Some(failed) = state.retry_due(env, name) {
         let (new, _) = first_attempt(state, env, name, Cause::Schedule(context.now))?;
-        let retry = NewRun { cause: failed.of.cause, attempt: failed.of.attempt + 1, ..new };
+        let NewRun { cause, attempt: failed_attempt, .. } = failed.of;
+        let retry = NewRun { cause, attempt: failed_attempt + 1, ..new };
         return Ok(create(state, retry, context));
     }
     let Some(Due { missed, instant }) = state.due(env, name, context.now) else { return Ok(Vec::new()) };

@@ -122,8 +122,8 @@ impl<'a> Loan<'a> {
         let Placement { instance, env, process, release, deploy, node } = placement;
         let predecessors = self.predecessors(state, node)?;
 
-        let mut attached = volume_handover::attach_own(state, self.lender, instance, node, context)?;
-        let last_own_volume = volume_handover::last_attached(&attached);
+        let mut attached = volume_handover::attach_own_volumes(state, self.lender, instance, node, context)?;
+        let last_own_volume = volume_handover::last_attached_volume(&attached);
         for (volume, _) in self.sharer().volumes(state) {
             attached.push(VolumeEvent::Attached { volume, instance });
         }

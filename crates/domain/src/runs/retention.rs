@@ -28,9 +28,9 @@ impl State {
                 }
                 continue;
             }
-            alike += usize::from(run.is_like(new));
+            alike += usize::from(run.has_same_name_and_cause(new));
             all += 1;
-            if all > ENV_RUNS_KEPT || (alike > RUNS_KEPT && run.is_like(new)) {
+            if all > ENV_RUNS_KEPT || (alike > RUNS_KEPT && run.has_same_name_and_cause(new)) {
                 gone.push(id);
             }
         }

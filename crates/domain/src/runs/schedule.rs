@@ -44,7 +44,7 @@ pub(crate) struct Due {
 }
 
 impl Runs {
-    pub(super) fn advance(&mut self, env: EnvId, task: &Name, through: Timestamp) {
+    pub(super) fn advance_schedule(&mut self, env: EnvId, task: &Name, through: Timestamp) {
         if let Some(cursor) = self.history(env).cursors.get_mut(task) {
             cursor.through = cursor.through.max(through);
             cursor.ahead.retain(|instant| *instant > through);
@@ -61,14 +61,14 @@ impl Runs {
     /// Lets no instant until this time run.
     pub(super) fn skip_to(&mut self, time: Timestamp) {
         for (env, task) in self.schedules() {
-            self.advance(env, &task, time);
+            self.advance_schedule(env, &task, time);
         }
     }
 
     /// The same for the schedules of one environment.
     pub(crate) fn skip_env_to(&mut self, env: EnvId, time: Timestamp) {
         for (_, task) in self.schedules().iter().filter(|(other, _)| *other == env) {
-            self.advance(env, task, time);
+            self.advance_schedule(env, task, time);
         }
     }
 

@@ -60,23 +60,34 @@ impl Run {
         self.started.is_none() && self.withdrawn.is_none() && self.end.is_none()
     }
 
+    /// The environment that it runs in.
+    pub(crate) const fn env(&self) -> EnvId {
+        self.of.env
+    }
+
+    /// Whether it builds images, instead of running a task or a command.
+    pub(crate) const fn is_build(&self) -> bool {
+        self.of.build.is_some()
+    }
+
     /// Whether it is a build that has neither ended nor been told to.
     pub(crate) const fn is_open_build(&self) -> bool {
         self.of.build.is_some() && self.withdrawn.is_none() && self.end.is_none()
     }
 
     /// Whether both are of one name, and have the same kind of cause.
-    pub(super) fn is_like(&self, other: &NewRun) -> bool {
+    pub(super) fn has_same_name_and_cause(&self, other: &NewRun) -> bool {
         self.of.name == other.name && discriminant(&self.of.cause) == discriminant(&other.cause)
     }
 
     /// Adapts the instance specification of a task or process for this one-off run.
-    pub(crate) fn specify(&self, spec: &mut InstanceSpec) {
+    pub(crate) fn adapt_spec(&self, spec: &mut InstanceSpec) {
+        let settings = &self.of;
         spec.run = Some(RunSpec {
-            timeout: self.of.timeout,
+            timeout: settings.timeout,
             may_start: self.may_start(),
-            attached: self.of.attached,
-            builds_for: self.of.build.map(|_| self.of.env),
+            attached: settings.attached,
+            builds_for: if self.is_build() { Some(self.env()) } else { None },
         });
 
         // A run serves no traffic, so it has no ports and no health check.
@@ -85,12 +96,13 @@ impl Run {
         spec.health = None;
         spec.stable = None;
 
-        if self.of.command.is_empty() {
+        if settings.command.is_empty() {
             return;
         }
 
-        // Escape the user's command, so that no part of it is expanded as a reference to a secret.
-        let mut words = self.of.command.clone();
+        // In an instance with secrets, references to them are expanded in its command. Escape the user's command, so
+        // that no part of it is taken for such a reference.
+        let mut words = settings.command.clone();
         if !spec.secret_names.is_empty() {
             for word in &mut words {
                 *word = holdfast_types::secret_reference::escape(word);
@@ -182,7 +194,7 @@ impl Runs {
         Arc::make_mut(self.envs.entry(env).or_default())
     }
 
-    fn replace(&mut self, env: EnvId, is_replaced: impl Fn(&Run) -> bool) {
+    fn mark_replaced(&mut self, env: EnvId, is_replaced: impl Fn(&Run) -> bool) {
         let ids = self.of(env).filter(|(_, run)| !run.is_replaced && is_replaced(run));
         for id in ids.map(|(id, _)| id).collect::<Vec<_>>() {
             self.edit(id).expect("it was just found").is_replaced = true;
@@ -231,19 +243,19 @@ impl State {
         match event {
             RunEvent::Created { run, new } => {
                 // The new run supersedes earlier runs of the same kind, so those are no longer retried.
-                self.runs.replace(new.env, |earlier| earlier.is_like(new));
+                self.runs.mark_replaced(new.env, |earlier| earlier.has_same_name_and_cause(new));
                 self.add_run(envelope, *run, new);
 
                 // Move the task's schedule past this time, unless the run is only a retry.
                 if let Cause::Schedule(instant) = new.cause
                     && new.attempt == 1
                 {
-                    self.runs.advance(new.env, &new.name, instant);
+                    self.runs.advance_schedule(new.env, &new.name, instant);
                 }
             }
             RunEvent::Missed { run, new, through, why } => {
                 self.add_run(envelope, *run, new);
-                self.runs.advance(new.env, &new.name, *through);
+                self.runs.advance_schedule(new.env, &new.name, *through);
                 self.end_run(envelope, *run, RunEnd::new(Outcome::Missed, why));
             }
             RunEvent::Withdrawn { run: id, why } => {
@@ -258,8 +270,9 @@ impl State {
                 let value_authors = self.authors_for_build(*id);
                 let Some(run) = self.runs.edit(*id) else { return };
                 run.value_authors = value_authors;
-                run.of.timeout = limits.timeout;
-                if let Some(build) = &mut run.of.build {
+                let settings = &mut run.of;
+                settings.timeout = limits.timeout;
+                if let Some(build) = &mut settings.build {
                     build.memory = limits.memory;
                 }
             }
@@ -290,7 +303,8 @@ impl State {
         match envelope.event {
             Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
                 // An apply lets the failed tasks of earlier deploys run again.
-                self.runs.replace(env, |run| run.is_of_deploy() && run.outcome() == Some(Outcome::Failed));
+                self.runs
+                    .mark_replaced(env, |run| run.is_of_deploy() && run.outcome() == Some(Outcome::Failed));
             }
             Event::DeploySucceeded { deploy } => self.take_schedules(deploy, envelope.at),
             Event::ClockCorrected { to, .. } => self.correct_runs(to),
@@ -301,7 +315,7 @@ impl State {
 
     /// Applies an agent's report to a run. Returns whether the report is also to be applied to the run's instance.
     pub(crate) fn apply_run_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
-        // Once the instance has stopped, ignore all reports except the one that it has been cleaned up.
+        // Once the instance has stopped, ignore all reports except `Collected`, which says that it was cleaned up.
         let is_collected = *change == Change::Collected;
         let has_stopped = self.instances.get(&id).is_none_or(|instance| !instance.holds_memory());
         if has_stopped {
@@ -337,6 +351,8 @@ impl State {
 
         self.end_run(envelope, id, end);
         self.stop_instance(envelope, id);
+
+        // The instance is now stopped, so the report has nothing to add unless the instance was also cleaned up.
         is_collected
     }
 
@@ -410,7 +426,7 @@ impl State {
         if let Some(node) = node
             && self.instances.contains_key(&id)
         {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 

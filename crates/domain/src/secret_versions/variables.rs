@@ -109,7 +109,7 @@ impl Workloads<'_> {
     }
 
     /// Whether a process or task gets the value of this name as a variable.
-    pub fn gives(&self, name: &SecretKey, variable: &Variable, process: &Name) -> bool {
+    pub fn receives_variable(&self, name: &SecretKey, variable: &Variable, process: &Name) -> bool {
         if self.manifest.route_passwords().contains(name)
             || self.manifest.databases().any(|(database, _)| database == process)
         {
@@ -124,6 +124,6 @@ impl Workloads<'_> {
 
     /// All processes and tasks that get the value of this name as a variable.
     pub fn recipients(&self, name: &SecretKey, variable: &Variable) -> Vec<Name> {
-        self.names().into_iter().filter(|process| self.gives(name, variable, process)).collect()
+        self.names().into_iter().filter(|process| self.receives_variable(name, variable, process)).collect()
     }
 }

@@ -73,12 +73,13 @@ fn next_version(
     let SecretsUpdate { base, key, set, unset, details } = update;
     check_env_exists(state, env)?;
 
-    // The caller encrypted the values for the version after `base`, and sent a new key only if there was none. If
-    // either assumption is no longer true, another update has come first.
+    // The caller encrypted the values for the version after `base`. It sent a new key only if the environment had
+    // none yet. If either assumption is no longer true, another update has come first.
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
-    let has_exactly_one_key = matches!((bundle, key), (Some(_), None) | (None, Some(_)));
-    if newest != base || !has_exactly_one_key {
+    let needs_new_key = bundle.is_none();
+    let brings_new_key = key.is_some();
+    if newest != base || brings_new_key != needs_new_key {
         return Err(SecretRefusal::Moved { env: state.env_label(env), base, newest }.into());
     }
 
@@ -90,7 +91,8 @@ fn next_version(
     let current = bundle.and_then(|bundle| bundle.current());
     let mut sizes = current.map(|version| sealed_sizes(&version.values)).unwrap_or_default();
     for name in unset {
-        if sizes.remove(name).is_none() {
+        let was_set = sizes.remove(name).is_some();
+        if !was_set {
             return Err(missing(format!("secret {name} of {}", state.env_label(env))));
         }
     }
@@ -276,8 +278,11 @@ fn roll_out(
 
     let mut deploy = None;
     let outcome = if let Some(waiting) = waiting {
-        let needed = release_of(state, waiting).map(|(_, release)| release.manifest.needed_secrets());
-        let still_missing = &needed.unwrap_or_default() - names;
+        let needed = match release_of(state, waiting) {
+            Some((_, release)) => release.manifest.needed_secrets(),
+            None => BTreeSet::new(),
+        };
+        let still_missing: BTreeSet<SecretKey> = needed.difference(names).cloned().collect();
         if still_missing.is_empty() {
             deploy = Some(waiting);
             "the waiting deploy continues".to_owned()

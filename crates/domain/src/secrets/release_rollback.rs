@@ -81,8 +81,10 @@ impl Undo {
 
             // Two values are the same if they were set in the same version, which `since` records.
             let current = value_in(bundle, newest, name);
+            let current_since = since(current);
             let after_rollback = match value_in(bundle, source_version, name) {
-                Some(earlier) if since(current) != Some(earlier.since) => {
+                // Restore an earlier value that differs from the current one.
+                Some(earlier) if current_since != Some(earlier.since) => {
                     undo.restored.insert(name.clone(), source_version);
                     Some(earlier)
                 }

@@ -57,6 +57,7 @@ pub(super) fn decide(
         current = applied(&current, &part.events, &context);
         combined.events.extend(part.events);
         summaries.push(part.done.summary.clone());
+        // The result names the app and environment of the first step.
         if index == 0 {
             combined.done = part.done;
         }
@@ -82,12 +83,15 @@ fn bring_back_volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Re
     may_create(state, volume.env, volume.size)?;
 
     let env_label = state.env_label(volume.env);
-    let mut name = volume.name.clone();
     // A fenced volume was replaced by a restore. It comes back as an old copy, so its name need not be free.
-    let summary = if volume.planned() == DesiredVolume::Fenced {
+    let is_old_copy = volume.planned() == DesiredVolume::Fenced;
+    let name = match new_name {
+        Some(new_name) if !is_old_copy => new_name.clone(),
+        _ => volume.name.clone(),
+    };
+    let summary = if is_old_copy {
         format!("brought back {id}, the old copy of {label} that a restore replaced")
     } else {
-        name = new_name.cloned().unwrap_or(name);
         let label = format!("{env_label}/{}", replica_name(&name, volume.replica));
         if state.volumes.named(volume.env, &name, volume.replica).is_some() {
             let free_name = format!("{name}-old");

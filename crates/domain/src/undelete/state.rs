@@ -142,7 +142,7 @@ impl State {
     }
 
     /// Notes what another event means to what is kept. Called after the volumes have followed that event.
-    pub(crate) fn follow_kept(&mut self, envelope: &Envelope) {
+    pub(crate) fn follow_kept_resources(&mut self, envelope: &Envelope) {
         if self.kept.is_empty() {
             return;
         }
@@ -267,10 +267,12 @@ impl State {
     /// Restores a deleted environment from its saved record, as the environment `name` of `app`.
     fn restore_env(&mut self, envelope: &Envelope, id: EnvId, app: AppId, name: &Name) {
         let Some(Kept { org, env: Some(kept), .. }) = self.kept.remove(&KeptId::Env(id)) else { return };
-        let Some(before) = self.envs.get(&id).cloned() else { return };
+        let Some(old_env) = self.envs.get(&id).cloned() else { return };
 
         self.env_names.insert((app, name.clone()), id);
-        self.deploys.extend(kept.serving.clone());
+        if let Some((deploy_id, deploy)) = &kept.serving {
+            self.deploys.insert(*deploy_id, Arc::clone(deploy));
+        }
         self.with_env(id, envelope, |env| {
             env.app = app;
             env.name = name.clone();
@@ -280,21 +282,23 @@ impl State {
             env.promoted = kept.promoted.clone();
         });
         // The environment may have moved to a new app. Drop the old app if it is deleted and now has no environments.
-        self.forget_app(before.app);
+        self.forget_app(old_env.app);
 
         self.restore_volumes(envelope, id);
-        self.git.extend(kept.git.clone().map(|connection| (id, connection)));
+        if let Some(connection) = kept.git.clone() {
+            self.git.insert(id, connection);
+        }
         // Skip the task runs that were scheduled for the time in which the environment was deleted.
         self.runs.skip_env_to(id, envelope.at);
 
         // Restore host name grants and certificates only if the environment has its old name again.
-        if *name == before.name {
+        if *name == old_env.name {
             self.restore_grants(id, &kept.grants);
             self.restore_certificates(envelope, org, id, &kept);
         }
 
         self.resume_relations(envelope, id);
-        self.touch_sleepers(envelope, id);
+        self.touch_sleep_plans(envelope, id);
     }
 
     /// Brings back the volumes that were deleted with an environment, and gives all its volumes its present name.

@@ -52,9 +52,9 @@ pub(crate) fn decide(
             Ok(done(vec![Event::Upgrade(event)], format!("started to install Holdfast {}", plan.to)))
         }
         UpgradeCommand::Keep { version } => Ok(done(Vec::new(), Obstacle::UpToDate(*version).to_string())),
-        UpgradeCommand::Progress { after, step } => {
-            // Ignore the step unless the system sent it, based on the upgrade's latest state.
-            let is_up_to_date = running.is_some_and(|upgrade| upgrade.changed == *after);
+        UpgradeCommand::Progress { after: last_seen_event, step } => {
+            // Accept the step only from the system, and only if the upgrade has not changed since it was chosen.
+            let is_up_to_date = running.is_some_and(|upgrade| upgrade.changed == *last_seen_event);
             if context.actor != Actor::System || !is_up_to_date {
                 return Ok(Decision::default());
             }

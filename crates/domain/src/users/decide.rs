@@ -61,10 +61,13 @@ fn set(
 ) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
-    let has_mixed_roles = person.granted.roles != person.with_role(person.role);
+
+    // A new role replaces the user's role on every scope, which would erase any differences between them.
+    let has_mixed_roles = person.granted.roles.values().any(|held_role| *held_role != person.role);
     if role.is_some() && has_mixed_roles {
         let situation = "holding several roles (change one with holdfast users grant NAME --role ROLE)";
-        return Err(conflict(format!("user {}", person.name), situation, "get one in place of all"));
+        let refused_action = "get one in place of all";
+        return Err(conflict(format!("user {}", person.name), situation, refused_action));
     }
 
     let changed_role = role.filter(|role| *role != person.role);

@@ -261,7 +261,8 @@ fn decide_own(state: &State, change: &OwnChange, context: &Context) -> Result<De
     let person = find_user(state, id)?;
     let name = &person.name;
 
-    // The caller verified the password earlier. Reject the action if the password has been changed since then.
+    // The caller verified the password earlier. Reject the action if the password has been changed since then. Both
+    // fields hold the id of the event that set the password.
     let has_password_changed = person.password != change.password;
     if has_password_changed {
         return Err(Rejection::AuthorityMoved(name.clone()));

@@ -206,7 +206,8 @@ impl State {
                 person.role = role;
             }
             Event::RolesSet { roles, .. } => {
-                if let Some(highest_role) = person.granted.set(roles, envelope.id) {
+                let highest_role = person.granted.set(roles, envelope.id);
+                if let Some(highest_role) = highest_role {
                     person.role = highest_role;
                 }
             }
@@ -218,7 +219,8 @@ impl State {
             }
             Event::UserLinked { identity, .. } => {
                 let link = Link { identity: identity.clone(), event: envelope.id, origin };
-                if let Some(old_link) = person.link.replace(link) {
+                let old_link = person.link.replace(link);
+                if let Some(old_link) = old_link {
                     person.logins_revoked = envelope.id;
                     self.identities.remove(&old_link.identity);
                 }
@@ -238,18 +240,18 @@ impl State {
                 if let Some(link) = person.link.take() {
                     self.identities.remove(&link.identity);
                 }
-                self.kill_tokens_of(id);
+                self.invalidate_tokens_of(id);
             }
             _ => {}
         }
     }
 
-    fn kill_tokens_of(&mut self, person: PersonId) {
+    fn invalidate_tokens_of(&mut self, person: PersonId) {
         let holder = Some(Holder::Person(person));
         let tokens: Vec<TokenId> =
             self.tokens.iter().filter(|(_, token)| token.holder == holder).map(|(id, _)| *id).collect();
         for token in tokens {
-            self.kill_token(token);
+            self.invalidate_token(token);
         }
     }
 }

@@ -101,9 +101,10 @@ impl ActivityIndex {
         let class = event.class();
         let is_listed = match (envelope.actor, event) {
             (Actor::Token(_) | Actor::Person(_), _) => class.rank != Rank::Step,
-            // List a change of an instance only for a run that a user started. Only those runs are in `names`.
+            // List a change of an instance only if it is a run that a user started. `names` has only such instances.
             (_, Event::InstanceChanged { .. }) => {
-                class.is_notable && self.names.contains_key(&event.subject())
+                let is_run_of_user = self.names.contains_key(&event.subject());
+                class.is_notable && is_run_of_user
             }
             _ => class.is_notable,
         };
@@ -125,7 +126,8 @@ impl ActivityIndex {
         if let Some(earlier) = events.get_max().copied()
             && earlier >= first_of_request
         {
-            let replaces_minor_event = earlier == self.minor && !is_minor;
+            let last_minor_event = self.minor;
+            let replaces_minor_event = earlier == last_minor_event && !is_minor;
             if !replaces_minor_event {
                 return false;
             }

@@ -236,7 +236,7 @@ pub struct ChangeRow {
 
 impl ChangeRow {
     /// Moves it to a stage and drops its approvals.
-    fn returns_to(&mut self, stage: Stage) {
+    fn reset_approvals_and_move_to(&mut self, stage: Stage) {
         self.stage = stage;
         self.approvals = 0;
     }
@@ -347,7 +347,7 @@ impl Configs {
 
         let why = break_glass.as_ref().map_or("", |confirmed| confirmed.reason.as_str());
         let what = if break_glass.is_some() { ChangeStepKind::BreakGlass } else { ChangeStepKind::Published };
-        let row = self.step(*change, what, envelope, Some(*by), why)?;
+        let row = self.add_step(*change, what, envelope, Some(*by), why)?;
         row.stage = Stage::Published;
         row.release = Some(*release);
 
@@ -421,7 +421,7 @@ impl Configs {
     }
 
     /// Adds a step to the history of a change, and returns the change for further edits.
-    fn step(
+    fn add_step(
         &mut self,
         id: ChangeId,
         what: ChangeStepKind,
@@ -460,23 +460,23 @@ impl Configs {
                 let has_new_parent = row.parents.last().is_none_or(|(_, old_parent)| old_parent != parent);
                 if has_new_parent {
                     row.parents.push_back((envelope.id, *parent));
-                    self.moved.push_back((envelope.id, *namespace));
+                    self.record_possible_value_change(envelope, *namespace);
                 }
 
                 // Keep an audit record if the review rules were relaxed.
                 if self.rules(*namespace).are_looser_than(&old_rules) {
-                    self.lowered.note(envelope);
+                    self.record_review_bypass(envelope);
                 }
             }
             ConfigEvent::NamespaceDeleted { namespace, .. } => {
-                let required_reviews = !self.rules(*namespace).direct;
+                let allowed_direct_writes = self.rules(*namespace).direct;
                 self.namespace_mut(*namespace, envelope)?.deleted = Some(Mark::of(envelope));
 
                 // Keep an audit record too, because deleting and recreating a namespace removes its review rules.
-                if required_reviews {
-                    self.lowered.note(envelope);
+                if !allowed_direct_writes {
+                    self.record_review_bypass(envelope);
                 }
-                self.moved.push_back((envelope.id, *namespace));
+                self.record_possible_value_change(envelope, *namespace);
                 self.withdraw_open_changes(*namespace, envelope)?;
             }
             ConfigEvent::Written { namespace, by, release, edits, note } => {
@@ -489,6 +489,15 @@ impl Configs {
         Ok(())
     }
 
+    fn record_review_bypass(&mut self, envelope: &Envelope) {
+        self.lowered.note(envelope);
+    }
+
+    /// Records that this event may have changed the effective values of a namespace.
+    fn record_possible_value_change(&mut self, envelope: &Envelope, namespace: NamespaceId) {
+        self.moved.push_back((envelope.id, namespace));
+    }
+
     fn withdraw_open_changes(&mut self, namespace: NamespaceId, envelope: &Envelope) -> Result<(), Fault> {
         let open: Vec<ChangeId> = self
             .changes_of(namespace)
@@ -496,8 +505,13 @@ impl Configs {
             .map(|(id, _)| id)
             .collect();
         for id in open {
-            let row =
-                self.step(id, ChangeStepKind::NamespaceDeleted, envelope, None, "the namespace was deleted")?;
+            let row = self.add_step(
+                id,
+                ChangeStepKind::NamespaceDeleted,
+                envelope,
+                None,
+                "the namespace was deleted",
+            )?;
             row.stage = Stage::Withdrawn;
         }
         Ok(())
@@ -523,11 +537,11 @@ impl Configs {
                 };
                 self.changes.insert(*change, Arc::new(row));
                 self.of_namespace.insert((*namespace, *change));
-                self.step(*change, ChangeStepKind::Drafted, envelope, Some(*by), "")?;
+                self.add_step(*change, ChangeStepKind::Drafted, envelope, Some(*by), "")?;
             }
             ConfigEvent::Edited { change, by, title, edits, dropped, rebased, .. } => {
-                let row = self.step(*change, ChangeStepKind::Edited, envelope, Some(*by), "")?;
-                row.returns_to(Stage::Draft);
+                let row = self.add_step(*change, ChangeStepKind::Edited, envelope, Some(*by), "")?;
+                row.reset_approvals_and_move_to(Stage::Draft);
                 if let Some(title) = title {
                     row.title = title.clone();
                 }
@@ -544,40 +558,40 @@ impl Configs {
             }
             ConfigEvent::Submitted { change, by, revision, hash, stage, .. } => {
                 let text = format!("revision {revision}");
-                let row = self.step(*change, ChangeStepKind::Submitted, envelope, Some(*by), &text)?;
-                row.returns_to(*stage);
+                let row = self.add_step(*change, ChangeStepKind::Submitted, envelope, Some(*by), &text)?;
+                row.reset_approvals_and_move_to(*stage);
                 row.revision = *revision;
                 row.hash = *hash;
             }
             ConfigEvent::Approved { change, by, revision, stage, .. } => {
                 let text = format!("revision {revision}");
-                let row = self.step(*change, ChangeStepKind::Approved, envelope, Some(*by), &text)?;
+                let row = self.add_step(*change, ChangeStepKind::Approved, envelope, Some(*by), &text)?;
                 row.stage = *stage;
                 row.approvals += 1;
             }
             ConfigEvent::Commented { change, by, text, .. } => {
-                self.step(*change, ChangeStepKind::Commented, envelope, Some(*by), text)?;
+                self.add_step(*change, ChangeStepKind::Commented, envelope, Some(*by), text)?;
             }
             ConfigEvent::Rejected { change, by, reason, .. } => {
-                let row = self.step(*change, ChangeStepKind::Rejected, envelope, Some(*by), reason)?;
-                row.returns_to(Stage::Rejected);
+                let row = self.add_step(*change, ChangeStepKind::Rejected, envelope, Some(*by), reason)?;
+                row.reset_approvals_and_move_to(Stage::Rejected);
             }
             ConfigEvent::Withdrawn { change, by, reason, .. } => {
-                let row = self.step(*change, ChangeStepKind::Withdrawn, envelope, Some(*by), reason)?;
+                let row = self.add_step(*change, ChangeStepKind::Withdrawn, envelope, Some(*by), reason)?;
                 row.stage = Stage::Withdrawn;
             }
             ConfigEvent::Reopened { change, release, keys, .. } => {
                 let keys: Vec<&str> = keys.iter().map(ConfigKey::as_str).collect();
                 let text = format!("release {release} moved {}: approvals are void", keys.join(", "));
-                let row = self.step(*change, ChangeStepKind::Reopened, envelope, None, &text)?;
-                row.returns_to(Stage::Draft);
+                let row = self.add_step(*change, ChangeStepKind::Reopened, envelope, None, &text)?;
+                row.reset_approvals_and_move_to(Stage::Draft);
             }
             ConfigEvent::Scheduled { change, by, at, .. } => {
                 let text = at.as_ref().map_or("not any more".to_owned(), Timestamp::to_string);
-                self.step(*change, ChangeStepKind::Scheduled, envelope, Some(*by), &text)?;
+                self.add_step(*change, ChangeStepKind::Scheduled, envelope, Some(*by), &text)?;
             }
             ConfigEvent::Suspended { change, why, .. } => {
-                self.step(*change, ChangeStepKind::Suspended, envelope, None, why)?;
+                self.add_step(*change, ChangeStepKind::Suspended, envelope, None, why)?;
             }
             _ => {}
         }

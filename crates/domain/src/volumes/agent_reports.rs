@@ -42,13 +42,13 @@ pub(super) fn decide(
     }
 
     // Reports with an old sequence number are normally ignored. But an agent that has lost its data also restarts its
-    // numbering, so a report of data loss is accepted regardless.
+    // numbering. So accept a report of data loss regardless, if the volume was ready or is meant to be deleted.
     let reports_loss = matches!(report.condition, Condition::Damaged(_) | Condition::Deleted);
-    let accepts_loss =
+    let is_loss_plausible =
         volume.report.condition == Condition::Ready || volume.desired == DesiredVolume::Deleted;
     let changes = if report.sequence > volume.report.sequence {
         differences(volume, &report)
-    } else if reports_loss && accepts_loss {
+    } else if reports_loss && is_loss_plausible {
         Vec::from_iter(condition_change(volume, &report.condition))
     } else {
         Vec::new()
@@ -64,7 +64,7 @@ pub(super) fn decide(
     if finishes_restore && let Some(old) = volume.replaces {
         events.extend(fence(state, old, id));
     }
-    events.extend(backup_history::forgotten(state, id, &report.forgotten));
+    events.extend(backup_history::removal_events(state, id, &report.forgotten));
     Ok(done(events, "noted"))
 }
 
@@ -210,10 +210,14 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
         changes.push(VolumeChange::VerifyFailure(new.verify_failure.clone()));
     }
 
-    // Record the results of pending tasks. Also record results with numbers that were never issued, which a restored
-    // log may have forgotten, so that those numbers are not reused.
+    // Record the results of pending tasks. After the log was restored, the agent may also have results of tasks that
+    // the log no longer knows. Record those too, so that their numbers are not used again.
     let mut results = new.results.clone();
-    results.retain(|number, _| volume.tasks.contains_key(number) || *number > volume.last_task);
+    results.retain(|number, _| {
+        let is_pending = volume.tasks.contains_key(number);
+        let is_unknown_to_log = *number > volume.last_task;
+        is_pending || is_unknown_to_log
+    });
     if !results.is_empty() {
         changes.push(VolumeChange::TasksEnded(results));
     }
@@ -302,7 +306,8 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
                 withdrawn.push(backup.id.clone());
             }
         } else {
-            // Even an agent without records may remove unverified backups, unless its list is completely empty.
+            // An agent that may have lost its records is believed only about unverified backups, and only if it
+            // still lists some backup.
             let is_removal_credible = agent_has_record || (!was_proven && !reported.is_empty());
             if is_removal_credible {
                 removed.push(backup.id.clone());
@@ -349,7 +354,7 @@ impl Volume {
     }
 
     /// Applies one reported change to the volume's record. `sequence` is the number of the agent's report.
-    pub(super) fn note(&mut self, sequence: u64, change: VolumeChange, now: Timestamp) {
+    pub(super) fn apply_change(&mut self, sequence: u64, change: VolumeChange, now: Timestamp) {
         let report = &mut self.report;
         report.sequence = report.sequence.max(sequence);
 

@@ -81,12 +81,13 @@ impl State {
         let mut history: Vec<&Backup> = earlier.iter().map(|(_, backup)| *backup).collect();
         history.extend(&volume.report.backups);
 
-        let mut manual = volume.manual.clone();
+        let mut manual_backups = volume.manual.clone();
         for (_, predecessor) in &predecessors {
-            manual.extend(predecessor.manual.iter().cloned());
+            manual_backups.extend(predecessor.manual.iter().cloned());
         }
 
-        let expired_by_policy = expired_backups(&history, volume.backup.as_ref(), &manual);
+        let retention_policy = volume.backup.as_ref();
+        let expired_by_policy = expired_backups(&history, retention_policy, &manual_backups);
         let mut expired: BTreeSet<&str> =
             expired_by_policy.into_iter().map(|backup| backup.id.as_str()).collect();
 
@@ -170,7 +171,7 @@ fn backups_of<'a>(volumes: &[(VolumeId, &'a Volume)]) -> Vec<VolumeBackup<'a>> {
 }
 
 /// The events for earlier backups that the agent of a volume has removed. Its word counts only for expired ones.
-pub(super) fn forgotten(state: &State, id: VolumeId, ids: &[String]) -> Vec<Event> {
+pub(super) fn removal_events(state: &State, id: VolumeId, ids: &[String]) -> Vec<Event> {
     let mut removed = BTreeMap::<VolumeId, Vec<String>>::new();
     let expired = if ids.is_empty() { Vec::new() } else { state.expired_earlier_backups(id) };
     for (owner, backup) in expired.into_iter().filter(|(_, backup)| ids.contains(&backup.id)) {

@@ -5,7 +5,7 @@
 
 use super::{
     PassedOver, Restored, Rooms, Store, Volume, VolumeChange, VolumeEvent, Volumes,
-    decide::{check_url, decided, find},
+    decide::{check_url, decision_for_env, find},
     restore_sources::ResolvedSource,
 };
 use crate::{
@@ -65,7 +65,7 @@ impl State {
         self.volumes.is_rehearsal = true;
         let all = self.volumes.all.clone();
         for volume in all.values().filter(|it| it.desired == DesiredVolume::Active && it.backup.is_some()) {
-            self.touch_node(envelope, volume.node);
+            self.touch_node_plan(envelope, volume.node);
         }
     }
 
@@ -82,7 +82,7 @@ impl State {
             {
                 volume.backup = Some(policy);
                 volume.scheduled = envelope.at;
-                self.touch_node(envelope, old.node);
+                self.touch_node_plan(envelope, old.node);
             }
         }
     }
@@ -133,7 +133,7 @@ pub(super) fn recover(
         restore: Box::new(restored),
         confirmed: confirmed.clone(),
     });
-    Ok(decided(state, old.env, events, format!("recovering volume {} as {volume}", old.label)))
+    Ok(decision_for_env(state, old.env, events, format!("recovering volume {} as {volume}", old.label)))
 }
 
 impl VolumeRecovery {
@@ -144,7 +144,8 @@ impl VolumeRecovery {
     pub fn plan(state: &State, id: VolumeId, node: NodeId, stored: &StoredCopies) -> Result<Self, Rejection> {
         let old = find(state, id)?;
         let what = format!("volume {}", old.label);
-        if !old.is_gone() || state.volumes.named(old.env, &old.name, old.replica).is_some() {
+        let is_name_in_use = state.volumes.named(old.env, &old.name, old.replica).is_some();
+        if !old.is_gone() || is_name_in_use {
             return Err(conflict(what, "still on a node", "be recovered"));
         }
         if !state.nodes.contains_key(&node) {
@@ -157,7 +158,7 @@ impl VolumeRecovery {
         let record = updated_state.volumes.edit(id).expect("the volume was found");
         record.report.verify_failure = None;
         for change in changes.clone() {
-            record.note(old.report.sequence, change, state.at);
+            record.apply_change(old.report.sequence, change, state.at);
         }
 
         // Version 1.0 cannot record damage in the log.
@@ -166,11 +167,11 @@ impl VolumeRecovery {
         }
 
         let history = updated_state.history(id, &Rooms::default());
-        let stored_ids: Vec<&String> = stored.backups.iter().map(|backup| &backup.id).collect();
-        let newest_in_store = history
+        let stored_ids: Vec<&str> = stored.backups.iter().map(|backup| backup.id.as_str()).collect();
+        let newest_even_if_damaged = history
             .present
             .iter()
-            .rfind(|point| point.backup().is_some_and(|backup| stored_ids.contains(&&backup.id)));
+            .rfind(|point| point.backup().is_some_and(|backup| stored_ids.contains(&backup.id.as_str())));
 
         // The default plan repeats the restore that originally created the volume.
         let mut recovery = Self {
@@ -178,11 +179,12 @@ impl VolumeRecovery {
             passed_over: Vec::new(),
             wal_broken_after: None,
             changes,
-            restored: first_restore_again(old, node),
+            restored: repeat_of_original_restore(old, node),
         };
 
         // Prefer the newest undamaged backup, and fall back to the newest one of any kind.
-        let Some(point) = history.newest_stored().or(newest_in_store.copied()) else {
+        let newest_undamaged = history.newest_stored();
+        let Some(point) = newest_undamaged.or(newest_even_if_damaged.copied()) else {
             // The default plan works only for a volume that came from a backup and has made none of its own.
             if matches!(old.origin, Origin::Backup { .. }) && old.report.backups.is_empty() {
                 return Ok(recovery);
@@ -191,13 +193,14 @@ impl VolumeRecovery {
         };
 
         recovery.copy = point.to_string();
-        recovery.passed_over = updated_state.passed_over(old, &history, &point, None);
-        recovery.take(state, old, &ResolvedSource::of_point(&updated_state, &history, point));
+        let node_to_suggest = None;
+        recovery.passed_over = updated_state.passed_over(old, &history, &point, node_to_suggest);
+        recovery.set_source(state, old, &ResolvedSource::of_point(&updated_state, &history, point));
         Ok(recovery)
     }
 
     /// Makes the new volume from this source.
-    fn take(&mut self, state: &State, old: &Volume, resolved: &ResolvedSource<'_>) {
+    fn set_source(&mut self, state: &State, old: &Volume, resolved: &ResolvedSource<'_>) {
         let restored = &mut self.restored;
         restored.origin = resolved.origin.clone();
         restored.as_of = resolved.as_of();
@@ -224,7 +227,7 @@ impl VolumeRecovery {
 }
 
 /// A volume that is filled as `old` was.
-fn first_restore_again(old: &Volume, node: NodeId) -> Restored {
+fn repeat_of_original_restore(old: &Volume, node: NodeId) -> Restored {
     let mut origin = old.origin.clone();
     if let Origin::Backup { cluster, .. } = &mut origin {
         // The recovered cluster has a new id.

@@ -79,26 +79,30 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
 
 /// Rejects a manifest if a database could not use its existing data, or if another program would mount that data.
 fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind) -> Result<(), Rejection> {
-    const MOVE: &str = "give the new database another name, and move the data with holdfast db import FILE";
+    const MOVE_ADVICE: &str =
+        "give the new database another name, and move the data with holdfast db import FILE";
     let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
 
     for name in manifest.volumes.iter().map(|volume| &volume.name) {
+        // A database, its process and its volume all have the same name.
         let process = manifest.processes.get(name);
         let declared = process.and_then(|process| process.database.as_ref());
         let Some((_, volume)) = state.volumes.named(env, name, 0) else {
+            // The volume is new. Check whether the process of that name currently keeps its data in another one.
             let has_other_volume =
                 serving.is_some_and(|release| release.manifest.mounts_of(name).next().is_some());
             if declared.is_some() && has_other_volume {
                 let problem =
                     "would start empty, in the place of a process that has its data in another volume";
-                return Err(database_refusal(name, problem, MOVE));
+                return Err(database_refusal(name, problem, MOVE_ADVICE));
             }
             continue;
         };
 
         match (declared, &volume.database) {
             (Some(_), None) => {
-                return Err(database_refusal(name, "has the name of a volume that holds other files", MOVE));
+                let problem = "has the name of a volume that holds other files";
+                return Err(database_refusal(name, problem, MOVE_ADVICE));
             }
             (None, Some(_)) => {
                 let problem = "has a volume that no other process can mount";
@@ -304,7 +308,7 @@ impl State {
     }
 
     /// Notes the image and the settings with which a database has last answered.
-    pub(super) fn note_database(&mut self, envelope: &Envelope) -> Option<()> {
+    pub(super) fn record_database_settings(&mut self, envelope: &Envelope) -> Option<()> {
         let Event::InstanceChanged { instance, change: Change::Ready, .. } = envelope.event else {
             return None;
         };
@@ -320,7 +324,7 @@ impl State {
         if may_change && **recorded != server {
             **recorded = server;
             let node = volume.node;
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
         Some(())
     }

@@ -74,7 +74,7 @@ pub(crate) fn decide(
             Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
         }
         VolumeCommand::SetClusterStore { url, sealed } => cluster_recovery::set_store(url, sealed),
-        VolumeCommand::Rehearse { of } => Ok(cluster_recovery::rehearse(of)),
+        VolumeCommand::Rehearse { of: original_cluster } => Ok(cluster_recovery::rehearse(original_cluster)),
         VolumeCommand::AbandonNode { node, confirmed } => {
             cluster_recovery::abandon_node(state, *node, confirmed)
         }
@@ -109,7 +109,12 @@ pub(super) fn find(state: &State, id: VolumeId) -> Result<&Arc<Volume>, Rejectio
 }
 
 /// A decision that names the environment, so that its org sees the answer.
-pub(super) fn decided(state: &State, env: EnvId, events: Vec<VolumeEvent>, summary: String) -> Decision {
+pub(super) fn decision_for_env(
+    state: &State,
+    env: EnvId,
+    events: Vec<VolumeEvent>,
+    summary: String,
+) -> Decision {
     let mut decision = done(events.into_iter().map(Event::Volume).collect(), summary);
     decision.done.app = state.envs.get(&env).map(|env| env.app);
     decision.done.env = Some(env);
@@ -187,7 +192,7 @@ fn create(
     let short = replica_name(name, replica);
     let on = state.node_name(node);
     let created = VolumeEvent::Created { volume, env, name: name.clone(), replica, node, size };
-    Ok(decided(state, env, vec![created], format!("created volume {short} of {size} on {on}"))
+    Ok(decision_for_env(state, env, vec![created], format!("created volume {short} of {size} on {on}"))
         .with_node(node))
 }
 
@@ -216,17 +221,22 @@ fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<De
         return Err(VolumeRefusal::Smaller { volume: name, size: volume.size, used, wanted: size }.into());
     }
     if size == volume.size {
-        return Ok(decided(state, volume.env, Vec::new(), format!("volume {name} is already {size}")));
+        return Ok(decision_for_env(
+            state,
+            volume.env,
+            Vec::new(),
+            format!("volume {name} is already {size}"),
+        ));
     }
     check_size(size)?;
     rooms.fits(state, volume.node, ByteSize::from_bytes(size.bytes() - volume.size.bytes()))?;
     let resized = VolumeEvent::Resized { volume: id, size };
-    Ok(decided(state, volume.env, vec![resized], format!("volume {name} grows to {size}")))
+    Ok(decision_for_env(state, volume.env, vec![resized], format!("volume {name} grows to {size}")))
 }
 
 /// Finds an unfinished restore that reads from a volume: from the snapshot with this number, or else from any part of
 /// it.
-fn restore_reading(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
+fn restore_reading_from(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
     let node = state.volumes.get(id)?.node;
     for (other_id, other) in state.volumes.on_node(node) {
         let reads_volume = match other.origin {
@@ -251,6 +261,7 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
     // A damaged volume may still have its backups verified, and its snapshots deleted to make room for a restore.
     let is_allowed_if_damaged = volume.is_current() && matches!(task, Task::Verify | Task::DeleteSnapshot(_));
     if !is_allowed_if_damaged {
+        // The volume was found above, so this only checks that it is usable.
         find_usable(state, id, "do this")?;
     }
     if volume.offline.is_some() {
@@ -272,8 +283,8 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
             if !report.snapshots.iter().any(|snapshot| snapshot.number == number) {
                 return Err(missing(format!("snapshot {number} of volume {name}")));
             }
-            if let Some(restore) = restore_reading(state, id, Some(number)) {
-                return Err(restoring(volume, restore));
+            if let Some(restore) = restore_reading_from(state, id, Some(number)) {
+                return Err(restore_in_progress(volume, restore));
             }
             format!("the deletion of snapshot {number}")
         }
@@ -296,10 +307,10 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
 
     let requested =
         VolumeEvent::TaskRequested { volume: id, number: volume.last_task.saturating_add(1), task };
-    Ok(decided(state, volume.env, vec![requested], format!("requested {what} of volume {name}")))
+    Ok(decision_for_env(state, volume.env, vec![requested], format!("requested {what} of volume {name}")))
 }
 
-pub(super) fn restoring(volume: &Volume, restore: VolumeId) -> Rejection {
+pub(super) fn restore_in_progress(volume: &Volume, restore: VolumeId) -> Rejection {
     let instead = format!("wait for that, or abandon it with holdfast volumes delete {restore}");
     busy(volume, "is being restored", instead)
 }
@@ -364,11 +375,11 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     }
 
     if let Some((restore, _)) = state.volumes.replacement(id) {
-        return Err(restoring(volume, restore));
+        return Err(restore_in_progress(volume, restore));
     }
     let any_snapshot = None;
-    if let Some(restore) = restore_reading(state, id, any_snapshot) {
-        return Err(restoring(volume, restore));
+    if let Some(restore) = restore_reading_from(state, id, any_snapshot) {
+        return Err(restore_in_progress(volume, restore));
     }
 
     if volume.lacks_proven_copy() && !force {
@@ -407,7 +418,7 @@ fn delete(
         (false, None) => format!("deleted volume {name}"),
     };
     let deleted = VolumeEvent::Deleted { volume: id, forced, confirmed: confirmed.clone() };
-    Ok(decided(state, volume.env, vec![deleted], summary))
+    Ok(decision_for_env(state, volume.env, vec![deleted], summary))
 }
 
 impl Content {

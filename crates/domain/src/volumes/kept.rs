@@ -71,7 +71,7 @@ impl State {
         let Some(volume) = self.volumes.edit(id) else { return };
         let node = volume.node;
         if volume.kept_as.take().is_some() {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 
@@ -100,7 +100,7 @@ impl State {
         }
 
         if !volume.is_gone() {
-            self.touch_node(envelope, volume.node);
+            self.touch_node_plan(envelope, volume.node);
         }
         self.touch_env(volume.env, envelope);
     }

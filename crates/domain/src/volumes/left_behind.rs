@@ -20,7 +20,7 @@ pub struct LeftBehind {
     /// The volume that would start empty.
     pub empty: Name,
     /// The present name of the volume that has the data.
-    pub used: Name,
+    pub with_data: Name,
     /// Whether `renamed_from` can give that data to the new name: both are databases or neither is, and the manifest
     /// has no other use for the old name.
     pub can_rename: bool,
@@ -98,7 +98,7 @@ impl State {
 
             let can_rename =
                 !declares(manifest, old_name) && self.holds_database(env, old_name) == is_database;
-            left_behind.push(LeftBehind { empty: new.name.clone(), used: old_name.clone(), can_rename });
+            left_behind.push(LeftBehind { empty: new.name.clone(), with_data: old_name.clone(), can_rename });
         }
         left_behind
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Restored, Volume, VolumeEvent,
-    decide::{decided, find},
+    decide::{decision_for_env, find},
 };
 use crate::{
     confirmation::{Confirmed, Content},
@@ -31,7 +31,7 @@ pub(super) fn trust(
     Content::of_trust(state, id)?.unchanged_since(shown)?;
     let summary = format!("a container may get volume {}", volume.short_name());
     let trusted = VolumeEvent::Trusted { volume: id, confirmed: confirmed.clone() };
-    Ok(decided(state, volume.env, vec![trusted], summary))
+    Ok(decision_for_env(state, volume.env, vec![trusted], summary))
 }
 
 impl Content {
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Notes that an instance has started with its volumes. One that was only placed has not touched them.
-    pub(super) fn note_start(&mut self, envelope: &Envelope) {
+    pub(super) fn record_start_with_volumes(&mut self, envelope: &Envelope) {
         let Event::InstanceChanged {
             instance, seen, change: change @ (Change::Booting | Change::Ready), ..
         } = &envelope.event

@@ -67,7 +67,7 @@ impl State {
     pub(crate) fn touch_volumes_of(&mut self, envelope: &Envelope, env: EnvId) {
         let nodes: Vec<NodeId> = self.volumes.of_env(env).map(|(_, volume)| volume.node).collect();
         for node in nodes {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 
@@ -86,7 +86,7 @@ impl State {
         let volumes = self.volumes.all.values().filter(|volume| only_org.is_none_or(|org| volume.org == org));
         let nodes: BTreeSet<NodeId> = volumes.map(|volume| volume.node).collect();
         for node in nodes {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 }

@@ -103,7 +103,7 @@ impl RecoveryPoint<'_> {
     }
 
     /// Whether this point, which comes later in the history, may have a write that `earlier` lacks.
-    fn adds_to(&self, earlier: &Self) -> bool {
+    fn may_have_newer_data_than(&self, earlier: &Self) -> bool {
         match (self.copy, earlier.copy) {
             // Another base backup leads to the same end, unless the archive has not reached it.
             (
@@ -183,7 +183,7 @@ impl State {
         let mut has_listed_damaged = false;
         let mut has_listed_unreadable = false;
         for point in history.present[first_candidate..].iter().rev() {
-            if !point.adds_to(chosen) {
+            if !point.may_have_newer_data_than(chosen) {
                 break;
             }
 

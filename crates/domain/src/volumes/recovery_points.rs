@@ -307,8 +307,12 @@ impl State {
         }
 
         // Add the damage that was found by volumes restored from this volume's backups.
-        let replacement = volume.replaced_by.or(self.volumes.replacement(id).map(|(new, _)| new));
-        for restored_id in volume.heirs.iter().copied().chain(replacement) {
+        let pending_replacement = self.volumes.replacement(id).map(|(new, _)| new);
+        let mut restored_ids = volume.heirs.clone();
+        if let Some(replacement) = volume.replaced_by.or(pending_replacement) {
+            restored_ids.push(replacement);
+        }
+        for restored_id in restored_ids {
             if let Some(restored) = self.volumes.get(restored_id) {
                 damage.add_findings_of(restored);
             }
@@ -375,12 +379,14 @@ impl<'a> Branch<'a> {
         let backups = branch.backups;
 
         let mut backups_before_fork = match &child.origin {
+            // Count the backups that were made before the snapshot was taken.
             Origin::Snapshot { number, .. } => {
                 backups.iter().take_while(|backup| parent.snapshot_before(backup) < *number).count()
             }
             Origin::Backup { id: backup_id, .. } => {
                 match backups.iter().position(|backup| backup.id == *backup_id) {
                     Some(index) => index + 1,
+                    // That backup is no longer listed, so go by the time to which the child was restored.
                     None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
                 }
             }
@@ -393,8 +399,8 @@ impl<'a> Branch<'a> {
             branch.fork = Some((start.series, replay));
 
             // Any backups that the replay went past are also before the fork.
-            let has_replayed_wal = !matches!(child.origin, Origin::Backup { replay: None, .. });
-            if has_replayed_wal {
+            let is_backup_without_replay = matches!(child.origin, Origin::Backup { replay: None, .. });
+            if !is_backup_without_replay {
                 backups_before_fork += backups_passed(&backups[backups_before_fork..], start, replay);
             }
         }
@@ -473,15 +479,18 @@ impl<'a> Branch<'a> {
         let base = &self.backups[index];
         let start = base.wal?;
 
-        // Nothing can be replayed if the volume has already pruned the WAL that follows this backup.
-        let is_own = self.volume.report.backups.get(index).is_some_and(|own| own.id == base.id);
-        let is_wal_pruned = self.volume.report.archive.kept_from.is_some_and(|kept_from| base.at < kept_from);
-        if is_own && is_wal_pruned {
+        // Nothing can be replayed if the volume has pruned the WAL that follows this backup. That does not apply to a
+        // backup of another volume from which this one was restored, and which is therefore not in its report.
+        let report = &self.volume.report;
+        let is_made_by_volume = report.backups.get(index).is_some_and(|reported| reported.id == base.id);
+        let is_wal_pruned = report.archive.kept_from.is_some_and(|kept_from| base.at < kept_from);
+        if is_made_by_volume && is_wal_pruned {
             return None;
         }
 
         let replay = self.longest_replay(start, damage, rooms)?;
         let end_time = end_time(replay).unwrap_or_default();
+        let fixed_end = replay.fixed_end();
 
         // Count the backups that this point is at least as new as: all up to the base backup, and each later one that
         // the replay passes completely.
@@ -489,20 +498,16 @@ impl<'a> Branch<'a> {
         for backup in &self.backups[index + 1..] {
             let Some(later) = backup.wal.filter(|wal| wal.series == start.series) else { break };
             let has_clock_gone_back = later.finished < start.finished;
-            let stops_before_its_start =
-                replay.stops_at_known && replay.known.is_some_and(|end| end.lsn <= later.lsn);
-            let stops_before_its_end = end_time < later.finished;
-            if has_clock_gone_back || stops_before_its_start || stops_before_its_end {
+            let stops_before_backup_start = fixed_end.is_some_and(|end| end.lsn <= later.lsn);
+            let stops_before_backup_end = end_time < later.finished;
+            if has_clock_gone_back || stops_before_backup_start || stops_before_backup_end {
                 break;
             }
             backups_reached += 1;
         }
 
         // A replay without a fixed end sorts after all others.
-        let reach = match replay.known {
-            Some(end) if replay.stops_at_known => end.lsn,
-            _ => Lsn(u64::MAX),
-        };
+        let reach = fixed_end.map_or(Lsn(u64::MAX), |end| end.lsn);
         let integrity = damage.integrity_of(base);
         let position = Position { backups_reached, stage: Stage::Wal, reach: reach.0, integrity };
         let point = self.point(DataCopy::Wal { base, start, replay }, end_time.max(base.at), integrity);

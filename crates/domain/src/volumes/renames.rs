@@ -137,7 +137,7 @@ impl State {
     }
 
     /// Notes which volumes the release of a deploy means. A rollback means those that its release had before.
-    pub(crate) fn note_volumes_of_deploy(&mut self, envelope: &Envelope) {
+    pub(crate) fn record_volumes_of_deploy(&mut self, envelope: &Envelope) {
         let Event::DeployStarted { env, release: id, kind, .. } = envelope.event else { return };
         let Some(release) = self.releases.get(&id).cloned() else { return };
         let names = match kind {

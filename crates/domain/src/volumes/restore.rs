@@ -2,14 +2,13 @@
 
 use super::{
     PassedOver, Restored, Rooms, Volume, VolumeEvent, VolumeRefusal,
-    decide::{busy, check_replica, database_refusal, decided, may_create, restoring},
+    decide::{busy, check_replica, database_refusal, decision_for_env, may_create, restore_in_progress},
     replica_name,
     restore_sources::ResolvedSource,
 };
 use crate::{
     confirmation::{Confirmed, Content},
     decide::{Context, Decision, Rejection, conflict},
-    nodes::decide::PARTIAL_VIEW_REMOVES_NOTHING,
     state::State,
 };
 use holdfast_types::{
@@ -93,7 +92,7 @@ pub struct Restoration {
     /// What the volume that has the name loses; `None` if the name is free.
     pub loss: Option<Loss>,
     /// That volume's node is offline and may still write: the confirmation must acknowledge
-    /// [`PARTIAL_VIEW_REMOVES_NOTHING`].
+    /// [`PARTIAL_VIEW_REMOVES_NOTHING`](crate::nodes::decide::PARTIAL_VIEW_REMOVES_NOTHING).
     pub must_declare_off: bool,
     /// An earlier restore that failed, and is deleted with this one.
     pub abandons: Option<VolumeId>,
@@ -122,7 +121,7 @@ impl Restore {
             && other.report.condition == Condition::Creating
             && !state.is_revoked(other.node)
         {
-            return Err(restoring(old, id));
+            return Err(restore_in_progress(old, id));
         }
 
         let resolved = self.resolve(state, rooms)?;
@@ -134,6 +133,7 @@ impl Restore {
 
         let size = self.size_for(state, &resolved, old)?;
         let node = self.choose_node(state, rooms, resolved.node, old, size)?;
+        // If the old volume's node is offline, the user must confirm that it is really switched off.
         let must_declare_off = old.is_some_and(|old| old.offline.is_some());
 
         // These are the facts that the user is shown and has to confirm.
@@ -143,8 +143,8 @@ impl Restore {
         content.add("new node", state.node_name(node));
         content.add("source", self.source_text(state, &resolved)?);
 
-        // Work out the time after which data is lost. Use the recovery point's own time only if the old node is
-        // offline. Otherwise that time keeps advancing, and the text that the user confirms would keep changing.
+        // Work out the time after which data is lost. While the old node is online, the newest recovery point keeps
+        // advancing, and the text that the user confirms would keep changing. So use its time only for an offline node.
         let as_of = resolved.as_of();
         let kept_until = if must_declare_off { resolved.point.map(|point| point.at) } else { as_of };
 
@@ -264,8 +264,7 @@ impl Restore {
         let name = replica_name(&self.name, self.replica);
 
         // An offline node may still be writing to the old volume, so the user must confirm that it is switched off.
-        let is_declared_off =
-            confirmed.acknowledged.iter().any(|invariant| invariant == PARTIAL_VIEW_REMOVES_NOTHING);
+        let is_declared_off = confirmed.declares_node_off();
         if must_declare_off && !is_declared_off {
             let cannot = "be replaced until you confirm that the node is off";
             return Err(conflict(format!("volume {name}"), "on an offline node", cannot));
@@ -274,6 +273,7 @@ impl Restore {
         let node = new.node;
         let volume = VolumeId::from_parts(context.now, context.random_bits(0));
         let mut events = Vec::new();
+        // Delete the volume of an earlier restore that cannot finish.
         if let Some(abandoned) = abandons {
             events.push(VolumeEvent::Deleted {
                 volume: abandoned,
@@ -289,7 +289,7 @@ impl Restore {
 
         let verb = if matches!(self.from, Source::Upgrade(_)) { "upgrading" } else { "restoring" };
         let summary = format!("{verb} volume {name} on {} as {volume}", state.node_name(node));
-        Ok(decided(state, self.env, events, summary).with_node(node))
+        Ok(decision_for_env(state, self.env, events, summary).with_node(node))
     }
 
     fn choose_node(

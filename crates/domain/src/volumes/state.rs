@@ -4,7 +4,7 @@ use super::{Restored, VolumeEvent, replica_name};
 use crate::{
     alert_kinds::{Alert, RaisedAlert},
     event::{Actor, Envelope, Event, Subject},
-    nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
+    nodes::NodeHealth,
     sealed::Sealed,
     state::{InstanceState, State},
 };
@@ -279,7 +279,7 @@ impl Volumes {
     }
 
     /// Keeps the `source` of restored volumes true: that backup may be pruned, or found bad.
-    fn follow_sources(&mut self, owner: VolumeId) {
+    fn update_source_backups(&mut self, owner: VolumeId) {
         let Some(owner) = self.get(owner).cloned() else { return };
         for id in &owner.heirs {
             let Some(heir) = self.edit(*id) else { continue };
@@ -392,7 +392,7 @@ impl State {
 
         // Send the node a new plan only if its instructions for this volume have changed.
         if self.volume_plan(id) != old_plan {
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
         self.touch_env(env, envelope);
     }
@@ -417,8 +417,7 @@ impl State {
             VolumeEvent::RestoreStarted { restore, confirmed, .. } => {
                 // The user may have confirmed that the old volume's node is switched off. Accept that only if the node
                 // really is offline.
-                let is_confirmed =
-                    confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
+                let is_confirmed = confirmed.declares_node_off();
                 let old = restore.replaces.and_then(|old| self.volumes.get(old));
                 is_declared_off = is_confirmed && old.is_some_and(|old| old.offline.is_some());
                 *restore
@@ -439,7 +438,7 @@ impl State {
                 let node = volume.node;
                 self.volumes.by_instance.insert((instance, id));
                 if self.instances.contains_key(&instance) {
-                    self.touch_node(envelope, node);
+                    self.touch_node_plan(envelope, node);
                 }
             }
             VolumeEvent::Queued { instance, predecessors, .. } => {
@@ -460,14 +459,15 @@ impl State {
                 }
             }
             VolumeEvent::Changed { report, change, .. } => {
-                volume.note(report, change, envelope.at);
+                volume.apply_change(report, change, envelope.at);
                 // Corruption that is found before the first use must have come from the volume's source.
                 if !volume.has_served && volume.report.condition.is_corrupt() {
                     volume.was_born_damaged = true;
                 }
                 let last_proven = volume.last_proven().map(|backup| backup.at);
+                // This time never goes back, even if the backup is pruned later.
                 volume.best_proven = volume.best_proven.max(last_proven);
-                self.volumes.follow_sources(id);
+                self.volumes.update_source_backups(id);
             }
             VolumeEvent::Fenced { by: successor_id, .. } => {
                 volume.replaced_by = Some(successor_id);
@@ -497,7 +497,8 @@ impl State {
     /// Adds the record of a new volume. `is_declared_off` is set if an operator has confirmed that the replaced
     /// volume's node is off.
     fn add_volume(&mut self, envelope: &Envelope, id: VolumeId, new: Restored, is_declared_off: bool) {
-        // A microVM guest can write anything to its disk. A volume made from such data inherits that mark.
+        // A microVM guest can write anything to its disk. `guest_since` is the time from which a guest has had the
+        // volume. A volume that is made from such data counts as having had a guest from the start.
         let guest_since = if self.is_guest_written(&new) { Some(Timestamp::ZERO) } else { None };
         let Restored { env, name, replica, node, size, origin, as_of, source, replaces, database } = new;
         let Some(org) = self.org_of(env) else { return };
@@ -505,12 +506,12 @@ impl State {
         // Take the snapshot and backup policies from the manifest, or else from the volume that is being replaced.
         let declared = self.declared_volume(env, &name);
         let replaced = replaces.and_then(|old| self.volumes.get(old));
-        let (snapshot, backup) = match (declared, replaced) {
+        let (snapshot_policy, backup_policy) = match (declared, replaced) {
             (Some(declared), _) => (declared.snapshot.clone(), declared.backup.clone()),
             (None, Some(replaced)) => (replaced.snapshot.clone(), replaced.backup.clone()),
             (None, None) => (manifest::SnapshotPolicy::default(), None),
         };
-        let backup = backup.or_else(|| self.default_backup(env, &name));
+        let backup_policy = backup_policy.or_else(|| self.default_backup(env, &name));
         let database = database.or_else(|| self.declared_database(env, &name));
         let is_disposable = declared.is_some_and(|declared| declared.disposable);
 
@@ -522,6 +523,7 @@ impl State {
             self.volumes.names.insert((env, name.clone(), replica), id);
         }
 
+        let proven_source = source.as_ref().filter(|backup| backup.proof.is_some());
         let volume = Volume {
             org,
             env,
@@ -538,7 +540,7 @@ impl State {
             size,
             origin,
             as_of,
-            best_proven: source.as_ref().filter(|backup| backup.proof.is_some()).map(|backup| backup.at),
+            best_proven: proven_source.map(|backup| backup.at),
             source,
             heirs: Vec::new(),
             forgotten_loans: 0,
@@ -569,8 +571,8 @@ impl State {
             created: envelope.at,
             request: envelope.request,
             ended: None,
-            snapshot,
-            backup,
+            snapshot: snapshot_policy,
+            backup: backup_policy,
             scheduled: envelope.at,
             alerts: BTreeMap::new(),
             sequence: envelope.sequence,
@@ -604,7 +606,7 @@ impl State {
         if is_free && volume.desired != DesiredVolume::Deleted && self.is_deleted(volume.env) {
             self.end_volume(envelope, id, DesiredVolume::Deleted);
             self.choose_writers(id);
-            self.touch_node(envelope, node);
+            self.touch_node_plan(envelope, node);
         }
     }
 
@@ -618,12 +620,12 @@ impl State {
         if volume.is_current() {
             writer = self.next_writer(volume);
             if writer.is_none() {
-                sharers = volume
-                    .instances
-                    .iter()
-                    .copied()
-                    .filter(|id| self.keeps_volumes(*id) && self.shares(*id, volume) && self.may_start(*id))
-                    .collect();
+                for &instance in &volume.instances {
+                    let is_active_sharer = self.keeps_volumes(instance) && self.shares(instance, volume);
+                    if is_active_sharer && self.may_start(instance) {
+                        sharers.push(instance);
+                    }
+                }
             }
         }
         if writer == volume.writer && sharers == volume.sharers {
@@ -673,8 +675,8 @@ impl State {
         if self.volumes.all.is_empty() {
             return;
         }
-        self.note_start(envelope);
-        self.note_database(envelope);
+        self.record_start_with_volumes(envelope);
+        self.record_database_settings(envelope);
 
         if let Subject::Instance(instance) = envelope.event.subject() {
             self.follow_instance(envelope, instance);
@@ -684,7 +686,7 @@ impl State {
         match &envelope.event {
             Event::DeploySucceeded { deploy } => {
                 if let Some(env) = self.deploys.get(deploy).map(|deploy| deploy.env) {
-                    self.take_policies(envelope, env);
+                    self.adopt_serving_policies(envelope, env);
                 }
             }
             Event::EnvironmentDeleted { env, .. } => {
@@ -747,14 +749,14 @@ impl State {
 
             let has_new_writers = self.choose_writers(id);
             if has_new_writers && let Some(node) = self.volumes.get(id).map(|volume| volume.node) {
-                self.touch_node(envelope, node);
+                self.touch_node_plan(envelope, node);
             }
         }
     }
 
     /// Policies follow the release that serves: a deploy that fails prunes no backup. A volume that it does not declare
     /// keeps what it had.
-    fn take_policies(&mut self, envelope: &Envelope, env: EnvId) {
+    fn adopt_serving_policies(&mut self, envelope: &Envelope, env: EnvId) {
         for id in ids(self.volumes.of_env(env).filter(|(_, volume)| volume.desired == DesiredVolume::Active))
         {
             let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
@@ -774,7 +776,7 @@ impl State {
                 volume.snapshot = declared.snapshot;
                 volume.backup = declared.backup;
                 let node = volume.node;
-                self.touch_node(envelope, node);
+                self.touch_node_plan(envelope, node);
             }
         }
     }

@@ -227,9 +227,10 @@ fn edges_get_no_certificate_for_the_consoles_name() {
         CertificateEvent::Issued { org: NO_ORG, host: host(SHOP), certificate, renewal: Arc::default() };
     assert_eq!(issued.subject(), Subject::Cluster);
     assert_eq!(record(&mut sim, issued), ["certificate.issued"]);
-    let in_use: Vec<_> = sim.state.in_use().map(|(.., found)| found.facts().fingerprint.clone()).collect();
+    let in_use: Vec<_> =
+        sim.state.certificates_in_use().map(|(.., found)| found.facts().fingerprint.clone()).collect();
     assert_eq!(in_use, [fingerprint(2)]);
-    assert_eq!(sim.state.served().count(), 0);
+    assert_eq!(sim.state.served_certificates().count(), 0);
 
     name_console(&mut sim, None);
     assert_eq!(served(&sim, SHOP), Some(fingerprint(1)), "the route gets its own again");

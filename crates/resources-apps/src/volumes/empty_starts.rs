@@ -11,10 +11,10 @@ pub(crate) fn find(state: &State, org: OrgId, request: &ApplyRequest) -> Vec<Emp
     let Some(env) = existing_id(state, org, request) else { return Vec::new() };
 
     let mut found = Vec::new();
-    for LeftBehind { empty, used, can_rename } in state.left_behind(env, &request.manifest) {
+    for LeftBehind { empty, with_data, can_rename } in state.left_behind(env, &request.manifest) {
         if !request.start_empty.contains(&empty) {
             let is_database = request.manifest.databases().any(|(name, _)| *name == empty);
-            found.push(EmptyStart { name: empty, is_database, left_behind: used, can_rename });
+            found.push(EmptyStart { name: empty, is_database, left_behind: with_data, can_rename });
         }
     }
     found

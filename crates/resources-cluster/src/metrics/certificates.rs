@@ -32,7 +32,8 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let help = "Hosts of HTTP routes, by the state of their certificate.";
     page.by("certificate_hosts", "gauge", help, "state", counts);
 
-    let first_expiry = state.in_use().map(|(.., certificate)| certificate.facts().not_after).min();
+    let first_expiry =
+        state.certificates_in_use().map(|(.., certificate)| certificate.facts().not_after).min();
     let seconds_left = first_expiry.map(|expiry| expiry.since(now).as_ms() / 1000);
     page.gauge(
         "certificate_left_seconds",

@@ -88,7 +88,7 @@ fn row(
         name: record.name.clone(),
         role,
         holds: foreign_plan.held.clone(),
-        here: node_plans::name(state, identity, generation),
+        here: node_plans::plan_version(state, identity, generation),
         why: foreign_plan.to_string(),
         stops: Vec::new(),
         starts: Vec::new(),

@@ -30,7 +30,7 @@ fn old(generation: u64) -> PlanVersion {
 
 /// The newest plan of a log.
 fn derived(LogRef { state, identity }: LogRef<'_>) -> PlanVersion {
-    holdfast_domain::node_plans::name(state, identity, state.generation_of(state.head))
+    holdfast_domain::node_plans::plan_version(state, identity, state.generation_of(state.head))
 }
 
 fn created() -> Event {

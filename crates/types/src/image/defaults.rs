@@ -36,25 +36,26 @@ impl Manifest {
         for (index, route) in manifest.routes.iter_mut().enumerate() {
             let Some(name) = &route.process else { continue };
             let Some(process) = manifest.processes.get_mut(name) else { continue };
-            let mut port = match &route.port {
+            let name_or_number = match &route.port {
                 Some(port) => port.clone(),
                 // Look at the original process, because this loop may already have added ports to the copy.
                 None => only_port(name, &self.processes[name], &images.get(Some(name)).defaults)
                     .map_err(|problem| ValidationError { path: format!("routes[{index}].port"), problem })?,
             };
 
-            // The route may give its port as a number. Replace that with the port's name, if it has one.
-            let is_declared_name = process.port(&port).is_some();
-            if !is_declared_name && let Some(number) = process.port_number(&port) {
-                if let Some(declared) = process.ports.iter().find(|declared| declared.port == number) {
-                    port = declared.name.clone();
-                } else if route.port.is_some() {
-                    // The user wrote this number, so declare the port. A port that comes from the image's `EXPOSE`
-                    // stays undeclared, so that the readiness check does not wait for it.
-                    process.ports.push(Port { name: port.clone(), port: number, protocol: None });
-                }
+            // A route may give its port by name or by number. If the process declares that port, use its name.
+            if let Some(declared) = process.port_by_name_or_number(&name_or_number) {
+                route.port = Some(declared.name.clone());
+                continue;
             }
-            route.port = Some(port);
+
+            // Otherwise declare the port, but only if the user wrote its number. A port that comes from the image's
+            // `EXPOSE` stays undeclared, so that the readiness check does not wait for it.
+            let is_written_by_user = route.port.is_some();
+            if is_written_by_user && let Some(number) = process.port_number(&name_or_number) {
+                process.ports.push(Port { name: name_or_number.clone(), port: number, protocol: None });
+            }
+            route.port = Some(name_or_number);
         }
         Ok(manifest)
     }

@@ -41,11 +41,11 @@ pub(super) struct Errors(Vec<ValidationError>);
 
 impl Errors {
     pub(super) fn add(&mut self, path: impl Into<String>, problem: impl Into<String>) {
-        self.keep(invalid(path, problem));
+        self.add_if_failed(invalid(path, problem));
     }
 
-    /// Keeps the error of a check that ends at its first one, because its rules build on each other.
-    pub(super) fn keep(&mut self, result: Result<(), ValidationError>) {
+    /// Adds the error of a check that ends at its first one, because its rules build on each other.
+    pub(super) fn add_if_failed(&mut self, result: Result<(), ValidationError>) {
         self.0.extend(result.err());
     }
 }
@@ -83,13 +83,13 @@ impl Manifest {
             return errors.0;
         }
 
-        errors.keep(self.check_images());
+        errors.add_if_failed(self.check_images());
         for (name, process) in &self.processes {
             process.check(&format!("processes.{name}"), &mut errors);
             process.check_replicas(name, &mut errors);
         }
         for (name, _) in self.workloads() {
-            errors.keep(self.check_dependencies(name));
+            errors.add_if_failed(self.check_dependencies(name));
         }
         self.check_task_processes(&mut errors);
         self.check_aliases(&mut errors);
@@ -339,7 +339,7 @@ impl Process {
         if let Some(health) = &self.health {
             health.check(&format!("{path}.health"), &port_names, errors);
         }
-        errors.keep(self.placement.check(&format!("{path}.placement")));
+        errors.add_if_failed(self.placement.check(&format!("{path}.placement")));
         self.check_runtime(path, errors);
 
         if self.stop_grace > DurationMs::from_secs(60 * 60) {

@@ -51,10 +51,13 @@ impl Manifest {
                 continue;
             }
 
-            // A file in a folder that fills a volume is not mounted. It is copied into the empty volume.
+            // If a folder is declared at the volume's path, its files are not mounted. They are copied into the volume
+            // while it is empty, so they are allowed there.
             let folder = process.folders.iter().find(|folder| folder.path == mount_path);
-            let is_copied =
-                folder.is_some_and(|folder| folder.source.is_none() && folder.below(&file.path).is_some());
+            let is_copied = folder.is_some_and(|folder| {
+                let contains_file = folder.below(&file.path).is_some();
+                folder.source.is_none() && contains_file
+            });
             if !is_copied {
                 return Some(format!(
                     "a volume is at {mount_path}, and a file cannot be in one; choose a path beside it"

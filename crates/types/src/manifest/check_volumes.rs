@@ -71,9 +71,9 @@ impl Manifest {
 
         for (index, volume) in self.volumes.iter().enumerate() {
             let volume_key = format!("volumes[{index}]");
-            errors.keep(volume.check_users(&volume_key));
+            errors.add_if_failed(volume.check_mount_keys(&volume_key));
             volume.check(&volume_key, errors);
-            errors.keep(self.check_renamed_from(index));
+            errors.add_if_failed(self.check_renamed_from(index));
 
             let is_new_name = names.insert(&volume.name);
             if !is_new_name {
@@ -102,9 +102,9 @@ impl Manifest {
                 };
                 let earlier_mounts = mounted.entry(workload).or_default();
                 let result = self
-                    .check_user(&mount_key, volume, workload)
+                    .check_can_mount(&mount_key, volume, workload)
                     .and_then(|()| check_path(&mount_key, mount_path, earlier_mounts));
-                errors.keep(result);
+                errors.add_if_failed(result);
 
                 // Bound the list, so that a huge manifest cannot make the comparisons slow.
                 if earlier_mounts.len() < limits::PROCESS_VOLUMES {
@@ -168,39 +168,41 @@ impl Manifest {
         // The task's shared volumes must not overlap with the paths of the borrowed ones.
         let borrowed_paths: Vec<&str> =
             self.volumes_of(holder).flat_map(Volume::users).map(|(_, path)| path).collect();
-        let (volume, path) = self
+        let overlapping_mount = self
             .mounts_of(name)
             .filter(|(volume, _)| volume.is_shared())
-            .find(|(_, path)| borrowed_paths.iter().any(|borrowed| Volume::overlap(borrowed, path)))?;
+            .find(|(_, path)| borrowed_paths.iter().any(|borrowed| Volume::overlap(borrowed, path)));
+        let (volume, path) = overlapping_mount?;
         Some(format!(
             "{name} mounts volume {} at {path}, where it also gets a volume of {holder}",
             volume.name
         ))
     }
 
-    /// Checks that the process or task named `user` exists and is able to mount `volume`.
-    fn check_user(&self, mount_key: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {
+    /// Checks that the process or task named `name` exists and is able to mount `volume`.
+    fn check_can_mount(&self, mount_key: &str, volume: &Volume, name: &Name) -> Result<(), ValidationError> {
         let path = format!("{mount_key}.process");
-        let Some(workload) = self.workload(user) else {
+        let Some(workload) = self.workload(name) else {
+            // Suggest all processes, and also the tasks if the volume is shared.
             let candidates = self
                 .workloads()
-                .map(|(name, _)| name)
-                .filter(|name| volume.is_shared() || self.processes.contains_key(*name));
+                .map(|(other, _)| other)
+                .filter(|other| volume.is_shared() || self.processes.contains_key(*other));
             let names: Vec<&str> = candidates.map(Name::as_str).collect();
-            return invalid(path, format!("no process {user:?}; available: {}", names.join(", ")));
+            return invalid(path, format!("no process {name:?}; available: {}", names.join(", ")));
         };
 
-        let is_task = !self.processes.contains_key(user);
+        let is_task = !self.processes.contains_key(name);
         if is_task && !volume.is_shared() {
             let problem = format!(
-                "{user} is a task, which mounts only shared volumes; use mounts instead of process and path"
+                "{name} is a task, which mounts only shared volumes; use mounts instead of process and path"
             );
             return invalid(path, problem);
         }
 
         if volume.is_shared() && workload.runtime == Runtime::Microvm {
             let problem = format!(
-                "{user} runs in a microVM, which cannot share a volume; give it a volume of its own with process \
+                "{name} runs in a microVM, which cannot share a volume; give it a volume of its own with process \
                  and path, or set its runtime to \"container\""
             );
             return invalid(path, problem);
@@ -209,7 +211,7 @@ impl Manifest {
         let needs_several_hosts = workload.placement.one_per_host || workload.placement.spare_host;
         if volume.is_shared() && needs_several_hosts {
             let problem = format!(
-                "all instances of {user} run on the node of this volume; remove its one_per_host and spare_host"
+                "all instances of {name} run on the node of this volume; remove its one_per_host and spare_host"
             );
             return invalid(path, problem);
         }
@@ -294,7 +296,7 @@ impl Volume {
         Some(problem.to_owned())
     }
 
-    fn check_users(&self, path: &str) -> Result<(), ValidationError> {
+    fn check_mount_keys(&self, path: &str) -> Result<(), ValidationError> {
         match (&self.process, &self.path, self.is_shared()) {
             (Some(_), Some(_), false) | (None, None, true) => {}
             (_, _, true) => {
@@ -328,9 +330,9 @@ impl Volume {
             errors.add(format!("{path}.owner"), problem);
         }
 
-        errors.keep(check_command(format!("{path}.snapshot.before"), &self.snapshot.before));
-        errors.keep(check_command(format!("{path}.snapshot.after"), &self.snapshot.after));
-        errors.keep(check_timeout(format!("{path}.snapshot.timeout"), self.snapshot.timeout));
+        errors.add_if_failed(check_command(format!("{path}.snapshot.before"), &self.snapshot.before));
+        errors.add_if_failed(check_command(format!("{path}.snapshot.after"), &self.snapshot.after));
+        errors.add_if_failed(check_timeout(format!("{path}.snapshot.timeout"), self.snapshot.timeout));
 
         if let Some(policy) = &self.backup {
             policy.check(&format!("{path}.backup"), errors);
@@ -357,10 +359,10 @@ impl BackupPolicy {
             }
         }
 
-        let kept: u64 = self.counts().into_iter().map(u64::from).sum();
-        if !(1..=u64::from(limits::VOLUME_BACKUPS)).contains(&kept) {
+        let kept_backups: u64 = self.counts().into_iter().map(u64::from).sum();
+        if !(1..=u64::from(limits::VOLUME_BACKUPS)).contains(&kept_backups) {
             let problem = format!(
-                "is {kept}; expected 1 to {}, together with keep_daily, keep_weekly and keep_monthly",
+                "is {kept_backups}; expected 1 to {}, together with keep_daily, keep_weekly and keep_monthly",
                 limits::VOLUME_BACKUPS
             );
             errors.add(format!("{path}.keep"), problem);
@@ -372,8 +374,8 @@ impl BackupPolicy {
                 format!("expected at least {RATE_MIN}; leave it out for no limit"),
             );
         }
-        errors.keep(check_command(format!("{path}.verify"), &self.verify));
-        errors.keep(check_timeout(format!("{path}.verify_timeout"), self.verify_timeout));
+        errors.add_if_failed(check_command(format!("{path}.verify"), &self.verify));
+        errors.add_if_failed(check_timeout(format!("{path}.verify_timeout"), self.verify_timeout));
     }
 }
 

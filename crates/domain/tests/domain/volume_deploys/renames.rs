@@ -50,7 +50,7 @@ fn shared(volume: Volume) -> Vec<Volume> {
 }
 
 fn left(empty: &str, used: &str) -> LeftBehind {
-    LeftBehind { empty: name(empty), used: name(used), can_rename: true }
+    LeftBehind { empty: name(empty), with_data: name(used), can_rename: true }
 }
 
 impl Fixture {
