@@ -195,7 +195,7 @@ pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &Environm
         unset: BTreeSet::new(),
         details,
     };
-    Prepared::from((Command::Secrets(change), lock)).decide(http, caller).await
+    Prepared::new(Command::Secrets(change)).with_lock(lock).decide(http, caller).await
 }
 
 /// The secrets that a build names.
@@ -297,7 +297,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         let no_apply = None;
         let preparation =
             next.preparation(&http, EnvLabel { app, env: env_name }, secrets, details, no_apply);
-        return Ok((preparation, lock).into());
+        return Ok(Prepared::new(preparation).with_lock(lock));
     }
 
     let EnvironmentRef { id: env, record, .. } = existing?;
@@ -348,7 +348,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         let details = VersionDetails::User { variables };
         SecretsCommand::Change { env, base, key: next.new_key, set, unset, details }
     };
-    Ok(Prepared::from((Command::Secrets(command), lock)).with_warnings(warnings))
+    Ok(Prepared::new(Command::Secrets(command)).with_lock(lock).with_warnings(warnings))
 }
 
 /// Extends an apply command so that it also sets secrets.
@@ -400,7 +400,8 @@ pub(crate) async fn with_generated(http: &Http, command: Command, given: Values)
     }
 
     let details = VersionDetails::Apply { confirmed, reused };
-    Ok((next.preparation(http, label, values, details, Some(apply.clone())), lock).into())
+    let preparation = next.preparation(http, label, values, details, Some(apply.clone()));
+    Ok(Prepared::new(preparation).with_lock(lock))
 }
 
 /// The secrets that a manifest generates, and that its environment does not have yet.
@@ -735,7 +736,7 @@ pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: Environm
     // same time would be refused.
     let lock = write.http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBack { env: env.id, to: write.body.version };
-    Ok((Command::Secrets(command), lock).into())
+    Ok(Prepared::new(Command::Secrets(command)).with_lock(lock))
 }
 
 /// `POST …/secrets/reveal`: returns the value of a secret, after an event has recorded who asked for it.
@@ -766,7 +767,7 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let by = write.caller.actor();
     tracing::warn!(%by, secret = %name, env = %label, "a request asks to reveal a secret");
     let command = SecretsCommand::Reveal { env: env.id, version: bundle.newest(), name };
-    Ok((Command::Secrets(command), text).into())
+    Ok(Prepared::new(Command::Secrets(command)).with_secret(text))
 }
 
 /// `GET /v1/node/secrets`: the secrets that instances on the calling node get. If this server lacks the master

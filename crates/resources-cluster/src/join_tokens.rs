@@ -5,24 +5,22 @@ use holdfast_api::{Code, JoinTokenRequest, MachineTokenRequest, join_token_lifet
 use holdfast_domain::{ClusterCommand, Command, JoinLimits, NewToken, NodeCommand};
 use holdfast_server_cluster::{Invitation, ServerToken};
 use holdfast_server_core::Secret;
-use holdfast_server_http::{Http, Result, Write, refused, submission, token_lifetime};
+use holdfast_server_http::{Http, Prepared, Result, Write, refused, submission, token_lifetime};
 use holdfast_types::{Labels, Timestamp, plan::NodeRole};
 use std::collections::BTreeSet;
 
 /// `POST /v1/join-tokens`
-pub(crate) async fn create(write: Write<JoinTokenRequest>, (): ()) -> Result<(Command, String)> {
+pub(crate) async fn create(write: Write<JoinTokenRequest>, (): ()) -> Result<Prepared> {
     let JoinTokenRequest { expires_in, roles, labels } = write.body;
     let expires = write.http.core.now().plus(token_lifetime::lifetime(expires_in)?);
     let secret = Secret::make(write.http.core.random());
-    Ok((node_token_command(&secret, expires, &roles, labels), secret_with_fingerprint(&write.http, &secret)))
+    let command = node_token_command(&secret, expires, &roles, labels);
+    Ok(Prepared::new(command).with_secret(secret_with_fingerprint(&write.http, &secret)))
 }
 
 /// `POST /v1/join-tokens/machines`: creates the token with which a machine joins as a node, as a server, or as both.
 /// Returns the command that stores the token, and the text that the user passes to the machine.
-pub(crate) async fn create_for_machine(
-    write: Write<MachineTokenRequest>,
-    (): (),
-) -> Result<(Command, String)> {
+pub(crate) async fn create_for_machine(write: Write<MachineTokenRequest>, (): ()) -> Result<Prepared> {
     let Write { http, caller, body, .. } = write;
     let MachineTokenRequest { expires_in, server: is_for_server, roles, labels, advertise } = body;
     if is_for_server && expires_in > SERVER_TOKEN_TTL_MAX {
@@ -41,7 +39,7 @@ pub(crate) async fn create_for_machine(
     let secret = Secret::make(http.core.random());
     if !is_for_server {
         let command = node_token_command(&secret, expires, &roles, labels);
-        return Ok((command, secret_with_fingerprint(&http, &secret)));
+        return Ok(Prepared::new(command).with_secret(secret_with_fingerprint(&http, &secret)));
     }
 
     let name = "server-join".parse().expect("a valid name");
@@ -56,7 +54,8 @@ pub(crate) async fn create_for_machine(
         let node_command = node_token_command(&server_token.node_secret(), expires, &roles, labels);
         submission::decide(&http, caller.actor(), Some(caller.judged), node_command).await?;
     }
-    Ok((Command::Cluster(ClusterCommand::CreateJoin { token }), server_token.to_string()))
+    let command = Command::Cluster(ClusterCommand::CreateJoin { token });
+    Ok(Prepared::new(command).with_secret(server_token.to_string()))
 }
 
 /// A secret with the fingerprint of the servers: the node trusts no other.

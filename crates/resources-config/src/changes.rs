@@ -21,9 +21,9 @@ use holdfast_domain::{
     view::Configs,
 };
 use holdfast_server_http::{
-    ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Permission, Query, Read, Reason, Result,
-    Versioned, Write, bound, confirmation::ACTION_LISTED_INSTANCES_MAX, missing, proof, read, refused,
-    submission,
+    ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Permission, Prepared, Query, Read, Reason,
+    Result, Versioned, Write, bound, confirmation::ACTION_LISTED_INSTANCES_MAX, missing, proof, read,
+    refused, submission,
 };
 use holdfast_server_services::config_to_api;
 use holdfast_types::{ChangeId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
@@ -197,12 +197,13 @@ fn edits(
 }
 
 /// `POST …/config/{namespace}/changes`
-pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRef) -> Step {
+pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRef) -> Result<Prepared> {
     unconditional(&write.precondition, "use `expect` to give the required version of each key")?;
     let namespace = namespace_ref.id;
     let DraftRequest { title, edits: bodies } = write.body;
     let edits = edits(&write.state, namespace, None, bodies)?;
-    Ok((ConfigCommand::Draft { namespace, title: title.into(), edits }, namespace_ref.record.path.clone()))
+    let command = Command::Config(ConfigCommand::Draft { namespace, title: title.into(), edits });
+    Ok(Prepared::new(command).with_namespace(namespace_ref.record.path.clone()))
 }
 
 /// Finds an open change.
@@ -234,20 +235,22 @@ fn open<'s>(
     Err(Problem::new(Code::Conflict, detail).with_hint("draft another one").into())
 }
 
-/// A command, and the namespace that a refusal names.
-type Step = Result<(ConfigCommand, NamespacePath)>;
-
 /// Converts a step of an open change; `make` creates it from the body and the change.
-fn step<T>(write: Write<T>, org: OrgId, make: impl FnOnce(&State, &Change, T) -> Result<ChangeStep>) -> Step {
+fn step<T>(
+    write: Write<T>,
+    org: OrgId,
+    make: impl FnOnce(&State, &Change, T) -> Result<ChangeStep>,
+) -> Result<Prepared> {
     let (id, stored, namespace) = open(&write.http, &write.state, &write.caller, org, &write.path["change"])?;
     let path = &namespace.path;
     write.precondition.check(Some(stored.changed)).map_err(|error| error.about(path))?;
     let step = make(&write.state, stored, write.body).map_err(|error| error.about(path))?;
-    Ok((ConfigCommand::Change { change: id, step }, path.clone()))
+    let command = Command::Config(ConfigCommand::Change { change: id, step });
+    Ok(Prepared::new(command).with_namespace(path.clone()))
 }
 
 /// `POST …/changes/{change}`
-pub(crate) async fn edit(write: Write<ChangeEdit>, org: OrgId) -> Step {
+pub(crate) async fn edit(write: Write<ChangeEdit>, org: OrgId) -> Result<Prepared> {
     step(write, org, |state, draft, ChangeEdit { title, edits: bodies, drop, rebase }| {
         let edits = edits(state, draft.namespace, Some(draft), bodies)?;
         Ok(ChangeStep::Edit { title: title.map(Into::into), edits, drop, rebase })
@@ -255,17 +258,17 @@ pub(crate) async fn edit(write: Write<ChangeEdit>, org: OrgId) -> Step {
 }
 
 /// `POST …/changes/{change}/submit`
-pub(crate) async fn submit(write: Write, org: OrgId) -> Step {
+pub(crate) async fn submit(write: Write, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, ()| Ok(ChangeStep::Submit))
 }
 
 /// `POST …/changes/{change}/comment`
-pub(crate) async fn comment(write: Write<CommentRequest>, org: OrgId) -> Step {
+pub(crate) async fn comment(write: Write<CommentRequest>, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, CommentRequest { text }| Ok(ChangeStep::Comment { text: text.into() }))
 }
 
 /// `POST …/changes/{change}/approve`
-pub(crate) async fn approve(write: Write<ApproveRequest>, org: OrgId) -> Step {
+pub(crate) async fn approve(write: Write<ApproveRequest>, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, ApproveRequest { revision, hash }| {
         Ok(ChangeStep::Approve { revision, hash: parse_hash(&hash)? })
     })
@@ -283,29 +286,29 @@ fn parse_hash(text: &str) -> Result<[u8; 32]> {
 }
 
 /// `POST …/changes/{change}/reject`
-pub(crate) async fn reject(write: Write<RejectRequest>, org: OrgId) -> Step {
+pub(crate) async fn reject(write: Write<RejectRequest>, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, RejectRequest { revision, reason }| {
         Ok(ChangeStep::Reject { revision, reason: reason.into() })
     })
 }
 
 /// `POST …/changes/{change}/withdraw`
-pub(crate) async fn withdraw(write: Write<WithdrawRequest>, org: OrgId) -> Step {
+pub(crate) async fn withdraw(write: Write<WithdrawRequest>, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, WithdrawRequest { reason }| Ok(ChangeStep::Withdraw { reason: reason.into() }))
 }
 
 /// `POST …/changes/{change}/schedule`
-pub(crate) async fn schedule(write: Write<ScheduleRequest>, org: OrgId) -> Step {
+pub(crate) async fn schedule(write: Write<ScheduleRequest>, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, ScheduleRequest { at }| Ok(ChangeStep::Schedule { at }))
 }
 
 /// `POST …/changes/{change}/publish`
-pub(crate) async fn publish(write: Write, org: OrgId) -> Step {
+pub(crate) async fn publish(write: Write, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, ()| Ok(ChangeStep::Publish))
 }
 
 /// `POST …/changes/{change}/rollout`
-pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: OrgId) -> Step {
+pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: OrgId) -> Result<Prepared> {
     step(write, org, |_, _, StagedPublishRequest { stages }| {
         Ok(ChangeStep::PublishInStages { stages: rollouts::check_stages(stages)? })
     })

@@ -27,7 +27,8 @@ pub(crate) async fn reveal_value(write: Write, namespace_ref: NamespaceRef) -> R
     let opened = write.http.core.decrypt_value(namespace_ref.org, from, &key, value).await;
     tracing::warn!(by=%caller.actor(),%key,%namespace,"revealing a secret of configuration");
     let command = ConfigCommand::Reveal { namespace: namespace_ref.id, key, from, version: entry.version };
-    Ok((Command::Config(command), opened.map_err(Problem::from)?).into())
+    let plaintext = opened.map_err(Problem::from)?;
+    Ok(Prepared::new(Command::Config(command)).with_secret(plaintext))
 }
 
 fn no_secret(key: &str, namespace: &NamespacePath) -> ApiError {

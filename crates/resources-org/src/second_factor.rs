@@ -10,7 +10,7 @@ use holdfast_domain::{
     second_factor::{OwnChange, Purpose, SecondFactorCommand},
 };
 use holdfast_server_http::{
-    Credential, Read, Result, Write, refused,
+    Credential, Prepared, Read, Result, Write, refused,
     second_factor::{self, RecoveryCodes},
 };
 
@@ -27,16 +27,13 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<SecondFactorStatus> {
 }
 
 /// `POST /v1/whoami/second-factor/recovery-codes`: the secret of the receipt has the codes, separated by spaces.
-pub(crate) async fn renew_recovery_codes(
-    write: Write<SecondFactorProof>,
-    (): (),
-) -> Result<(Command, String)> {
+pub(crate) async fn renew_recovery_codes(write: Write<SecondFactorProof>, (): ()) -> Result<Prepared> {
     let (id, _) = users::own(&write.state, &write.caller)?;
     let RecoveryCodes { codes, hashes } = RecoveryCodes::new(&write.http.core, id);
 
     let command = own_change(&write, Purpose::RenewRecoveryCodes(hashes)).await?;
     let codes: Vec<&str> = codes.iter().map(Password::reveal).collect();
-    Ok((command, codes.join(" ")))
+    Ok(Prepared::new(command).with_secret(codes.join(" ")))
 }
 
 /// `POST /v1/whoami/second-factor/disable`

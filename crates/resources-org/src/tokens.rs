@@ -8,7 +8,7 @@ use holdfast_domain::{
 };
 use holdfast_server_core::Secret;
 use holdfast_server_http::{
-    Caller, Read, Result, Write, lookup::no_such_token, permissions, refused, scopes::significant,
+    Caller, Prepared, Read, Result, Write, lookup::no_such_token, permissions, refused, scopes::significant,
     token_lifetime::lifetime,
 };
 use holdfast_types::{RoleScope, TokenId};
@@ -52,7 +52,7 @@ fn row(state: &State, caller: &Caller, id: TokenId, token: &Token) -> Option<Tok
 }
 
 /// `POST /v1/tokens`: the secret is in this answer only.
-pub(crate) async fn create(write: Write<TokenRequest>, (): ()) -> Result<(Command, String)> {
+pub(crate) async fn create(write: Write<TokenRequest>, (): ()) -> Result<Prepared> {
     let http = &write.http;
     let caller = &write.caller;
     let state = &write.state;
@@ -71,7 +71,7 @@ pub(crate) async fn create(write: Write<TokenRequest>, (): ()) -> Result<(Comman
             None => TokenCommand::Create { org, role, token },
         })
     })?;
-    Ok((command, secret.reveal().to_owned()))
+    Ok(Prepared::new(command).with_secret(secret.reveal().to_owned()))
 }
 
 fn scope(text: &str) -> Result<Scope> {

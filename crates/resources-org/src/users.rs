@@ -11,8 +11,8 @@ use holdfast_domain::{
 };
 use holdfast_server_core::Secret;
 use holdfast_server_http::{
-    Caller, Credential, FromPath, PathParams, Principal, Read, Result, Write, lookup, missing, permissions,
-    refused, sessions::password, token_lifetime,
+    Caller, Credential, FromPath, PathParams, Prepared, Principal, Read, Result, Write, lookup, missing,
+    permissions, refused, sessions::password, token_lifetime,
 };
 use holdfast_types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
 
@@ -186,7 +186,7 @@ pub(crate) async fn own_tokens(read: Read, (): ()) -> Result<Page<TokenRow>> {
 }
 
 /// `POST /v1/whoami/tokens`: requires a session, so that a token cannot renew itself.
-pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(Command, String)> {
+pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<Prepared> {
     let http = &write.http;
     let caller = &write.caller;
     let (id, person) = own(&write.state, caller)?;
@@ -209,7 +209,7 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
     let token = NewToken { name, hash: secret.hash(), expires };
     let command =
         Command::Token(TokenCommand::Issue { org: person.org, role, holder: Holder::Person(id), token });
-    Ok((command, secret.reveal().to_owned()))
+    Ok(Prepared::new(command).with_secret(secret.reveal().to_owned()))
 }
 
 /// `DELETE /v1/whoami/tokens/{id}`

@@ -73,6 +73,26 @@ pub struct Prepared {
 }
 
 impl Prepared {
+    /// A command with nothing else attached.
+    pub fn new(command: Command) -> Self {
+        Self { command, secret: None, lock: None, namespace: None, warnings: Vec::new() }
+    }
+
+    /// Attaches a secret, such as a new token, that the client gets in this response and never again.
+    pub fn with_secret(self, secret: String) -> Self {
+        Self { secret: Some(secret), ..self }
+    }
+
+    /// Holds `lock` until the command is decided.
+    pub fn with_lock(self, lock: OwnedMutexGuard<()>) -> Self {
+        Self { lock: Some(lock), ..self }
+    }
+
+    /// Names the namespace that the audit records if the command is refused.
+    pub fn with_namespace(self, namespace: NamespacePath) -> Self {
+        Self { namespace: Some(namespace), ..self }
+    }
+
     /// Changes the command.
     pub fn map(self, change: impl FnOnce(Command) -> Command) -> Self {
         Self { command: change(self.command), ..self }
@@ -93,37 +113,13 @@ impl Prepared {
 
 impl From<Command> for Prepared {
     fn from(command: Command) -> Self {
-        Self { command, secret: None, lock: None, namespace: None, warnings: Vec::new() }
+        Self::new(command)
     }
 }
 
 impl From<ConfigCommand> for Prepared {
     fn from(command: ConfigCommand) -> Self {
-        Command::Config(command).into()
-    }
-}
-
-impl From<(ConfigCommand, NamespacePath)> for Prepared {
-    fn from((command, namespace): (ConfigCommand, NamespacePath)) -> Self {
-        Self { namespace: Some(namespace), ..command.into() }
-    }
-}
-
-impl From<(Command, String)> for Prepared {
-    fn from((command, secret): (Command, String)) -> Self {
-        Self { secret: Some(secret), ..command.into() }
-    }
-}
-
-impl From<(Command, OwnedMutexGuard<()>)> for Prepared {
-    fn from((command, lock): (Command, OwnedMutexGuard<()>)) -> Self {
-        Self { lock: Some(lock), ..command.into() }
-    }
-}
-
-impl From<(Command, Option<String>, OwnedMutexGuard<()>)> for Prepared {
-    fn from((command, secret, lock): (Command, Option<String>, OwnedMutexGuard<()>)) -> Self {
-        Self { secret, ..(command, lock).into() }
+        Self::new(Command::Config(command))
     }
 }
 

@@ -204,7 +204,7 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
     // version at the same time would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBackRelease { env: env.id, release: id, ports, values };
-    Ok((Command::Secrets(command), lock).into())
+    Ok(Prepared::new(Command::Secrets(command)).with_lock(lock))
 }
 
 /// Finds a release of the environment by its id or number.

@@ -145,7 +145,12 @@ async fn set_store(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Resu
         warnings = store_check::run(http, org, old.as_ref(), &mut new, node).await?;
     }
     let command = command(&http.core, org, &new).await?;
-    Ok(Prepared::from((command, generated, lock)).with_warnings(warnings))
+
+    let mut prepared = Prepared::new(command).with_lock(lock).with_warnings(warnings);
+    if let Some(password) = generated {
+        prepared = prepared.with_secret(password);
+    }
+    Ok(prepared)
 }
 
 /// Makes the password of an org's store, or the recovery key of the cluster, which is 32 bytes in base64.

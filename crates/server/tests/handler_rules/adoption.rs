@@ -1,6 +1,6 @@
 //! What an adoption of many nodes is shown and confirmed by.
 
-use holdfast_domain::{Event, State as Decided};
+use holdfast_domain::{Event, State};
 use holdfast_golden::assert_wording;
 use holdfast_resources_cluster::{
     cluster::adopt::Plan,
@@ -74,7 +74,7 @@ fn plan(core: &Core) -> Plan {
     Plan::of(&core.state(), IDENTITY.to_owned(), foreign_nodes::list(core))
 }
 
-fn bound(core: &Core, state: &Decided) -> Value {
+fn bound(core: &Core, state: &State) -> Value {
     confirmation::bound(&plan(core).preview(state)).map_err(|refused| refused.problem).expect("in bounds")
 }
 
@@ -126,7 +126,7 @@ async fn unrelated_event_keeps_adoption_confirmation_valid() {
     let core = fleet().await;
     let state = core.state();
     let before = bound(&core, &state);
-    let mut later = Decided::clone(&state);
+    let mut later = State::clone(&state);
     for index in 1..=6_000_u128 {
         let name = format!("org-{index}").parse().expect("a name");
         let event = Event::OrgCreated { org: OrgId::from_u128(index), name };

@@ -1,6 +1,6 @@
 //! Which voters remain when a member is removed.
 
-use holdfast_domain::{State as Decided, state::MemberState};
+use holdfast_domain::{State, state::MemberState};
 use holdfast_resources_cluster::cluster::remove::remaining_voters;
 use holdfast_types::{EventId, NodeId};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ fn remaining_voters_exclude_leaving_members() {
         removed: removed.map(EventId::new),
         sequence: 1,
     };
-    let mut state = Decided::default();
+    let mut state = State::default();
     for (number, removed) in [(1, None), (2, None), (3, Some(9)), (4, None)] {
         state.members.insert(id(number), member(removed));
     }
