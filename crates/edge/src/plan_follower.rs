@@ -5,8 +5,14 @@
 //! plan is sent again.
 
 use crate::{
-    connection_labels::Source, control_link::ControlLink, listener, plan_store::PlanStore,
-    reserved_ports::Reserved, state::EdgeState, traffic::Reported, udp,
+    connection_labels::Source,
+    control_link::ControlLink,
+    listener,
+    plan_store::PlanStore,
+    reserved_ports::Reserved,
+    state::{EdgeState, HttpListenError},
+    traffic::Reported,
+    udp,
 };
 use futures_util::StreamExt;
 use holdfast_api::ClientError;
@@ -102,8 +108,7 @@ impl Follower {
         if let Some(stop) = self.http.take() {
             stop.cancel();
         }
-        let state =
-            if is_needed { Some(Err(without_http(address, &"a tcp route has the port"))) } else { None };
+        let state = if is_needed { Some(Err(HttpListenError::TakenByRoute { address })) } else { None };
         *shared.http_listener.lock() = state;
     }
 
@@ -244,7 +249,8 @@ async fn listen_on(shared: Arc<EdgeState>, port: u16, stop: CancellationToken) {
 
 async fn listen_for_http(shared: Arc<EdgeState>, address: SocketAddr, stop: CancellationToken) {
     let binding = listener::bind_with_retries(address, &stop, |error| {
-        record_http_listener(&shared, &stop, Err(without_http(address, error)));
+        let error = HttpListenError::Bind { address, detail: error.to_string() };
+        record_http_listener(&shared, &stop, Err(error));
     });
     let Some(listener) = binding.await else { return };
 
@@ -255,18 +261,15 @@ async fn listen_for_http(shared: Arc<EdgeState>, address: SocketAddr, stop: Canc
 }
 
 /// Records the address of the listener for plain HTTP, or why it has none. A stopped listener records nothing.
-fn record_http_listener(shared: &EdgeState, stop: &CancellationToken, state: Result<SocketAddr, String>) {
+fn record_http_listener(
+    shared: &EdgeState,
+    stop: &CancellationToken,
+    state: Result<SocketAddr, HttpListenError>,
+) {
     let mut recorded = shared.http_listener.lock();
     if !stop.is_cancelled() {
         *recorded = Some(state);
     }
-}
-
-fn without_http(address: SocketAddr, why: &dyn std::fmt::Display) -> String {
-    format!(
-        "cannot listen on {address}: {why}. HTTPS is served, but no redirects and no *.localhost; free the port, or \
-         name another address with --http-listen"
-    )
 }
 
 /// The ports that other programs on this machine listen on.
@@ -380,7 +383,7 @@ fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
 
     let (plain_address, plain_error) = match shared.http_listener.lock().clone() {
         Some(Ok(address)) => (Some(address), None),
-        Some(Err(error)) => (None, Some(error)),
+        Some(Err(error)) => (None, Some(error.to_string())),
         None => (None, None),
     };
     let http = HttpListeners {

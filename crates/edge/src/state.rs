@@ -16,6 +16,20 @@ use std::{
 };
 use tokio_util::task::TaskTracker;
 
+/// Why the edge does not listen for plain HTTP.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum HttpListenError {
+    /// A route of the plan needs the same port.
+    #[error("cannot listen on {address}: a tcp route has the port. {WITHOUT_HTTP}")]
+    TakenByRoute { address: SocketAddr },
+    /// The operating system refuses the address.
+    #[error("cannot listen on {address}: {detail}. {WITHOUT_HTTP}")]
+    Bind { address: SocketAddr, detail: String },
+}
+
+const WITHOUT_HTTP: &str = "HTTPS is served, but no redirects and no *.localhost; free the port, or name another \
+                            address with --http-listen";
+
 #[derive(Debug)]
 pub(crate) struct EdgeState {
     pub config: Config,
@@ -40,7 +54,7 @@ pub(crate) struct EdgeState {
     pub tls_address: Option<SocketAddr>,
     pub metrics_address: OnceLock<SocketAddr>,
     /// The address for plain HTTP, or why it is not listened on; `None` while it is not needed.
-    pub http_listener: Mutex<Option<Result<SocketAddr, String>>>,
+    pub http_listener: Mutex<Option<Result<SocketAddr, HttpListenError>>>,
     pub certificates: Arc<Certificates>,
     pub tls: Arc<rustls::ServerConfig>,
     /// The same, with a self-signed certificate where that has none.

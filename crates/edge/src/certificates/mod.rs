@@ -14,7 +14,10 @@ use parking_lot::{Mutex, RwLock};
 use rustls::{
     ServerConfig,
     crypto::ring as provider,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject},
+    },
     server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
     sign,
 };
@@ -34,17 +37,29 @@ struct Loaded {
     key: Arc<sign::CertifiedKey>,
 }
 
+/// Why a certificate cannot be used for handshakes.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    /// The chain is not valid PEM.
+    #[error("its chain is not valid: {0}")]
+    Chain(pem::Error),
+    /// The key is not a private key in PEM.
+    #[error("its key is not valid")]
+    Key,
+    /// The key is of an unsupported kind, or does not fit the chain.
+    #[error("{0}")]
+    Tls(rustls::Error),
+}
+
 impl Loaded {
-    fn new(certified: &CertifiedKey) -> Result<Self, String> {
+    fn new(certified: &CertifiedKey) -> Result<Self, LoadError> {
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(certified.chain.as_bytes()).collect();
-        let chain = chain.map_err(|error| format!("its chain is not valid: {error}"))?;
-        let key =
-            PrivateKeyDer::from_pem_slice(certified.key.as_bytes()).map_err(|_| "its key is not valid")?;
-        let key = sign::CertifiedKey::from_der(chain, key, &provider::default_provider());
-        Ok(Self {
-            fingerprint: certified.fingerprint.clone(),
-            key: Arc::new(key.map_err(|error| error.to_string())?),
-        })
+        let chain = chain.map_err(LoadError::Chain)?;
+        let private_key =
+            PrivateKeyDer::from_pem_slice(certified.key.as_bytes()).map_err(|_| LoadError::Key)?;
+        let key = sign::CertifiedKey::from_der(chain, private_key, &provider::default_provider())
+            .map_err(LoadError::Tls)?;
+        Ok(Self { fingerprint: certified.fingerprint.clone(), key: Arc::new(key) })
     }
 }
 

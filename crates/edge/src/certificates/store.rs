@@ -179,7 +179,7 @@ impl CertificateStore {
     /// Stores a certificate and serves it, also if the disk is full: the old one may be about to expire.
     async fn put(&mut self, host: HostPattern, certified: CertifiedKey) -> Result<(), CertificateError> {
         let loaded = Loaded::new(&certified)
-            .map_err(|detail| CertificateError::Unusable { host: host.clone(), detail })?;
+            .map_err(|error| CertificateError::Unusable { host: host.clone(), detail: error.to_string() })?;
         let fingerprint = certified.fingerprint.clone();
         let name = host.clone();
         self.stored.remove(&host);
