@@ -81,13 +81,6 @@ pub enum ForgeError {
     NoPullRequests,
 }
 
-/// Polls and status reports keep only the text of an error.
-impl From<ForgeError> for String {
-    fn from(error: ForgeError) -> Self {
-        error.to_string()
-    }
-}
-
 /// A client for one repository.
 pub struct ForgeClient<'a> {
     /// Keeps the calls within the egress policy. It follows no redirect.

@@ -6,7 +6,7 @@ use holdfast_api::{
     ViewVerified,
 };
 use holdfast_domain::view;
-use holdfast_server_cluster::{Cluster, clock_warnings};
+use holdfast_server_cluster::{Cluster, MemberViewsError, clock_warnings};
 use holdfast_server_core::{COMMAND_QUEUE, RebuildResult};
 use holdfast_server_http::{Http, Path, Read, Result, Versioned, missing, refused};
 use holdfast_types::MemberRole;
@@ -73,7 +73,7 @@ pub(crate) async fn verify_views(State(http): State<Http>) -> Json<Page<ViewVeri
         Some(cluster) => cluster.verify_views(&http.core).await,
         None => {
             let result = http.core.verify_views(VIEW_VERIFY_TIMEOUT).await;
-            vec![("this server".to_owned(), result.map_err(|error| error.to_string()))]
+            vec![("this server".to_owned(), result.map_err(MemberViewsError::Own))]
         }
     };
     servers.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -88,7 +88,7 @@ pub(crate) async fn verify_views(State(http): State<Http>) -> Json<Page<ViewVeri
                 events: None,
                 live: None,
                 rebuilt: None,
-                reason: Some(why.clone()),
+                reason: Some(why.to_string()),
             })),
         }
     }

@@ -493,7 +493,7 @@ async fn query_journal(
     }
     match (&http.cluster, member.node) {
         (Some(cluster), Some(node)) if node != cluster.node_id() => {
-            cluster.read_journal(node, &request, timeout).await
+            cluster.read_journal(node, &request, timeout).await.map_err(|error| error.to_string())
         }
         _ => {
             // The journal cannot be read while a line waits for the disk.

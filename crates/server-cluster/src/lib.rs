@@ -11,13 +11,14 @@ mod sealed_box;
 mod settings;
 
 pub use member::{
-    Cluster, LEADER_TRANSFER_TIMEOUT, Leader, PEER_HEALTH_REPORT_TIMEOUT, Services,
+    Cluster, LEADER_TRANSFER_TIMEOUT, Leader, PEER_HEALTH_REPORT_TIMEOUT, ReadJournalError, Services,
     join::{Invitation, JoinError, Joined, Joiner, ServerToken, join},
     listen_for_others::{OpenToOthersError, ServeApi, peer_port},
     open_log::OpenError,
     postgres::{copy_log, use_database},
     repair::RepairProgress,
     report::MemberReport,
+    rpc_handler::MemberViewsError,
     rpc_messages::{Forwarded, HttpRequest, HttpResponse},
     upgrades::{ReleaseSettings, Versions},
 };

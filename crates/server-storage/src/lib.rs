@@ -7,3 +7,6 @@ pub mod audit;
 pub mod backups;
 pub mod graphs;
 pub mod images;
+mod peer_error;
+
+pub use peer_error::PeerError;

@@ -282,7 +282,7 @@ pub(crate) async fn act(write: Write<GitAction>, env: EnvironmentRef) -> Result<
             let after = connection.head(pull).map_or(0, |(number, _)| number);
             polls::poll(&followed)
                 .await
-                .map_err(|why| refused(Code::Conflict, why).with_hint("holdfast git"))?;
+                .map_err(|error| refused(Code::Conflict, error.to_string()).with_hint("holdfast git"))?;
             GitStep::Retry { pull, after }
         }
     };

@@ -5,7 +5,11 @@ use holdfast_domain::{
     Actor,
     git::{Connection, GitStep},
 };
-use holdfast_git::forge::ForgeClient;
+use holdfast_git::{
+    GitError,
+    forge::{ForgeClient, ForgeError},
+};
+use holdfast_server_http::ApiError;
 use holdfast_types::git::{PullRequest, PushKind};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,6 +24,29 @@ const CLOSED_CHECKS_MAX: usize = 5;
 
 /// The commit of each branch.
 type Branches = BTreeMap<String, String>;
+
+/// Why a poll has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PollError {
+    /// The URL, the token or the deploy key of the connection cannot be used.
+    #[error("{}", .0.problem.detail)]
+    Access(ApiError),
+    /// The branches of the repository cannot be listed.
+    #[error(transparent)]
+    Git(#[from] GitError),
+    /// The branch that is followed is not among the `branches` of the repository.
+    #[error("{}", missing_branch(.name, .branches))]
+    MissingBranch { name: String, branches: Branches },
+    /// The forge did not answer a question about pull requests.
+    #[error(transparent)]
+    Forge(#[from] ForgeError),
+    /// The token with which pushes are recorded is missing or not valid.
+    #[error("the connection has no valid token")]
+    NoValidToken,
+    /// The command that records a commit or a closed pull request has failed.
+    #[error("{}", .0.problem.detail)]
+    NotRecorded(ApiError),
+}
 
 pub(super) async fn run(followed: &Followed) {
     let Some(polls) = followed.connection().map(|connection| followed.http.git.of(connection.since)) else {
@@ -42,7 +69,7 @@ pub(super) fn missing_branch(name: &str, all: &Branches) -> String {
 }
 
 /// Polls once. Fails if the branch could not be looked at.
-pub(super) async fn poll(followed: &Followed) -> Result<(), String> {
+pub(super) async fn poll(followed: &Followed) -> Result<(), PollError> {
     let Followed { http, org, .. } = followed;
     let Some(polls) = followed.connection().map(|connection| http.git.of(connection.since)) else {
         return Ok(());
@@ -53,25 +80,26 @@ pub(super) async fn poll(followed: &Followed) -> Result<(), String> {
     // The connection may have changed during the wait for the turns.
     let Some(connection) = followed.connection() else { return Ok(()) };
     let outcome = poll_branch(followed, &connection).await;
-    polls.note("New commits are not found", outcome.as_ref().err().cloned());
+    polls.note("New commits are not found", outcome.as_ref().err().map(PollError::to_string));
     let branches = outcome?;
     polls.facts.lock().checked = Some(http.core.now());
 
     if connection.settings.source.previews {
         let failure = poll_pull_requests(followed, &connection, &branches).await.err();
-        polls.note("Previews are not up to date", failure);
+        polls.note("Previews are not up to date", failure.map(|error| error.to_string()));
     }
     Ok(())
 }
 
-async fn poll_branch(followed: &Followed, connection: &Connection) -> Result<Branches, String> {
-    let remote = keys::remote(&followed.http, followed.org, &connection.settings)
-        .await
-        .map_err(|error| error.problem.detail)?;
-    let branches = remote.branches(&followed.http.git.egress).await.map_err(|error| error.to_string())?;
+async fn poll_branch(followed: &Followed, connection: &Connection) -> Result<Branches, PollError> {
+    let remote =
+        keys::remote(&followed.http, followed.org, &connection.settings).await.map_err(PollError::Access)?;
+    let branches = remote.branches(&followed.http.git.egress).await?;
 
     let name = &connection.settings.source.branch;
-    let commit = branches.get(name).ok_or_else(|| missing_branch(name, &branches))?;
+    let Some(commit) = branches.get(name) else {
+        return Err(PollError::MissingBranch { name: name.clone(), branches });
+    };
     record_commit(followed, connection, commit, None).await?;
     Ok(branches)
 }
@@ -81,11 +109,10 @@ async fn poll_pull_requests(
     followed: &Followed,
     connection: &Connection,
     branches: &Branches,
-) -> Result<(), String> {
+) -> Result<(), PollError> {
     let source = &connection.settings.source;
-    let token = keys::token(&followed.http, followed.org, &connection.settings)
-        .await
-        .map_err(|error| error.problem.detail)?;
+    let token =
+        keys::token(&followed.http, followed.org, &connection.settings).await.map_err(PollError::Access)?;
     let (Some(forge), Some(token)) = (&source.forge, &token) else { return Ok(()) };
     let client = ForgeClient { egress: &followed.http.git.egress, forge, token };
     let open_pulls = client.open_pulls(&source.branch).await?;
@@ -104,10 +131,7 @@ async fn poll_pull_requests(
     unlisted.sort_by_cached_key(|_| followed.http.core.random().u128());
     for pull in unlisted.into_iter().take(CLOSED_CHECKS_MAX) {
         if !client.is_open(pull, &source.branch).await? {
-            followed
-                .submit(Actor::System, GitStep::Close { pull })
-                .await
-                .map_err(|error| error.problem.detail)?;
+            followed.submit(Actor::System, GitStep::Close { pull }).await.map_err(PollError::NotRecorded)?;
         }
     }
 
@@ -135,7 +159,7 @@ async fn record_commit(
     connection: &Connection,
     commit: &str,
     pull: Option<PullRequest>,
-) -> Result<(), String> {
+) -> Result<(), PollError> {
     let head = connection.head(pull.map(|pull| pull.number));
     if head.is_some_and(|(_, push)| push.commit.id == commit) {
         return Ok(());
@@ -145,9 +169,9 @@ async fn record_commit(
     let state = followed.http.core.state();
     let actor = state.push_actor(followed.env, PushKind::Branch);
     let Some(actor) = actor.filter(|actor| state.is_valid(*actor, followed.http.core.now())) else {
-        return Err("the connection has no valid token".to_owned());
+        return Err(PollError::NoValidToken);
     };
 
     let step = GitStep::See { since: connection.since, commit: commit.to_owned(), pull };
-    followed.submit(actor, step).await.map(drop).map_err(|error| error.problem.detail)
+    followed.submit(actor, step).await.map(drop).map_err(PollError::NotRecorded)
 }

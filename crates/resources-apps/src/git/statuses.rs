@@ -6,7 +6,8 @@ use holdfast_domain::{
     git::{Connection, Push},
     routes::ports::EdgePorts,
 };
-use holdfast_git::forge::{CommitStatus, ForgeClient};
+use holdfast_git::forge::{CommitStatus, ForgeClient, ForgeError};
+use holdfast_server_http::ApiError;
 use holdfast_types::git::PushState;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,6 +15,17 @@ use std::{collections::BTreeMap, time::Duration};
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often one status is tried.
 const ATTEMPTS_MAX: u32 = 5;
+
+/// Why a status or a comment was not posted.
+#[derive(Debug, thiserror::Error)]
+enum PostError {
+    /// The token of the connection cannot be decrypted.
+    #[error("{}", .0.problem.detail)]
+    Token(ApiError),
+    /// The forge did not accept it.
+    #[error(transparent)]
+    Forge(#[from] ForgeError),
+}
 
 /// Posts a commit status to the forge whenever the state of a push changes, until the environment is disconnected.
 pub(super) async fn run(followed: &Followed) {
@@ -47,7 +59,7 @@ pub(super) async fn run(followed: &Followed) {
             continue;
         };
 
-        let failure = post(followed, &connection, push).await.err();
+        let failure = post(followed, &connection, push).await.err().map(|error| error.to_string());
         let attempts_made = failures + 1;
         let should_retry = failure.is_some() && attempts_made < ATTEMPTS_MAX;
         followed.http.git.of(connection.since).note("The forge lacks a status or a comment", failure);
@@ -70,10 +82,10 @@ fn state_for_forge(push: &Push) -> PushState {
 }
 
 /// Sets the status of a push's commit at the forge. A deployed pull request also gets a comment with its preview's URL.
-async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Result<(), String> {
+async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Result<(), PostError> {
     let Followed { http, org, app, env } = followed;
     let _turn = http.git.turn(*org, app).await;
-    let token = keys::token(http, *org, &connection.settings).await.map_err(|error| error.problem.detail)?;
+    let token = keys::token(http, *org, &connection.settings).await.map_err(PostError::Token)?;
     let (Some(forge), Some(token)) = (&connection.settings.source.forge, &token) else { return Ok(()) };
     let client = ForgeClient { egress: &http.git.egress, forge, token };
 

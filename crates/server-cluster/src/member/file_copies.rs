@@ -7,6 +7,7 @@ use super::{
 use futures_util::future::BoxFuture;
 use holdfast_server_core::Core;
 use holdfast_server_storage::{
+    PeerError,
     graphs::{self, GraphPeers},
     images::{self, ImagePeers, PushedImages, Store},
 };
@@ -24,9 +25,9 @@ impl Cluster {
         to: NodeId,
         request: RpcRequest,
         timeout: Duration,
-    ) -> Result<RpcResponse, String> {
-        let member = self.log().status().members.remove(&to).ok_or("is no longer a member")?;
-        self.call(to, &member, &request, timeout).await.map_err(|error| error.to_string())
+    ) -> Result<RpcResponse, PeerError> {
+        let member = self.log().status().members.remove(&to).ok_or(PeerError::NotAMember)?;
+        Ok(self.call(to, &member, &request, timeout).await?)
     }
 }
 
@@ -61,11 +62,11 @@ impl ImagePeers for Cluster {
         to: NodeId,
         request: images::PeerRequest,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<images::PeerResponse, String>> {
+    ) -> BoxFuture<'_, Result<images::PeerResponse, PeerError>> {
         Box::pin(async move {
             match self.call_member(to, RpcRequest::Images(request), timeout).await? {
                 RpcResponse::Images(answer) => Ok(answer),
-                other => Err(other.unexpected().to_string()),
+                other => Err(other.unexpected().into()),
             }
         })
     }
@@ -81,11 +82,11 @@ impl GraphPeers for Cluster {
         to: NodeId,
         request: graphs::PeerRequest,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<graphs::PeerResponse, String>> {
+    ) -> BoxFuture<'_, Result<graphs::PeerResponse, PeerError>> {
         Box::pin(async move {
             match self.call_member(to, RpcRequest::Graphs(request), timeout).await? {
                 RpcResponse::Graphs(answer) => Ok(answer),
-                other => Err(other.unexpected().to_string()),
+                other => Err(other.unexpected().into()),
             }
         })
     }

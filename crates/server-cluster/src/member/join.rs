@@ -367,7 +367,7 @@ async fn database(
 
     let mut target = match own {
         Some(target) => target,
-        None => Target::parse(&url).map_err(JoinError::Unclear)?,
+        None => Target::parse(&url).map_err(|error| JoinError::Unclear(error.to_string()))?,
     };
     target.standby = standby;
     if target.password_file.is_none() {
@@ -521,7 +521,7 @@ impl Cluster {
         let Some(target) = &settings.postgres else { return Ok(encoded) };
 
         // Only a voter gets the database's password, because the password gives full control of the cluster.
-        let password = target.read_password().map_err(AdmissionError::Unclear)?;
+        let password = target.read_password().map_err(|error| AdmissionError::Unclear(error.to_string()))?;
         let password = if votes { password } else { None };
         let database = Database { url: target.url().to_owned(), password, standby: target.standby };
         Ok(postcard::to_extend(&database, encoded).expect("it is plain data"))

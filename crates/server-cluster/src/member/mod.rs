@@ -23,7 +23,7 @@ pub(crate) mod open_log;
 pub(crate) mod postgres;
 pub(crate) mod repair;
 pub(crate) mod report;
-mod rpc_handler;
+pub(crate) mod rpc_handler;
 pub(crate) mod rpc_messages;
 mod scrub;
 pub(crate) mod upgrades;
@@ -117,6 +117,25 @@ impl fmt::Debug for Cluster {
 pub struct Leader {
     pub node: NodeId,
     pub member: Member,
+}
+
+/// The services of this member do not run yet.
+#[derive(Debug, thiserror::Error)]
+#[error("this member is still starting; try again")]
+struct StillStarting;
+
+/// Why the audit journal of another member was not read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadJournalError {
+    /// The member has left the cluster.
+    #[error("no longer a member")]
+    NotAMember,
+    /// The member was not reached, has refused the request, or has sent no fitting response.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    /// The response is not the JSON of a journal.
+    #[error("{0}")]
+    Json(serde_json::Error),
 }
 
 impl Cluster {
@@ -279,8 +298,8 @@ impl Cluster {
         let _once = self.0.services.set(services);
     }
 
-    fn services(&self) -> Result<&Services, &'static str> {
-        self.0.services.get().ok_or("this member is still starting; try again")
+    fn services(&self) -> Result<&Services, StillStarting> {
+        self.0.services.get().ok_or(StillStarting)
     }
 
     /// Refuses new forwarded requests and waits, with a timeout, for those in progress.
@@ -301,12 +320,11 @@ impl Cluster {
         to: NodeId,
         request: &JournalRequest,
         timeout: Duration,
-    ) -> Result<JournalResponse, String> {
-        let member = self.0.log.status().members.get(&to).cloned().ok_or("no longer a member")?;
-        let reply = self.call(to, &member, &RpcRequest::Journal(request.clone()), timeout).await;
-        match reply.map_err(|error| error.to_string())? {
-            RpcResponse::Journal(reply) => serde_json::from_slice(&reply).map_err(|error| error.to_string()),
-            other => Err(other.unexpected().to_string()),
+    ) -> Result<JournalResponse, ReadJournalError> {
+        let member = self.0.log.status().members.get(&to).cloned().ok_or(ReadJournalError::NotAMember)?;
+        match self.call(to, &member, &RpcRequest::Journal(request.clone()), timeout).await? {
+            RpcResponse::Journal(reply) => serde_json::from_slice(&reply).map_err(ReadJournalError::Json),
+            other => Err(other.unexpected().into()),
         }
     }
 
@@ -402,6 +420,6 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<RpcResponse, TransportError> {
         let answer = self.0.transport.call(to, member, request.write(), timeout).await?;
-        RpcResponse::read(&answer).map_err(TransportError::Lost)
+        RpcResponse::read(&answer).map_err(|error| TransportError::Lost(error.to_string()))
     }
 }

@@ -120,7 +120,8 @@ impl Others for RepairSource {
         let message = RpcRequest::Repair(question.clone()).write();
         let called = self.transport.call(to, member, message, REPAIR_RESPONSE_TIMEOUT.into());
         async move {
-            match RpcResponse::read(&called.await?).map_err(TransportError::Lost)? {
+            let bytes = called.await?;
+            match RpcResponse::read(&bytes).map_err(|error| TransportError::Lost(error.to_string()))? {
                 RpcResponse::Repair(answer) => Ok(answer),
                 other => Err(TransportError::Refused(format!("unexpected response: {}", other.kind()))),
             }
@@ -188,11 +189,6 @@ impl Cluster {
             "its log was damaged: {quarantined} damaged files are kept in {}; check the disk, then move them away",
             dir.join("quarantine").display()
         ))
-    }
-
-    /// Sends missing parts to a member whose log is damaged.
-    pub(super) async fn answer_repair(&self, question: Question) -> Result<Answer, String> {
-        self.log().answer(question).await
     }
 }
 

@@ -1,24 +1,76 @@
 //! Handles requests of other members.
 
 use super::{
-    Cluster, LEADER_TRANSFER_TIMEOUT,
+    Cluster, LEADER_TRANSFER_TIMEOUT, StillStarting,
     rpc_messages::{Forwarded, HttpRequest, HttpResponse, RpcRequest, RpcResponse},
 };
 use crate::peer::{AdmissionError, JoinRefusal, Membership, PEER_JOIN_TIMEOUT, PEER_MESSAGE, RequestHandler};
 use axum::{
     body::{Body, to_bytes},
-    http::{HeaderName, HeaderValue, Method, Request},
+    http::{self, HeaderName, HeaderValue, Method, Request},
     response::Response,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_api::VIEW_VERIFY_TIMEOUT;
-use holdfast_log::cluster::TransportError;
-use holdfast_server_core::{Core, RebuildResult};
-use holdfast_server_storage::audit::JournalRequest;
+use holdfast_log::cluster::{HandOverError, TransportError};
+use holdfast_server_core::{Core, RebuildResult, VerifyViewsError};
+use holdfast_server_storage::{audit::JournalRequest, images};
 use holdfast_types::NodeId;
-use std::time::Duration;
+use std::{io, time::Duration};
 use tower::ServiceExt;
+
+/// Why the views of a member were not verified.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberViewsError {
+    /// This member could not verify its own views.
+    #[error(transparent)]
+    Own(#[from] VerifyViewsError),
+    /// Another member has sent no results.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+}
+
+/// Why this member refuses the request of another. The text is sent to that member.
+#[derive(Debug, thiserror::Error)]
+enum RpcError {
+    /// The services that answer the request do not run yet.
+    #[error(transparent)]
+    Starting(#[from] StillStarting),
+    /// Forwarded requests are no longer accepted.
+    #[error("this member is shutting down")]
+    ShuttingDown,
+    /// The method, the URI or a header of a forwarded request is not valid.
+    #[error("{0}")]
+    InvalidHttp(http::Error),
+    /// The body of the response to a forwarded read is too large, or has failed.
+    #[error("the response cannot be forwarded: {0}")]
+    ResponseBody(axum::Error),
+    /// The log cannot answer a member that repairs its own.
+    #[error("{detail}")]
+    Repair { detail: String },
+    /// The leadership was not handed over.
+    #[error(transparent)]
+    HandOver(#[from] HandOverError),
+    /// The disk does not answer, so the journal is not read.
+    #[error("{warning}")]
+    DiskHangs { warning: String },
+    /// The task that reads the journal has panicked, or was cancelled.
+    #[error("{0}")]
+    JournalTask(tokio::task::JoinError),
+    /// The response of the journal cannot be written as JSON.
+    #[error("{0}")]
+    JournalJson(serde_json::Error),
+    /// An image cannot be read or copied.
+    #[error(transparent)]
+    Images(#[from] images::AnswerError),
+    /// The frames of the graphs cannot be read.
+    #[error("{0}")]
+    Graphs(io::Error),
+    /// The views cannot be verified.
+    #[error(transparent)]
+    Views(#[from] VerifyViewsError),
+}
 
 impl RequestHandler for Cluster {
     fn receive(&self, message: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
@@ -27,8 +79,12 @@ impl RequestHandler for Cluster {
             if !RpcRequest::is(&message) {
                 return cluster.log().receive(message).await;
             }
-            let rpc = RpcRequest::read(&message).map_err(TransportError::Refused)?;
-            cluster.answer(rpc).await.map(|reply| reply.write()).map_err(TransportError::Refused)
+            let rpc =
+                RpcRequest::read(&message).map_err(|error| TransportError::Refused(error.to_string()))?;
+            match cluster.answer(rpc).await {
+                Ok(response) => Ok(response.write()),
+                Err(error) => Err(TransportError::Refused(error.to_string())),
+            }
         }
         .boxed()
     }
@@ -59,7 +115,7 @@ impl RequestHandler for Cluster {
 
 impl Cluster {
     /// Dispatches a request from another member to its handler.
-    async fn answer(&self, rpc: RpcRequest) -> Result<RpcResponse, String> {
+    async fn answer(&self, rpc: RpcRequest) -> Result<RpcResponse, RpcError> {
         match rpc {
             RpcRequest::Http(rpc) => self.answer_http(rpc).await,
             RpcRequest::Report => Ok(RpcResponse::Report(Box::new(self.report()))),
@@ -77,37 +133,46 @@ impl Cluster {
                 self.record_address(node, member);
                 Ok(RpcResponse::Noted)
             }
-            RpcRequest::Repair(question) => self.answer_repair(question).await.map(RpcResponse::Repair),
+            RpcRequest::Repair(question) => match self.log().answer(question).await {
+                Ok(answer) => Ok(RpcResponse::Repair(answer)),
+                Err(detail) => Err(RpcError::Repair { detail }),
+            },
             RpcRequest::Journal(rpc) => self.answer_journal(rpc).await.map(RpcResponse::Journal),
             RpcRequest::HandOver { to, why } => self.answer_handover(to, &why).await,
             RpcRequest::Images(request) => {
                 let images = self.pushed_images(self.services()?.images.clone());
-                images.answer(request).await.map(RpcResponse::Images)
+                let response = images.answer(request).await?;
+                Ok(RpcResponse::Images(response))
             }
             RpcRequest::Graphs(request) => {
-                self.services()?.graphs.answer(request).await.map(RpcResponse::Graphs)
+                let graphs = &self.services()?.graphs;
+                let response = graphs.answer(request).await.map_err(RpcError::Graphs)?;
+                Ok(RpcResponse::Graphs(response))
             }
             RpcRequest::VerifyViews => {
                 let core = &self.services()?.core;
-                let result = core.verify_views(VIEW_VERIFY_TIMEOUT).await;
-                result.map(RpcResponse::Views).map_err(|error| error.to_string())
+                let results = core.verify_views(VIEW_VERIFY_TIMEOUT).await?;
+                Ok(RpcResponse::Views(results))
             }
         }
     }
 
     /// Has every member verify its views, including this one. Returns each member's name and result.
-    pub async fn verify_views(&self, core: &Core) -> Vec<(String, Result<Vec<RebuildResult>, String>)> {
+    pub async fn verify_views(
+        &self,
+        core: &Core,
+    ) -> Vec<(String, Result<Vec<RebuildResult>, MemberViewsError>)> {
         let mut members = self.log().status().members;
         members.entry(self.node_id()).or_insert_with(|| self.settings().member());
 
         let requests = members.into_iter().map(|(node, member)| async move {
             let result = if node == self.node_id() {
-                core.verify_views(VIEW_VERIFY_TIMEOUT).await.map_err(|error| error.to_string())
+                core.verify_views(VIEW_VERIFY_TIMEOUT).await.map_err(MemberViewsError::Own)
             } else {
                 match self.call(node, &member, &RpcRequest::VerifyViews, VIEW_VERIFY_TIMEOUT.into()).await {
                     Ok(RpcResponse::Views(results)) => Ok(results),
-                    Ok(other) => Err(other.unexpected().to_string()),
-                    Err(error) => Err(error.to_string()),
+                    Ok(other) => Err(other.unexpected().into()),
+                    Err(error) => Err(error.into()),
                 }
             };
             let name = if member.name.is_empty() { node.to_string() } else { member.name };
@@ -149,41 +214,34 @@ impl Cluster {
         }
     }
 
-    async fn answer_handover(&self, to: NodeId, why: &[u8]) -> Result<RpcResponse, String> {
+    async fn answer_handover(&self, to: NodeId, why: &[u8]) -> Result<RpcResponse, RpcError> {
         match self.log().hand_over(to, why, LEADER_TRANSFER_TIMEOUT.into()).await {
             Ok(handover) => {
                 Ok(RpcResponse::HandedOver { epoch: handover.epoch, gap_ms: in_ms(handover.gap) })
             }
             Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         }
     }
 
-    async fn answer_journal(&self, rpc: JournalRequest) -> Result<Vec<u8>, String> {
-        if let Some(hanging) = self.disk_warning() {
-            return Err(hanging);
+    async fn answer_journal(&self, rpc: JournalRequest) -> Result<Vec<u8>, RpcError> {
+        if let Some(warning) = self.disk_warning() {
+            return Err(RpcError::DiskHangs { warning });
         }
         let audit = self.services()?.audit.clone();
         let reply = tokio::task::spawn_blocking(move || audit.answer(rpc)).await;
-        let reply = reply.map_err(|error| error.to_string())?;
-        serde_json::to_vec(&reply).map_err(|error| error.to_string())
+        let reply = reply.map_err(RpcError::JournalTask)?;
+        serde_json::to_vec(&reply).map_err(RpcError::JournalJson)
     }
 
-    async fn answer_http(&self, rpc: HttpRequest) -> Result<RpcResponse, String> {
+    async fn answer_http(&self, rpc: HttpRequest) -> Result<RpcResponse, RpcError> {
         let _in_flight = self.0.forwarded.token();
         if self.0.forwarded.is_closed() {
-            return Err("this member is shutting down".to_owned());
+            return Err(RpcError::ShuttingDown);
         }
 
         let router = self.services()?.router.clone();
-        let mut request = Request::builder().method(rpc.method.as_str()).uri(rpc.uri.as_str());
-        for (name, value) in &rpc.headers {
-            let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
-            let value = HeaderValue::from_bytes(value).map_err(|error| error.to_string())?;
-            request = request.header(name, value);
-        }
-        let request = request.extension(Forwarded { by: rpc.by }).body(Body::from(rpc.body));
-        let request = request.map_err(|error| error.to_string())?;
+        let request = convert_request(rpc).map_err(RpcError::InvalidHttp)?;
 
         // From here on the request may have been executed; a read has no effects.
         let is_read = request.method() == Method::GET;
@@ -196,14 +254,25 @@ fn in_ms(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Converts a forwarded request, and marks it as forwarded.
+fn convert_request(rpc: HttpRequest) -> Result<Request<Body>, http::Error> {
+    let mut request = Request::builder().method(rpc.method.as_str()).uri(rpc.uri.as_str());
+    for (name, value) in &rpc.headers {
+        let name = HeaderName::from_bytes(name.as_bytes())?;
+        let value = HeaderValue::from_bytes(value)?;
+        request = request.header(name, value);
+    }
+    request.extension(Forwarded { by: rpc.by }).body(Body::from(rpc.body))
+}
+
 /// Converts a response. One that cannot be sent back was executed nevertheless.
-async fn convert_response(response: Response, is_read: bool) -> Result<RpcResponse, String> {
+async fn convert_response(response: Response, is_read: bool) -> Result<RpcResponse, RpcError> {
     let (parts, body) = response.into_parts();
     // Streams are never forwarded, so a body without an end is a bug.
     let body = tokio::time::timeout(BODY_WAIT, to_bytes(body, PEER_MESSAGE / 2)).await;
     let body = match body {
         Ok(Ok(body)) => body,
-        Ok(Err(error)) if is_read => return Err(format!("the response cannot be forwarded: {error}")),
+        Ok(Err(error)) if is_read => return Err(RpcError::ResponseBody(error)),
         Ok(Err(error)) => {
             return Ok(RpcResponse::Unclear(format!("its response cannot be forwarded: {error}")));
         }

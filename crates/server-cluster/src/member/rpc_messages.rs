@@ -16,6 +16,17 @@ use std::{collections::BTreeSet, net::IpAddr};
 /// The first byte.
 const MARK: u8 = 0xc1;
 
+/// Why a message of another member cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// The request is not one that this release knows.
+    #[error("this member does not support the request: {0}")]
+    Request(postcard::Error),
+    /// The response is not one that this release knows.
+    #[error("invalid response: {0}")]
+    Response(postcard::Error),
+}
+
 /// A forwarded HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpRequest {
@@ -145,8 +156,8 @@ impl RpcResponse {
         postcard::to_stdvec(self).expect("answers are plain data").into()
     }
 
-    pub fn read(bytes: &[u8]) -> Result<Self, String> {
-        postcard::from_bytes(bytes).map_err(|error| format!("invalid response: {error}"))
+    pub fn read(bytes: &[u8]) -> Result<Self, DecodeError> {
+        postcard::from_bytes(bytes).map_err(DecodeError::Response)
     }
 }
 
@@ -160,10 +171,9 @@ impl RpcRequest {
         postcard::to_extend(self, vec![MARK]).expect("asks are plain data").into()
     }
 
-    pub fn read(message: &[u8]) -> Result<Self, String> {
+    pub fn read(message: &[u8]) -> Result<Self, DecodeError> {
         let content = message.get(1..).unwrap_or_default();
-        postcard::from_bytes(content)
-            .map_err(|error| format!("this member does not support the request: {error}"))
+        postcard::from_bytes(content).map_err(DecodeError::Request)
     }
 }
 

@@ -20,6 +20,20 @@ pub(super) struct Handshake {
     pub mode: String,
 }
 
+/// Why a handshake cannot be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum HandshakeError {
+    /// The message has no bytes.
+    #[error("empty handshake")]
+    Empty,
+    /// The peer speaks another version of the protocol.
+    #[error("it uses protocol version {version}, not {VERSION}")]
+    OtherVersion { version: u8 },
+    /// The bytes after the version are not a handshake.
+    #[error("invalid handshake: {0}")]
+    Invalid(postcard::Error),
+}
+
 impl Handshake {
     pub fn encode(&self) -> Vec<u8> {
         let content = (&self.cluster, self.node, &self.mode);
@@ -27,13 +41,12 @@ impl Handshake {
     }
 
     /// Decodes a handshake; the error is sent to the peer.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let (version, content) = bytes.split_first().ok_or("empty handshake")?;
-        if *version != VERSION {
-            return Err(format!("it uses protocol version {version}, not {VERSION}"));
+    pub fn decode(bytes: &[u8]) -> Result<Self, HandshakeError> {
+        let (&version, content) = bytes.split_first().ok_or(HandshakeError::Empty)?;
+        if version != VERSION {
+            return Err(HandshakeError::OtherVersion { version });
         }
-        let (cluster, node, mode) =
-            postcard::from_bytes(content).map_err(|error| format!("invalid handshake: {error}"))?;
+        let (cluster, node, mode) = postcard::from_bytes(content).map_err(HandshakeError::Invalid)?;
         Ok(Self { cluster, node, mode })
     }
 }
@@ -52,7 +65,7 @@ mod tests {
 
     #[test]
     fn distinguishes_version_mismatch_from_garbage() {
-        let why = Handshake::decode(&[9, 255, 255]).expect_err("version 9");
+        let why = Handshake::decode(&[9, 255, 255]).expect_err("version 9").to_string();
         assert_wording!("another version", why);
         assert!(why.contains("version 9"), "{why}");
         assert!(Handshake::decode(&[]).is_err());

@@ -364,7 +364,8 @@ impl PeerServer {
         if hello.kind != Kind::Hello {
             return Err(format!("it starts with {:?} instead of a handshake", hello.kind));
         }
-        let Handshake { cluster, node, mode } = Handshake::decode(&hello.bytes)?;
+        let Handshake { cluster, node, mode } =
+            Handshake::decode(&hello.bytes).map_err(|error| error.to_string())?;
         if cluster != self.tls.cluster {
             return Err(format!("another cluster ({cluster}, not {})", self.tls.cluster));
         }

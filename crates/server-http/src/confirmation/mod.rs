@@ -272,7 +272,8 @@ impl Confirmations {
     }
 
     async fn write_journal(&self, note: Note) -> Result<()> {
-        self.audit.write(&self.core, note).await.map_err(|why| {
+        self.audit.write(&self.core, note).await.map_err(|error| {
+            let why = error.to_string();
             tracing::error!(why, "the journal cannot be written; guarded actions are refused");
             refused(Code::Unavailable, format!("cannot record the guarded action: {why}"))
                 .with_hint("fix the disk under audit/ in the server's data directory; nothing was done")

@@ -22,7 +22,7 @@ use holdfast_api::{
 };
 use holdfast_domain::Actor;
 use holdfast_server_cluster::Forwarded;
-use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
+use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note, RecordError};
 use serde_json::json;
 
 /// Operations without an event in the log: the journal has a line if they are executed, too.
@@ -231,7 +231,7 @@ fn is_dry_run(operation: &Declared, parts: &Parts) -> bool {
 }
 
 /// Records the grant of an exec session. Fails if the line is not durable.
-pub async fn grant(http: &Http, caller: &Caller, parts: &Parts, grant: &Grant) -> Result<(), String> {
+pub async fn grant(http: &Http, caller: &Caller, parts: &Parts, grant: &Grant) -> Result<(), RecordError> {
     let (note, _) = of_session(caller, parts, Ended::Executed, grant, Outcome::Executed);
     // A long body is cut, and then one text.
     let action = note.request.body.as_ref().and_then(|body| body.get("action"));

@@ -11,7 +11,7 @@ use holdfast_domain::{
     state::Webhook,
     webhooks::{self, Channel},
 };
-use holdfast_server_core::Core;
+use holdfast_server_core::{Core, NotVisible, StartError, encryption::KeyError};
 use holdfast_types::{EventId, Name, NamespacePath, OrgId, WebhookId};
 use reqwest::header::HeaderMap;
 
@@ -22,30 +22,56 @@ pub(crate) struct Prepared {
     pub(crate) body: Vec<u8>,
 }
 
+/// Why the message about an event cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PrepareError {
+    /// The views have not reached the event in time.
+    #[error(transparent)]
+    NotVisible(#[from] NotVisible),
+    /// The task that reads the log has panicked, or was cancelled.
+    #[error("{0}")]
+    Task(tokio::task::JoinError),
+    /// The event cannot be read from the log.
+    #[error(transparent)]
+    Read(#[from] StartError),
+    /// The log ends before the event.
+    #[error("the event is not in the log")]
+    MissingEvent,
+    /// The org or the namespace of the event is not known.
+    #[error("its subject is unknown")]
+    UnknownSubject,
+    /// The body cannot be written as JSON.
+    #[error("{0}")]
+    Json(serde_json::Error),
+    /// The key that signs the message, or that decrypts the URL of the channel, is not available.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+}
+
 /// The message about an event for a webhook or channel.
 pub(crate) async fn prepare(
     core: &Core,
     id: WebhookId,
     webhook: &Webhook,
     event: EventId,
-) -> Result<Prepared, String> {
+) -> Result<Prepared, PrepareError> {
     // The view knows the subject of the event, and may be slightly behind.
-    core.wait_for(event).await.map_err(|late| late.to_string())?;
+    core.wait_for(event).await?;
 
     let reader = core.clone();
     let previous_event = EventId::new(event.get().saturating_sub(1));
     let reading = tokio::task::spawn_blocking(move || reader.events(previous_event, 1));
-    let events = reading.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let envelope = events.first().ok_or("the event is not in the log")?;
+    let events = reading.await.map_err(PrepareError::Task)??;
+    let envelope = events.first().ok_or(PrepareError::MissingEvent)?;
 
     if let Some(channel) = &webhook.channel {
         let (url, body) = of_channel(core, webhook, channel, envelope).await?;
         return Ok(Prepared { url, headers: HeaderMap::new(), body });
     }
 
-    let message = message(core, webhook.org, envelope).ok_or("its subject is unknown")?;
-    let body = serde_json::to_vec(&message).map_err(|error| error.to_string())?;
-    let headers = Key::headers(core, id, webhook.key, &body).await.map_err(|error| error.to_string())?;
+    let message = message(core, webhook.org, envelope).ok_or(PrepareError::UnknownSubject)?;
+    let body = serde_json::to_vec(&message).map_err(PrepareError::Json)?;
+    let headers = Key::headers(core, id, webhook.key, &body).await?;
     Ok(Prepared { url: webhook.url.to_string(), headers, body })
 }
 
@@ -140,8 +166,8 @@ async fn of_channel(
     webhook: &Webhook,
     channel: &Channel,
     envelope: &Envelope,
-) -> Result<(String, Vec<u8>), String> {
-    let url = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await;
+) -> Result<(String, Vec<u8>), PrepareError> {
+    let url = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await?;
     let Alert { name, text } = alert_for(core, &envelope.event);
     let body = match channel.kind {
         webhooks::ChannelKind::Slack => serde_json::to_vec(&serde_json::json!({ "text": text })),
@@ -153,8 +179,7 @@ async fn of_channel(
         }),
     };
 
-    let url = url.map_err(|error| error.to_string())?;
-    let body = body.map_err(|error| error.to_string())?;
+    let body = body.map_err(PrepareError::Json)?;
     Ok((url, body))
 }
 

@@ -226,7 +226,7 @@ impl Worker {
                 let delivered = self.webhooks.0.sender.send(&url, headers, body).await;
                 delivered.map_err(|error| SendError::Refused(short(&error.to_string())))
             }
-            Err(why) => Err(SendError::Own(short(&why))),
+            Err(error) => Err(SendError::Own(short(&error.to_string()))),
         };
 
         // Only an attempt that was sent to the receiver counts as a try.

@@ -193,34 +193,57 @@ fn to_json(entry: &Entry) -> String {
     serde_json::to_string(entry).expect("an entry is plain data")
 }
 
+/// Why a line of the journal is not valid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LineError {
+    /// The line is not the JSON of an entry.
+    #[error("{0}")]
+    Json(serde_json::Error),
+    /// The line has a format that this release does not know.
+    #[error("unsupported version {version} (this release reads up to {VERSION})")]
+    UnsupportedVersion { version: u32 },
+    /// The line is not UTF-8.
+    #[error("{0}")]
+    Encoding(std::str::Utf8Error),
+    /// The line does not end with the field `chain`.
+    #[error("the chain hash is missing")]
+    MissingChain,
+    /// The field `chain` is not 32 bytes in hexadecimal.
+    #[error("the chain hash is not a SHA-256")]
+    MalformedChain,
+    /// The chain does not follow from the previous chain and this line.
+    #[error("chain hash mismatch")]
+    ChainMismatch,
+}
+
 /// Decodes a line without verifying it.
-pub(super) fn read(line: &[u8]) -> Result<Entry, String> {
+pub(super) fn read(line: &[u8]) -> Result<Entry, LineError> {
     #[derive(Deserialize)]
     struct Versioned {
         v: u32,
     }
-    let Versioned { v } = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    let Versioned { v } = serde_json::from_slice(line).map_err(LineError::Json)?;
     match v {
-        VERSION => serde_json::from_slice(line).map_err(|error| error.to_string()),
-        other => Err(format!("unsupported version {other} (this release reads up to {VERSION})")),
+        VERSION => serde_json::from_slice(line).map_err(LineError::Json),
+        version => Err(LineError::UnsupportedVersion { version }),
     }
 }
 
 /// Decodes a line and verifies it against the previous chain; also returns the chain after it.
-pub(super) fn check(line: &[u8], before: Option<[u8; 32]>) -> Result<(Entry, [u8; 32]), String> {
+pub(super) fn check(line: &[u8], before: Option<[u8; 32]>) -> Result<(Entry, [u8; 32]), LineError> {
     let entry = read(line)?;
-    let text = std::str::from_utf8(line).map_err(|error| error.to_string())?;
+    let text = std::str::from_utf8(line).map_err(LineError::Encoding)?;
 
     // The hash covers the line as it was before its chain was filled in.
     let chain_field = format!("\"chain\":\"{}\"}}", entry.chain);
-    let other_fields = text.strip_suffix(&chain_field).ok_or("the chain hash is missing")?;
+    let other_fields = text.strip_suffix(&chain_field).ok_or(LineError::MissingChain)?;
     let hashed_text = format!("{other_fields}\"chain\":\"\"}}");
 
-    let chain = hex::decode(&entry.chain).ok_or("the chain hash is not a SHA-256")?;
+    let chain = hex::decode(&entry.chain).ok_or(LineError::MalformedChain)?;
     if let Some(before) = before
         && chained(before, &hashed_text) != chain
     {
-        return Err("chain hash mismatch".to_owned());
+        return Err(LineError::ChainMismatch);
     }
     Ok((entry, chain))
 }

@@ -43,7 +43,7 @@ pub use self::{
     entry::{Entry, LogPosition, Note},
     flood::{FLOOD_LINES, FLOOD_WINDOW},
     journal::{Journal, JournalError, Verified},
-    recorder::{Audit, Recorder},
+    recorder::{Audit, RecordError, Recorder},
 };
 pub use holdfast_api::AuditType as Ended;
 

@@ -278,8 +278,8 @@ impl ChainReader {
                 break;
             }
 
-            let (entry, chain) =
-                entry::check(&line[..end], self.before).map_err(|why| damaged(path, seq, why))?;
+            let (entry, chain) = entry::check(&line[..end], self.before)
+                .map_err(|error| damaged(path, seq, error.to_string()))?;
             if entry.seq != seq {
                 return Err(damaged(path, seq, format!("unexpected sequence number {}", entry.seq)));
             }

@@ -240,10 +240,10 @@ impl Backups {
             Ok(Some(worker)) => worker,
             // Backups are turned off.
             Ok(None) => return std::future::pending().await,
-            Err(why) => {
+            Err(error) => {
                 let store_url = core.state().volumes.cluster_store.as_ref().map(|store| store.url.clone());
                 self.0.now.lock().place = store_url;
-                self.failed(BackupStep::Backup, &why, core.now());
+                self.failed(BackupStep::Backup, &error.to_string(), core.now());
                 tokio::time::sleep(DECRYPT_RETRY.into()).await;
                 return;
             }

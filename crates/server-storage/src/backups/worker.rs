@@ -5,6 +5,7 @@ use crate::{
     backups::store_setting,
     images::{PushedImages, Store as ImageStore},
 };
+use holdfast_api::Problem;
 use holdfast_backup::{ArchiveError, Archiver, Key, Live, Source, Store, VerifyError};
 use holdfast_domain::{Actor, BackupNote, Command, state::BackupFailed};
 use holdfast_log::Log;
@@ -38,6 +39,17 @@ pub(super) struct Worker {
     pub(super) images: PushedImages,
     /// Held while images are copied or pruned.
     pub(super) image_turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Why the worker cannot use the cluster's backup store.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SetupError {
+    /// The settings of the store cannot be decrypted.
+    #[error("{}", .0.detail)]
+    Decrypt(Box<Problem>),
+    /// The password of the store is not a recovery key.
+    #[error(transparent)]
+    Key(#[from] catalog::CatalogError),
 }
 
 /// Why a step failed.
@@ -85,7 +97,7 @@ impl Worker {
         log: Arc<dyn Log>,
         dir: &Path,
         images: ImageStore,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, SetupError> {
         let state = core.state();
         // A cluster that was restored only as a rehearsal makes no backups.
         if state.volumes.is_rehearsal {
@@ -93,7 +105,7 @@ impl Worker {
         }
 
         // The cluster's store has priority over the destination on the command line.
-        let setting = store_setting::decrypt(&core, &state, None).await.map_err(|problem| problem.detail)?;
+        let setting = store_setting::decrypt(&core, &state, None).await.map_err(SetupError::Decrypt)?;
         let (place, key) = match (&setting, backups.0.settings.destination.clone()) {
             (Some(setting), ignored_destination) => {
                 if ignored_destination.is_some() {
@@ -102,7 +114,7 @@ impl Worker {
                         "--backup-to is ignored: the cluster has a backup store"
                     );
                 }
-                let key = catalog::key_of(setting).map_err(|error| error.to_string())?;
+                let key = catalog::key_of(setting)?;
                 let folder = catalog::log_folder(&core.cluster_id(), &key);
                 (format!("{}/{folder}", setting.url), key)
             }

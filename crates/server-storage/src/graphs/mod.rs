@@ -18,6 +18,7 @@ mod tests;
 pub use frame::{Frame, Key, Row, Series};
 pub use store::{Selection, Store, Table};
 
+use crate::PeerError;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_api::graphs::{GraphRange, Measurements};
@@ -27,7 +28,7 @@ use holdfast_types::{NodeId, Timestamp, plan::Lease};
 use parking_lot::Mutex;
 use recorder::{Recorder, Samples};
 use serde::{Deserialize, Serialize};
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, io, path::PathBuf, sync::Arc, time::Duration};
 use store::FrameId;
 use tokio::{
     sync::Semaphore,
@@ -85,7 +86,7 @@ pub trait GraphPeers: Send + Sync {
         to: NodeId,
         request: PeerRequest,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<PeerResponse, String>>;
+    ) -> BoxFuture<'_, Result<PeerResponse, PeerError>>;
 }
 
 impl Graphs {
@@ -142,12 +143,12 @@ impl Graphs {
     }
 
     /// Answers another server.
-    pub async fn answer(&self, request: PeerRequest) -> Result<PeerResponse, String> {
+    pub async fn answer(&self, request: PeerRequest) -> io::Result<PeerResponse> {
         let answer = self.with_store(move |store| match request {
             PeerRequest::List => store.ids().map(PeerResponse::List),
             PeerRequest::Read(id) => store.export(&id).map(|file| PeerResponse::File(file.map(Bytes::from))),
         });
-        answer.await.map_err(|error| error.to_string())
+        answer.await
     }
 
     /// Makes frames and copies those of the `peers`, until shutdown.
@@ -181,9 +182,10 @@ impl Graphs {
     }
 
     /// Copies the frames that this server lacks, one at a time: they share the connection of the log.
-    async fn copy_from<F>(&self, call: impl Fn(PeerRequest) -> F, now: Timestamp) -> io::Result<()>
+    async fn copy_from<F, E>(&self, call: impl Fn(PeerRequest) -> F, now: Timestamp) -> io::Result<()>
     where
-        F: Future<Output = Result<PeerResponse, String>>,
+        F: Future<Output = Result<PeerResponse, E>>,
+        E: Error + Send + Sync + 'static,
     {
         let PeerResponse::List(ids) = call(PeerRequest::List).await.map_err(io::Error::other)? else {
             return Err(io::ErrorKind::InvalidData.into());

@@ -15,6 +15,7 @@ pub use store::Upload;
 
 pub use store::Store;
 
+use crate::PeerError;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use holdfast_api::IMAGE_COPY_TIMEOUT;
@@ -88,7 +89,7 @@ pub trait ImagePeers: fmt::Debug + Send + Sync {
         to: NodeId,
         request: PeerRequest,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<PeerResponse, String>>;
+    ) -> BoxFuture<'_, Result<PeerResponse, PeerError>>;
 }
 
 /// The images of this server, and the others that it can copy from.
@@ -108,15 +109,40 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 pub enum ReplicationError {
     /// Every other voter has failed: each is listed with its answer.
     #[error("{}", describe_failures(.0))]
-    Failed(Vec<(NodeId, String)>),
+    Failed(Vec<(NodeId, PeerError)>),
     /// The task that sends the request has panicked, or was cancelled.
     #[error("{0}")]
     Task(tokio::task::JoinError),
 }
 
-fn describe_failures(failures: &[(NodeId, String)]) -> String {
+fn describe_failures(failures: &[(NodeId, PeerError)]) -> String {
     let lines: Vec<String> = failures.iter().map(|(peer, why)| format!("member {peer} {why}")).collect();
     lines.join("; ")
+}
+
+/// Why the request of another server has failed here.
+#[derive(Debug, thiserror::Error)]
+pub enum AnswerError {
+    /// The chunk cannot be read from the disk.
+    #[error("{0}")]
+    Read(io::Error),
+    /// The image cannot be copied to this server.
+    #[error(transparent)]
+    Copy(#[from] FetchError),
+}
+
+/// Why a blob was not copied from another server.
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    /// The other server did not answer.
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    /// The other server has deleted the blob during the copy.
+    #[error("no longer has it")]
+    Gone,
+    /// The blob cannot be stored here.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 /// An image that would be lost with the server that leaves.
@@ -290,11 +316,11 @@ impl PushedImages {
         for (repository, pushed) in &state.images {
             let request = PeerRequest::Missing(repository.clone(), pushed.images.keys().cloned().collect());
             let response = if node == cluster.node_id() {
-                self.answer(request).await
+                self.answer(request).await.ok()?
             } else {
-                cluster.ask_for_images(node, request, CHUNK_TIMEOUT.into()).await
+                cluster.ask_for_images(node, request, CHUNK_TIMEOUT.into()).await.ok()?
             };
-            let Ok(Some((_, flags))) = response else { return None };
+            let (_, flags) = response?;
 
             for (digest, is_missing) in pushed.images.keys().zip(flags) {
                 if is_missing != 0 {
@@ -306,14 +332,13 @@ impl PushedImages {
     }
 
     /// Answers another server.
-    pub async fn answer(&self, request: PeerRequest) -> Result<PeerResponse, String> {
+    pub async fn answer(&self, request: PeerRequest) -> Result<PeerResponse, AnswerError> {
         match request {
             PeerRequest::Read(repository, digest, offset) => {
                 let Some((file, size)) = self.with_store(&repository, &digest, Store::blob).await else {
                     return Ok(None);
                 };
-                let bytes =
-                    blocking(move || chunk(&file, offset, size)).await.map_err(|error| error.to_string())?;
+                let bytes = blocking(move || chunk(&file, offset, size)).await.map_err(AnswerError::Read)?;
                 Ok(Some((size, bytes)))
             }
             PeerRequest::Missing(repository, digests) => {
@@ -326,7 +351,7 @@ impl PushedImages {
                 Ok(was_sent.then_some((0, Bytes::new())))
             }
             PeerRequest::Copy(repository, digest) => {
-                self.keep_and_complete(&repository, &digest).await.map_err(|error| error.to_string())?;
+                self.keep_and_complete(&repository, &digest).await?;
                 Ok(None)
             }
         }
@@ -437,7 +462,7 @@ impl PushedImages {
         peer: NodeId,
         repository: &Repository,
         digest: &Digest,
-    ) -> Result<Option<u64>, String> {
+    ) -> Result<Option<u64>, CopyError> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let lock = self.store.lock(repository, &format!("copy-{}", digest.hex())).await;
         if let Some((_, size)) = self.with_store(repository, digest, Store::blob).await {
@@ -448,18 +473,18 @@ impl PushedImages {
         let size_request = PeerRequest::Read(repository.clone(), digest.clone(), u64::MAX);
         let Some((size, _)) = read_in_turn(&**cluster, peer, size_request).await? else { return Ok(None) };
 
-        let mut upload = blocking(move || lock.start(None, size)).await.map_err(|error| error.to_string())?;
+        let mut upload = blocking(move || lock.start(None, size)).await?;
         while upload.length < size {
             let request = PeerRequest::Read(repository.clone(), digest.clone(), upload.length);
             let chunk = match read_in_turn(&**cluster, peer, request).await? {
                 Some((_, chunk)) if !chunk.is_empty() => chunk,
-                _ => return Err("no longer has it".to_owned()),
+                _ => return Err(CopyError::Gone),
             };
-            upload = blocking(move || upload.append(&chunk)).await.map_err(|error| error.to_string())?;
+            upload = blocking(move || upload.append(&chunk)).await?;
         }
 
         let digest = digest.clone();
-        blocking(move || upload.finish(&digest)).await.map_err(|error| error.to_string())?;
+        blocking(move || upload.finish(&digest)).await?;
         Ok(Some(size))
     }
 }
@@ -468,7 +493,7 @@ async fn read_in_turn(
     cluster: &dyn ImagePeers,
     peer: NodeId,
     request: PeerRequest,
-) -> Result<PeerResponse, String> {
+) -> Result<PeerResponse, PeerError> {
     let _turn = READS.acquire().await;
     cluster.ask_for_images(peer, request, CHUNK_TIMEOUT.into()).await
 }

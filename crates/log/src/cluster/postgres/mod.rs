@@ -30,4 +30,4 @@ pub use copy::{CopyError, Stored, check, copy_from, copy_to, migrate};
 pub use sequencer::DatabaseStatus;
 pub(super) use sequencer::run;
 pub use session::{DatabaseError, SCHEMA_VERSION};
-pub use target::{Standby, Target};
+pub use target::{Standby, Target, TargetError};

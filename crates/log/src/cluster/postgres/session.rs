@@ -213,7 +213,7 @@ impl Session {
         timeout: Duration,
         check: impl Fn(Self) -> F,
     ) -> Result<Self, DatabaseError> {
-        let mut endpoints = target.endpoints().map_err(DatabaseError::Refused)?;
+        let mut endpoints = target.endpoints().map_err(|error| DatabaseError::Refused(error.to_string()))?;
         let first = first % endpoints.len();
         endpoints.rotate_left(first);
 
@@ -243,7 +243,8 @@ impl Session {
     ///
     /// The host must be writable and have `fsync` on, and its schema must not be newer than this server supports.
     async fn connect(target: &Target, endpoint: &Endpoint, timeout: Duration) -> Result<Self, DatabaseError> {
-        let (config, tls) = endpoint.load(target).map_err(DatabaseError::Refused)?;
+        let (config, tls) =
+            endpoint.load(target).map_err(|error| DatabaseError::Refused(error.to_string()))?;
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));
         let connected = tokio::time::timeout(wait, config.connect(tls.clone())).await;
         let (client, mut connection) = connected.map_err(|_| silent(wait))??;

@@ -6,12 +6,15 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{self, CryptoProvider},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    pki_types::{
+        CertificateDer, PrivateKeyDer, ServerName, UnixTime,
+        pem::{self, PemObject as _},
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fmt,
+    fmt, io,
     net::Ipv6Addr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -30,7 +33,59 @@ const IGNORED: [&str; 6] =
     ["target_session_attrs", "load_balance_hosts", "gssencmode", "pgbouncer", "supa", "keepalives_count"];
 const RESERVED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'@');
 const RESERVED_IN_HOST: &AsciiSet = &RESERVED.add(b'/').add(b':').add(b'?');
-const HOSTS_HINT: &str = "name the hosts as in postgres://USER@HOST:PORT,HOST:PORT/DATABASE";
+
+/// Why the URL of a database, or a file that it names, cannot be used. The text never quotes the URL.
+#[derive(Debug, thiserror::Error)]
+pub enum TargetError {
+    /// The URL starts with neither `postgres://` nor `postgresql://`.
+    #[error("expected postgres://USER@HOST:PORT/DATABASE")]
+    Scheme,
+    /// There is an `@` after the hosts, so it is unclear where the password ends.
+    #[error("percent-encode / ? and @ in the password and in parameters: %2F %3F %40")]
+    NotEncoded,
+    /// A parameter has no `=`.
+    #[error("a parameter has no value")]
+    ParameterWithoutValue,
+    /// A host is missing, or the hosts are named in two places.
+    #[error("name the hosts as in postgres://USER@HOST:PORT,HOST:PORT/DATABASE")]
+    Hosts,
+    /// The list of ports does not fit the list of hosts.
+    #[error("give one port, or one for each host")]
+    PortCount,
+    /// The parameter `sslmode` has an unknown value.
+    #[error("sslmode must be disable, prefer, require, verify-ca or verify-full")]
+    SslMode,
+    /// The driver does not accept the URL.
+    #[error("{}", super::session::describe(.0))]
+    Driver(tokio_postgres::Error),
+    /// The path of a file cannot be made absolute.
+    #[error("{0}")]
+    Path(io::Error),
+    /// A file cannot be read.
+    #[error("cannot read {}: {error}", .path.display())]
+    Read { path: PathBuf, error: io::Error },
+    /// A file of certificates is not valid PEM.
+    #[error("{path}: {error}")]
+    Pem { path: String, error: pem::Error },
+    /// A file of root certificates has none that can be used.
+    #[error("{path} has no certificate in PEM format")]
+    NoCertificate { path: String },
+    /// The root certificates of the system cannot be loaded.
+    #[error("{0}")]
+    SystemRoots(rustls::Error),
+    /// The server's certificate cannot be verified, because of this error with the root certificates.
+    #[error("sslrootcert: {0}")]
+    Roots(Box<TargetError>),
+    /// The file `sslkey` has no private key.
+    #[error("sslkey: {0}")]
+    ClientKey(pem::Error),
+    /// The client's certificate cannot be used with its key.
+    #[error("{}", super::session::with_hint(format!("sslcert: {}", .0)))]
+    ClientCertificate(rustls::Error),
+    /// Only one of the client's certificate and its key is given.
+    #[error("give both sslcert and sslkey")]
+    IncompleteClientIdentity,
+}
 
 /// What an operator has declared about the replication of the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,13 +140,13 @@ struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     /// Errors never quote the URL: it may contain a password.
-    fn of(url: &'a str) -> Result<Self, String> {
+    fn of(url: &'a str) -> Result<Self, TargetError> {
         let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"));
-        let rest = rest.ok_or("expected postgres://USER@HOST:PORT/DATABASE")?;
+        let rest = rest.ok_or(TargetError::Scheme)?;
         let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         // Otherwise a part of the password could be taken for a host, and be shown.
         if rest.contains('@') {
-            return Err("percent-encode / ? and @ in the password and in parameters: %2F %3F %40".into());
+            return Err(TargetError::NotEncoded);
         }
 
         let (name, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -101,7 +156,7 @@ impl<'a> Parts<'a> {
 
         let mut parameters = BTreeMap::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            match pair.split_once('=').ok_or("a parameter has no value")? {
+            match pair.split_once('=').ok_or(TargetError::ParameterWithoutValue)? {
                 ("password", value) => password = Some(value),
                 (key, value) => drop(parameters.insert(key, value.to_owned())),
             }
@@ -121,20 +176,16 @@ impl<'a> Parts<'a> {
 }
 
 /// Writes the parameters `host` and `port`, which may be lists, as `HOST:PORT,HOST:PORT`.
-fn join_hosts(authority: &str, names: Option<String>, ports: Option<String>) -> Result<String, String> {
-    let encode = |name: &str| match name.parse::<Ipv6Addr>() {
-        Ok(address) => format!("[{address}]"),
-        Err(_) => utf8_percent_encode(name, RESERVED_IN_HOST).to_string(),
-    };
+fn join_hosts(authority: &str, names: Option<String>, ports: Option<String>) -> Result<String, TargetError> {
     let mut hosts: Vec<String> = match names {
         None => authority.split(',').map(str::to_owned).collect(),
-        Some(names) if authority.is_empty() => decode(&names).split(',').map(encode).collect(),
-        Some(_) => return Err(HOSTS_HINT.into()),
+        Some(names) if authority.is_empty() => decode(&names).split(',').map(encode_host).collect(),
+        Some(_) => return Err(TargetError::Hosts),
     };
 
     if let Some(ports) = ports.as_deref().map(decode) {
         if ![1, hosts.len()].contains(&ports.split(',').count()) {
-            return Err("give one port, or one for each host".into());
+            return Err(TargetError::PortCount);
         }
         for (host, port) in hosts.iter_mut().zip(ports.split(',').cycle()) {
             *host = format!("{host}:{port}");
@@ -143,12 +194,19 @@ fn join_hosts(authority: &str, names: Option<String>, ports: Option<String>) -> 
     Ok(hosts.join(","))
 }
 
+fn encode_host(name: &str) -> String {
+    match name.parse::<Ipv6Addr>() {
+        Ok(address) => format!("[{address}]"),
+        Err(_) => utf8_percent_encode(name, RESERVED_IN_HOST).to_string(),
+    }
+}
+
 fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    RealDisk.read(path).map_err(|error| format!("cannot read {}: {}", path.display(), error.source))
+fn read(path: &Path) -> Result<Vec<u8>, TargetError> {
+    RealDisk.read(path).map_err(|error| TargetError::Read { path: path.to_owned(), error: error.source })
 }
 
 /// One host of a URL.
@@ -165,12 +223,12 @@ impl Target {
     ///
     /// # Errors
     /// What is wrong with it, without quoting it.
-    pub fn parse(url: &str) -> Result<Self, String> {
+    pub fn parse(url: &str) -> Result<Self, TargetError> {
         let mut parts = Parts::of(url.trim())?;
         for (_, value) in
             parts.parameters.iter_mut().filter(|(key, value)| FILES.contains(key) && *value != "system")
         {
-            let path = std::path::absolute(decode(value)).map_err(|error| error.to_string())?;
+            let path = std::path::absolute(decode(value)).map_err(TargetError::Path)?;
             *value = utf8_percent_encode(&path.to_string_lossy(), RESERVED).to_string();
         }
         let url = parts.url(&parts.hosts);
@@ -188,15 +246,17 @@ impl Target {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn read_password(&self) -> Result<Option<String>, String> {
-        let Some(path) = self.password_file.as_ref().filter(|_| self.password.is_none()) else {
+    pub fn read_password(&self) -> Result<Option<String>, TargetError> {
+        if self.password.is_some() {
             return Ok(self.password.clone());
-        };
-        Ok(Some(String::from_utf8_lossy(&read(path)?).trim_end_matches(['\r', '\n']).to_owned()))
+        }
+        let Some(path) = &self.password_file else { return Ok(None) };
+        let content = read(path)?;
+        Ok(Some(String::from_utf8_lossy(&content).trim_end_matches(['\r', '\n']).to_owned()))
     }
 
     /// Returns the connection settings of each host, in the order of the URL.
-    pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
+    pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, TargetError> {
         let mut parts = Parts::of(&self.url)?;
         parts.parameters.retain(|key, _| !IGNORED.contains(key));
 
@@ -217,7 +277,7 @@ impl Target {
             "allow" | "prefer" => "prefer",
             "verify-ca" if !has_root_certificate => "verify-full",
             mode @ ("require" | "verify-ca" | "verify-full") => mode,
-            _ => return Err("sslmode must be disable, prefer, require, verify-ca or verify-full".into()),
+            _ => return Err(TargetError::SslMode),
         };
         tls_parameters.insert("sslmode", mode.to_owned());
 
@@ -225,8 +285,9 @@ impl Target {
         parts.parameters.insert("sslmode", if mode.starts_with("verify") { "require" } else { mode }.into());
         parts.parameters.entry("application_name").or_insert_with(|| "holdfast".into());
 
-        let endpoint = |host: &str| {
-            let config: Config = parts.url(host).parse().map_err(|error| super::session::describe(&error))?;
+        let mut endpoints = Vec::new();
+        for host in parts.hosts.split(',') {
+            let config: Config = parts.url(host).parse().map_err(TargetError::Driver)?;
             let address = match config.get_hosts() {
                 [Host::Tcp(name)] if !name.is_empty() => {
                     // If `hostaddr` is given, it is the address to connect to, and the name only serves for TLS.
@@ -235,11 +296,11 @@ impl Target {
                     Some((name, config.get_ports().last().copied().unwrap_or(5432)))
                 }
                 [Host::Unix(_)] => None,
-                _ => return Err(HOSTS_HINT.to_owned()),
+                _ => return Err(TargetError::Hosts),
             };
-            Ok(Endpoint { config, address, own: tls_parameters.clone() })
-        };
-        parts.hosts.split(',').map(endpoint).collect()
+            endpoints.push(Endpoint { config, address, own: tls_parameters.clone() });
+        }
+        Ok(endpoints)
     }
 }
 
@@ -255,17 +316,19 @@ impl fmt::Display for Endpoint {
 
 impl Endpoint {
     /// Reads the password and the certificates from their files, and returns the client's settings and TLS connector.
-    pub(super) fn load(&self, target: &Target) -> Result<(Config, MakeRustlsConnect), String> {
+    pub(super) fn load(&self, target: &Target) -> Result<(Config, MakeRustlsConnect), TargetError> {
         let mut config = self.config.clone();
         // The target's own password takes precedence over the `passfile` parameter.
-        let password =
-            target.read_password()?.map_or_else(|| self.passfile(), |password| Ok(Some(password)))?;
+        let password = match target.read_password()? {
+            Some(password) => Some(password),
+            None => self.passfile()?,
+        };
         if let Some(password) = password {
             config.password(password);
         }
 
         let provider = Arc::new(crypto::ring::default_provider());
-        let verifier = self.verifier(&provider).map_err(|why| format!("sslrootcert: {why}"))?;
+        let verifier = self.verifier(&provider).map_err(|error| TargetError::Roots(Box::new(error)))?;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has them").dangerous().with_custom_certificate_verifier(verifier);
 
@@ -273,11 +336,11 @@ impl Endpoint {
             (None, None) => builder.with_no_client_auth(),
             (Some(certificate), Some(key)) => {
                 let key = PrivateKeyDer::from_pem_slice(&read(key.as_ref())?);
-                let key = key.map_err(|error| format!("sslkey: {error}"))?;
+                let key = key.map_err(TargetError::ClientKey)?;
                 let with_key = builder.with_client_auth_cert(certificates(certificate)?, key);
-                with_key.map_err(|error| super::session::with_hint(format!("sslcert: {error}")))?
+                with_key.map_err(TargetError::ClientCertificate)?
             }
-            _ => return Err("give both sslcert and sslkey".into()),
+            _ => return Err(TargetError::IncompleteClientIdentity),
         };
 
         // PostgreSQL requires this protocol name when `sslnegotiation=direct` is used.
@@ -286,7 +349,7 @@ impl Endpoint {
     }
 
     /// The password in the first matching line of `host:port:database:user:password`.
-    fn passfile(&self) -> Result<Option<String>, String> {
+    fn passfile(&self) -> Result<Option<String>, TargetError> {
         let Some(path) = self.own.get("passfile") else { return Ok(None) };
         let (host, port) = self.address.clone().unwrap_or_else(|| ("localhost".into(), 5432));
         let user = self.config.get_user().unwrap_or_default();
@@ -298,11 +361,11 @@ impl Endpoint {
             let matches = wanted
                 .iter()
                 .all(|expected| fields.next().is_some_and(|field| field == "*" || field == *expected));
-            fields.next().filter(|_| matches)
+            if matches { fields.next() } else { None }
         }))
     }
 
-    fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<Verifier>, String> {
+    fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<Verifier>, TargetError> {
         let mode = &self.own["sslmode"];
         let mut pinned = Vec::new();
         let authorities: Option<Arc<dyn ServerCertVerifier>> = match self.own.get("sslrootcert") {
@@ -315,11 +378,11 @@ impl Endpoint {
                     roots.into(),
                     provider.clone(),
                 );
-                Some(builder.build().map_err(|_| format!("{path} has no certificate in PEM format"))?)
+                Some(builder.build().map_err(|_| TargetError::NoCertificate { path: path.clone() })?)
             }
             _ => {
                 let system = rustls_platform_verifier::Verifier::new(provider.clone());
-                Some(Arc::new(system.map_err(|error| error.to_string())?))
+                Some(Arc::new(system.map_err(TargetError::SystemRoots)?))
             }
         };
         Ok(Arc::new(Verifier {
@@ -331,9 +394,9 @@ impl Endpoint {
     }
 }
 
-fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, TargetError> {
     let all: Result<_, _> = CertificateDer::pem_slice_iter(&read(path.as_ref())?).collect();
-    all.map_err(|error| format!("{path}: {error}"))
+    all.map_err(|error| TargetError::Pem { path: path.to_owned(), error })
 }
 
 /// Checks as much of a certificate as `sslmode` asks for.
@@ -431,7 +494,7 @@ mod tests {
             ("postgres://me:s3cret@db/log?sslmode=strict", "unknown sslmode"),
             ("postgres://me:s3cret@db/log?sslmod=require", "unknown parameter"),
         ] {
-            let error = Target::parse(url).expect_err(url);
+            let error = Target::parse(url).expect_err(url).to_string();
             assert_wording!(expected, error);
             assert!(!error.contains("s3cret"), "{url}: {error}");
         }

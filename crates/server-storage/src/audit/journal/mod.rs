@@ -448,10 +448,10 @@ fn page(entries: impl Iterator<Item = Arc<Entry>>) -> Vec<Arc<Entry>> {
 fn lines_after(content: &[u8], seq: u64, path: &Path) -> Result<Vec<Arc<Entry>>, JournalError> {
     let mut entries = Vec::new();
     for line in content.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-        let entry = entry::read(line).map_err(|why| JournalError::Damaged {
+        let entry = entry::read(line).map_err(|error| JournalError::Damaged {
             path: path.to_owned(),
             seq: seq + 1 + entries.len() as u64,
-            why,
+            why: error.to_string(),
         })?;
         if entry.seq > seq {
             entries.push(Arc::new(entry));

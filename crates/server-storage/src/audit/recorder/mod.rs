@@ -31,6 +31,23 @@ const AUDIT_WAIT: DurationMs = DurationMs::from_secs(2);
 /// The interval for checking expired flood windows, expired explanations, and free disk space.
 const AUDIT_TICK: DurationMs = DurationMs::from_ms(500);
 
+/// Why a note was not written to the journal.
+#[derive(Debug, thiserror::Error)]
+pub enum RecordError {
+    /// The journal could not be opened when the server started.
+    #[error("{detail}")]
+    NotOpen { detail: String },
+    /// The disk does not answer, so no write was tried.
+    #[error("{warning}")]
+    DiskHangs { warning: String },
+    /// The journal has failed.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    /// The task that uses the journal has panicked, or was cancelled.
+    #[error("{0}")]
+    Task(tokio::task::JoinError),
+}
+
 /// An attempt to be recorded.
 #[derive(Clone, Debug)]
 pub struct AuditedAttempt {
@@ -188,11 +205,14 @@ impl Audit {
     ///
     /// # Errors
     /// The note was not recorded, so the action must not continue.
-    pub async fn write(&self, core: &Core, note: Note) -> Result<(), String> {
-        let journal = self.journal().map_err(ToString::to_string)?.clone();
+    pub async fn write(&self, core: &Core, note: Note) -> Result<(), RecordError> {
+        let journal = match self.journal() {
+            Ok(journal) => Arc::clone(journal),
+            Err(error) => return Err(RecordError::NotOpen { detail: error.to_string() }),
+        };
         // The journal is on the same disk as the log.
-        if let Some(why) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
-            return Err(why);
+        if let Some(warning) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
+            return Err(RecordError::DiskHangs { warning });
         }
 
         let at = core.now();
@@ -206,9 +226,9 @@ impl Audit {
                 *state.written.entry(kind.as_str()).or_default() += 1;
                 Ok(())
             }
-            Err(why) => {
-                state.count_lost(single(at), &why);
-                Err(why)
+            Err(error) => {
+                state.count_lost(single(at), &error.to_string());
+                Err(error)
             }
         }
     }
@@ -365,7 +385,7 @@ impl Recorder {
                 state.files = files;
                 state.clear_error();
             }
-            Err(why) => state.set_error(&why),
+            Err(error) => state.set_error(&error.to_string()),
         }
     }
 
@@ -435,12 +455,13 @@ impl Recorder {
                 }
                 state.clear_error();
             }
-            Err(why) => {
+            Err(error) => {
                 // Earlier losses stay pending. The note about them is not counted as a further loss.
                 state.lost = match (lost, state.lost.take()) {
                     (Some(earlier), Some(later)) => Some(merge(earlier, later)),
                     (earlier, later) => earlier.or(later),
                 };
+                let why = error.to_string();
                 for (kind, more) in kinds {
                     if kind != AuditType::Lost {
                         state.count_lost(more, &why);
@@ -488,9 +509,9 @@ fn lost_note(lost: AuditMore, why: &str) -> Note {
 /// Uses the journal in a blocking task.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, JournalError> + Send + 'static,
-) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| error.to_string())
+) -> Result<T, RecordError> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(RecordError::Task)?;
+    Ok(done?)
 }
 
 /// Formats a number as `1,234`.
