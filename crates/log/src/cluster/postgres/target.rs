@@ -544,6 +544,6 @@ mod tests {
         std::io::Write::write_all(&mut file.as_file(), lines.as_bytes()).expect("written");
         let target = Target::parse(&format!("postgres://me@db/log?passfile={}", file.path().display()));
         let endpoints = target.and_then(|target| target.endpoints()).expect("valid");
-        assert_eq!(endpoints[0].passfile(), Ok(Some(r"a:b\".into())));
+        assert_eq!(endpoints[0].passfile().expect("readable"), Some(r"a:b\".into()));
     }
 }
