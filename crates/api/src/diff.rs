@@ -26,6 +26,8 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
 
     let is_long = old_lines.len() + new_lines.len() > UNTIMED_LINES_MAX;
     let deadline = if is_long { Some(Instant::now() + SEARCH_TIMEOUT) } else { None };
+
+    // `Capture` only collects the operations, so the search cannot fail.
     let mut capture = Capture::new();
     let Ok(()) = myers::diff_deadline_raw(
         &mut capture,

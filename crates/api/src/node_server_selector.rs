@@ -52,13 +52,13 @@ pub(crate) struct Servers {
 struct Selection {
     wire: Wire,
     /// Consecutive refusals of the lease.
-    refused: u32,
+    refusal_count: u32,
     /// Switches since a lease was renewed.
     switches: usize,
     /// `home` is not checked before.
     failback_at: Instant,
     /// When the last renewal was answered; none if it has failed.
-    renewed: Option<Instant>,
+    renewed_at: Option<Instant>,
 }
 
 /// The timeout of a renewal after this pause. A longer pause is taken off it, so that the second attempt begins at the
@@ -92,10 +92,10 @@ impl Servers {
             moved: watch::Sender::new(None),
             selection: watch::Sender::new(Selection {
                 wire: home.clone(),
-                refused: 0,
+                refusal_count: 0,
                 switches: 0,
                 failback_at: now,
-                renewed: Some(now),
+                renewed_at: Some(now),
             }),
             spread,
             home,
@@ -109,12 +109,12 @@ impl Servers {
 
     /// Whether the last renewal has failed.
     pub(crate) fn is_failing(&self) -> bool {
-        self.selection.borrow().renewed.is_none()
+        self.selection.borrow().renewed_at.is_none()
     }
 
     /// The timeout of the next renewal. After a failure a slow server gets all of it.
     pub(crate) fn lease_timeout(&self) -> Duration {
-        timeout_after(self.selection.borrow().renewed.map_or(Duration::ZERO, |at| at.elapsed()))
+        timeout_after(self.selection.borrow().renewed_at.map_or(Duration::ZERO, |at| at.elapsed()))
     }
 
     /// The learned servers, as they change.
@@ -125,7 +125,7 @@ impl Servers {
     /// Records the servers of the cluster.
     pub(crate) fn learn(&self, learned: &[String]) {
         let moved = self.moved.borrow().clone().filter(|url| !learned.is_empty() && !learned.contains(url));
-        self.known.learn(self.home.usable(moved.iter().chain(learned).map(String::as_str)));
+        self.known.learn(self.home.usable_urls(moved.iter().chain(learned).map(String::as_str)));
     }
 
     /// While the lease is not renewed, looks for a server of the cluster on these hosts, and adds it to the known ones.
@@ -175,13 +175,14 @@ impl Servers {
             if selection.wire.pinned_url() != request.pinned_url() {
                 return false;
             }
-            selection.renewed = answer.is_ok().then(Instant::now);
+            selection.renewed_at = answer.is_ok().then(Instant::now);
             match answer {
-                Ok(_) => (selection.refused, selection.switches) = (0, 0),
-                Err(ClientError::Problem(_)) => selection.refused += 1,
-                Err(_) => selection.refused = u32::MAX,
+                Ok(_) => (selection.refusal_count, selection.switches) = (0, 0),
+                Err(ClientError::Problem(_)) => selection.refusal_count += 1,
+                Err(_) => selection.refusal_count = u32::MAX,
             }
-            selection.refused >= self.refusal_limit(selection.switches) && self.switch_to_next(selection)
+            selection.refusal_count >= self.refusal_limit(selection.switches)
+                && self.switch_to_next(selection)
         });
     }
 
@@ -193,7 +194,7 @@ impl Servers {
 
     /// Switches to the next server, if there is one.
     fn switch_to_next(&self, selection: &mut Selection) -> bool {
-        selection.refused = 0;
+        selection.refusal_count = 0;
 
         // The servers are tried in a circle, beginning after the current one.
         let mut servers = self.known.all();
@@ -263,7 +264,7 @@ impl Servers {
             selection.failback_at = Instant::now() + self.failback_delay();
             if is_ready {
                 selection.wire = self.home.clone();
-                selection.refused = 0;
+                selection.refusal_count = 0;
             }
             is_ready
         });

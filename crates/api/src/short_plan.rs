@@ -201,6 +201,7 @@ impl Subject<'_> {
     /// Describes the change of one field in one line. Image digests and hashes are shortened.
     fn detail(&self, field: &Field<'_>) -> String {
         let is_image = self.image_role(field).is_some();
+        // An image field is labelled "image", except in a table, where it gets no label.
         let key = match field.key {
             _ if is_image && self.kind == Kind::Table => "",
             _ if is_image => "image",

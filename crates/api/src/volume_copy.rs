@@ -211,7 +211,7 @@ pub async fn consume<E: Display>(
 
     let mut bytes = pin!(bytes);
     let mut buffer = BytesMut::new();
-    let received = loop {
+    let stream_result = loop {
         match next_frame(&mut bytes, &mut buffer).await {
             Ok(Frame::Data(piece)) => {
                 // Sending fails only if `read` has failed, whose error is returned below.
@@ -227,7 +227,7 @@ pub async fn consume<E: Display>(
 
     // An error of the stream is reported first, because it may be the cause of an error in `read`.
     let read_result = reading.await.map_err(|error| error.to_string())?;
-    received?;
+    stream_result?;
     read_result.map(drop).map_err(|error| error.to_string())
 }
 

@@ -10,7 +10,7 @@ use crate::{
     key::{Key, sha256},
     manifest::{Digest, Manifest, list},
     part::Part,
-    source::{Source, reach},
+    source::{Source, advance_to},
     store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
     sum::Sum,
     verify_error::VerifyError,
@@ -90,7 +90,7 @@ impl Archiver {
             blocking(move || source.entries()).await?
         };
         let cluster = entries.identity().cluster.clone();
-        match store.is_of(&key, &cluster).await {
+        match store.check_owner(&key, &cluster).await {
             Err(ObjectError::Missing { store, .. }) => return Err(VerifyError::None { store }.into()),
             known => known?,
         }
@@ -112,7 +112,7 @@ impl Archiver {
     /// # Errors
     /// See [`ArchiveError`]; call it again.
     pub async fn step(&mut self) -> Result<Step, ArchiveError> {
-        self.store.is_of(&self.key, &self.cluster).await?;
+        self.store.check_owner(&self.key, &self.cluster).await?;
         let head = self.head_of_log().await?;
         if head.index < self.archived.index {
             return Err(ArchiveError::Behind { log: head.index, archived: self.archived.index });
@@ -132,7 +132,7 @@ impl Archiver {
         // The owner is checked again: if the disk of the directory was unmounted meanwhile, the parts were written to
         // the empty mount point.
         if sent.objects > 0 {
-            self.store.is_of(&self.key, &self.cluster).await?;
+            self.store.check_owner(&self.key, &self.cluster).await?;
         }
         Ok(Step { head: self.archived, sent })
     }
@@ -147,7 +147,7 @@ impl Archiver {
             if reported_head.index >= archived.index {
                 return Ok(reported_head);
             }
-            let (head, _) = reach(source.entries()?, reported_head, archived)?;
+            let (head, _) = advance_to(source.entries()?, reported_head, archived)?;
             Ok(head)
         });
         Ok(reading.await?)

@@ -67,7 +67,7 @@ pub async fn drill(
     let node = NodeId::from_u128(1);
     let cluster = format!("a drill at {started}");
     let identity = NewIdentity { cluster, node };
-    let destination = Destination { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
+    let destination = Destination { disk: Arc::clone(&disk), dir: &dir.0, min_free: DRILL_MIN_FREE_BYTES };
     let newest_backup = None;
     let no_event_time = |_: &Record| None;
     let restored =

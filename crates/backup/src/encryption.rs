@@ -149,6 +149,7 @@ fn unseal(
         Some(_) => {}
     }
 
+    // The salt is the rest of the header, after the magic bytes and the key's id.
     let salt = &sealed[16..HEADER];
     let cipher = cipher(key, salt);
     let body = &sealed[HEADER..];

@@ -324,7 +324,7 @@ pub struct Surveyed {
     pub id: Id,
     /// When it was written, by the clock of the store.
     pub written: Timestamp,
-    pub of: Origin,
+    pub origin: Origin,
 }
 
 /// All backups in a store with their clusters, in the order of [`list`].
@@ -346,9 +346,9 @@ pub async fn survey(store: &Store, key: &Key) -> Result<Vec<Surveyed>, ObjectErr
 pub(crate) async fn survey_one(store: &Store, key: &Key, id: Id) -> Result<Surveyed, ObjectError> {
     let name = id.object();
     match store.get_dated(&name, BACKUP_MANIFEST).await {
-        Ok((bytes, written)) => Ok(Surveyed { id, written, of: origin_of(key, &name, &bytes) }),
+        Ok((bytes, written)) => Ok(Surveyed { id, written, origin: origin_of(key, &name, &bytes) }),
         Err(ObjectError::Damaged { .. }) => {
-            Ok(Surveyed { id, written: Timestamp::ZERO, of: Origin::Damaged })
+            Ok(Surveyed { id, written: Timestamp::ZERO, origin: Origin::Damaged })
         }
         Err(error) => Err(error),
     }

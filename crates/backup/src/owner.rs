@@ -73,7 +73,7 @@ impl Store {
     }
 
     /// Checks that the store belongs to this cluster. An unmounted directory does not.
-    pub(crate) async fn is_of(&self, key: &Key, cluster: &str) -> Result<(), ObjectError> {
+    pub(crate) async fn check_owner(&self, key: &Key, cluster: &str) -> Result<(), ObjectError> {
         let owner = self.owner().await?;
         self.is_owned(owner, key, cluster).await
     }
@@ -87,7 +87,7 @@ impl Store {
         let requested = cluster.to_owned();
         let Owner { cluster: owner, since } = owner;
         let backups = survey(self, key).await.unwrap_or_default();
-        if backups.iter().any(|backup| backup.of.is(cluster)) {
+        if backups.iter().any(|backup| backup.origin.is(cluster)) {
             Err(ObjectError::Overtaken { store, owner, since, requested })
         } else {
             Err(ObjectError::OtherCluster { store, owner, since, requested })
@@ -96,7 +96,7 @@ impl Store {
 
     /// Makes this cluster the owner, unless the store belongs to another one. Then nothing is changed.
     pub(crate) async fn claim(&self, key: &Key, cluster: &str) -> Result<(), ObjectError> {
-        match self.is_of(key, cluster).await {
+        match self.check_owner(key, cluster).await {
             Err(ObjectError::Missing { .. }) => {}
             known => return known,
         }
@@ -123,7 +123,7 @@ impl Store {
             self.withdraw(&claim).await;
             return Err(error);
         }
-        let ownership = self.is_of(key, cluster).await;
+        let ownership = self.check_owner(key, cluster).await;
         if !matches!(ownership, Err(ObjectError::Missing { .. })) {
             self.withdraw(&claim).await;
             return ownership;
@@ -136,7 +136,7 @@ impl Store {
             Err(_) => self.mark(cluster).await?,
         }
 
-        let ownership = self.is_of(key, cluster).await;
+        let ownership = self.check_owner(key, cluster).await;
         self.withdraw(&claim).await;
         ownership
     }

@@ -4,7 +4,7 @@ use crate::{
     archive::{LOG, span},
     key::Key,
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, survey},
-    separate_clusters::shares,
+    separate_clusters::foreign_shares,
     store::{ObjectError, Store},
     sum::Sum,
 };
@@ -50,14 +50,14 @@ pub async fn prune(
     let backups = survey(store, key).await?;
 
     // A store that also has backups of another cluster is not pruned.
-    let foreign_groups = shares(&backups, &cluster).unwrap_or_default();
+    let foreign_groups = foreign_shares(&backups, &cluster).unwrap_or_default();
     if let Some(foreign) = foreign_groups.into_iter().next() {
         let object = foreign.backups[0].object();
         return Err(ObjectError::Mixed {
             store: store.to_string(),
             owner: cluster,
             object,
-            other: foreign.of,
+            other: foreign.origin,
         });
     }
 
@@ -88,7 +88,7 @@ pub async fn prune(
     // An archived part is not needed once the newest backup contains its entries.
     if let Some(newest) = kept_ids.last() {
         for part in &archived_parts {
-            let is_in_backup = span(&part.name).is_some_and(|(_, last)| last <= newest.index());
+            let is_in_backup = span(&part.name).is_some_and(|(_, last_index)| last_index <= newest.index());
             let is_past_grace = part.written.plus(grace.min(ARCHIVE_GRACE)) <= now;
             if is_in_backup && is_past_grace {
                 store.remove(&part.name).await?;

@@ -167,7 +167,7 @@ pub struct Restored {
     /// The backup it began with.
     pub from: Id,
     /// The cluster that the backup is of.
-    pub of: String,
+    pub source_cluster: String,
     /// The last restored entry, with the same hash chain as in the old log.
     pub head: Head,
     /// The end of the new log: one more entry, which opens an epoch for the new node.
@@ -198,7 +198,7 @@ pub async fn restore(
     identity: &NewIdentity,
     time_of: impl Fn(&Record) -> Option<Timestamp>,
 ) -> Result<Restored, RestoreError> {
-    let all = Destination { disk, dir, leaves: ByteSize::default() };
+    let all = Destination { disk, dir, min_free: ByteSize::default() };
     restore_into(store, key, id, all, to, identity, time_of).await
 }
 
@@ -207,16 +207,16 @@ pub(crate) struct Destination<'a> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: &'a Path,
     /// How much free space must remain.
-    pub(crate) leaves: ByteSize,
+    pub(crate) min_free: ByteSize,
 }
 
 impl Destination<'_> {
     fn check_space(&self, bytes: usize) -> Result<(), RestoreError> {
-        if self.leaves == ByteSize::default() {
+        if self.min_free == ByteSize::default() {
             return Ok(());
         }
         let free = self.disk.free_space(self.dir)?;
-        if free >= self.leaves.bytes() + bytes as u64 {
+        if free >= self.min_free.bytes() + bytes as u64 {
             return Ok(());
         }
         Err(RestoreError::NoRoom { dir: self.dir.into(), free: ByteSize::from_bytes(free) })
@@ -274,7 +274,7 @@ pub(crate) async fn restore_into(
 
     Ok(Restored {
         from: manifest.id,
-        of: manifest.cluster,
+        source_cluster: manifest.cluster,
         head,
         end,
         inside_batch_to,

@@ -56,7 +56,7 @@ impl From<ObjectError> for RepairError {
 /// The backups of one cluster, or of one unknown key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
-    pub of: Origin,
+    pub origin: Origin,
     /// The backups of this origin, the oldest first.
     pub backups: Vec<Id>,
     /// The place within this one that they go to.
@@ -107,29 +107,29 @@ pub async fn plan_repair(store: &Store, key: &Key, owner: Option<&str>) -> Resul
         None => only_cluster(store, key, &surveyed)?,
     };
 
-    let Some(others) = shares(&surveyed, &owner) else {
+    let Some(others) = foreign_shares(&surveyed, &owner) else {
         return Err(RepairError::NotThere { store: store.to_string(), requested: owner });
     };
-    let backups = surveyed.iter().filter(|backup| backup.of.is(&owner)).map(|backup| backup.id).collect();
+    let backups = surveyed.iter().filter(|backup| backup.origin.is(&owner)).map(|backup| backup.id).collect();
     Ok(RepairPlan { owner, backups, marked, others })
 }
 
 /// Groups the backups of other clusters by their origin; `None` if the owner has no backup.
 ///
 /// `backups` must be in the order of the log.
-pub(crate) fn shares(backups: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
-    let first_own = backups.iter().find(|backup| backup.of.is(owner))?;
+pub(crate) fn foreign_shares(backups: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
+    let first_own = backups.iter().find(|backup| backup.origin.is(owner))?;
 
     let mut ids_by_origin: BTreeMap<&Origin, Vec<Id>> = BTreeMap::new();
     for backup in backups {
-        let is_foreign = match &backup.of {
+        let is_foreign = match &backup.origin {
             Origin::Cluster(cluster) => cluster != owner,
             // The owner may have used another key before its first backup under this one.
             Origin::Key(_) => !precedes(backup, first_own),
             Origin::Damaged => false,
         };
         if is_foreign {
-            ids_by_origin.entry(&backup.of).or_default().push(backup.id);
+            ids_by_origin.entry(&backup.origin).or_default().push(backup.id);
         }
     }
 
@@ -140,7 +140,7 @@ pub(crate) fn shares(backups: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
             Origin::Key(key) => format!("key-{key}"),
             Origin::Damaged => "damaged".to_owned(),
         };
-        shares.push(Share { of: origin.clone(), backups: ids, to: format!("{OTHERS}/{folder}") });
+        shares.push(Share { origin: origin.clone(), backups: ids, to: format!("{OTHERS}/{folder}") });
     }
     Some(shares)
 }
@@ -156,7 +156,7 @@ fn precedes(backup: &Surveyed, other: &Surveyed) -> bool {
 fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String, RepairError> {
     let mut oldest_by_cluster: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for backup in backups {
-        if let Origin::Cluster(cluster) = &backup.of {
+        if let Origin::Cluster(cluster) = &backup.origin {
             let oldest = oldest_by_cluster.entry(cluster).or_insert(backup.written);
             *oldest = backup.written.min(*oldest);
         }
@@ -178,7 +178,7 @@ fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String
         return Err(VerifyError::None { store: store.to_string() }.into());
     };
     let object = newest.id.object();
-    let error = match newest.of {
+    let error = match newest.origin {
         Origin::Key(wanted) => {
             ObjectError::OtherKey { store: store.to_string(), object, wanted, given: key.id() }
         }
@@ -215,7 +215,7 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
     // Move the manifests.
     for share in &plan.others {
         let destination = store.within(&share.to);
-        if let Origin::Cluster(cluster) = &share.of {
+        if let Origin::Cluster(cluster) = &share.origin {
             destination.mark(cluster).await?;
         }
         for id in &share.backups {
@@ -225,7 +225,7 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
     }
 
     // This fails if another cluster has written to the store during the repair.
-    store.is_of(key, &plan.owner).await?;
+    store.check_owner(key, &plan.owner).await?;
     Ok(copied)
 }
 
@@ -235,7 +235,7 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
 /// are returned.
 async fn object_names(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
     let mut names = BTreeSet::new();
-    match &share.of {
+    match &share.origin {
         Origin::Cluster(cluster) => {
             for id in &share.backups {
                 match Manifest::fetch(store, key, cluster, *id).await {
@@ -271,7 +271,7 @@ async fn copy_archived_parts(
 ) -> Result<(), ObjectError> {
     for found in store.list(LOG).await? {
         let Some(bytes) = if_present(store.get(&found.name, BACKUP_OBJECT_BYTES).await)? else { continue };
-        let Some(share) = others.iter().find(|share| is_of(key, &share.of, &found.name, &bytes)) else {
+        let Some(share) = others.iter().find(|share| is_of(key, &share.origin, &found.name, &bytes)) else {
             continue;
         };
         copy(store, &store.within(&share.to), &found.name, copied).await?;

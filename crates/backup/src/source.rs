@@ -31,7 +31,11 @@ pub trait Source: Send + Sync + fmt::Debug + 'static {
 ///
 /// # Errors
 /// The disk failed. Entries that end earlier or are others change nothing: `head` stays as it was.
-pub(crate) fn reach(mut entries: Entries, head: Head, known: Head) -> Result<(Head, Entries), EntriesError> {
+pub(crate) fn advance_to(
+    mut entries: Entries,
+    head: Head,
+    known: Head,
+) -> Result<(Head, Entries), EntriesError> {
     if known.index <= head.index {
         return Ok((head, entries));
     }

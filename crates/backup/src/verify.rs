@@ -50,7 +50,7 @@ pub async fn verify(store: &Store, key: &Key, id: Option<Id>) -> Result<Verified
 /// # Errors
 /// The place is another cluster's. The newest is sealed with another key, or cannot be read.
 pub async fn newest(store: &Store, key: &Key, cluster: &str) -> Result<Option<Id>, VerifyError> {
-    match store.is_of(key, cluster).await {
+    match store.check_owner(key, cluster).await {
         Err(ObjectError::Missing { .. }) => return Ok(None),
         known => known?,
     }
@@ -65,7 +65,7 @@ pub(crate) async fn choose(store: &Store, key: &Key, id: Option<Id>) -> Result<M
         Some(id) => (manifest::survey_one(store, key, id).await?, String::new()),
         None => newest_of_one(store, key).await?,
     };
-    let cluster = match chosen.of {
+    let cluster = match chosen.origin {
         Origin::Cluster(cluster) => cluster,
         // Fetching the manifest reports the error.
         Origin::Key(_) | Origin::Damaged => owner,
@@ -82,9 +82,9 @@ async fn newest_of_one(store: &Store, key: &Key) -> Result<(Surveyed, String), V
 
     let mut backups = manifest::survey(store, key).await?;
     for backup in &backups {
-        if matches!(backup.of, Origin::Cluster(_)) && !backup.of.is(&owner) {
+        if matches!(backup.origin, Origin::Cluster(_)) && !backup.origin.is(&owner) {
             let object = backup.id.object();
-            let other = backup.of.clone();
+            let other = backup.origin.clone();
             return Err(ObjectError::Mixed { store: store.to_string(), owner, object, other }.into());
         }
     }

@@ -17,7 +17,7 @@ use crate::{
     key::Key,
     manifest::{Id, Manifest, Object, Run, Snapshot, VERSION, list},
     part::{Part, pieces},
-    source::{Source, reach},
+    source::{Source, advance_to},
     store::{ObjectError, Put, Store},
     sum::Sum,
     verify,
@@ -116,7 +116,7 @@ pub async fn backup(
     if let Some(previous) = &previous {
         let reported_index = head.index;
         let previous_head = previous.head.head();
-        (head, entries) = blocking(move || reach(entries, head, previous_head)).await?;
+        (head, entries) = blocking(move || advance_to(entries, head, previous_head)).await?;
         if head.index < previous_head.index {
             return Err(BackupError::Behind {
                 log: reported_index,
@@ -154,7 +154,7 @@ pub async fn backup(
     // Read all objects back, and check that no other cluster has taken over the store. Only then is the manifest
     // written, which makes the backup visible.
     verify::objects(store, key, &manifest).await?;
-    store.is_of(key, &manifest.cluster).await?;
+    store.check_owner(key, &manifest.cluster).await?;
     store.put_verified(&manifest.id.object(), manifest.seal(key)).await?;
 
     let snapshot = manifest.snapshot.as_ref().map(|snapshot| snapshot.event);
@@ -211,7 +211,8 @@ impl Sender<'_> {
             let key = self.key.clone();
             let cluster = self.cluster.to_owned();
             let sealing = blocking(move || {
-                let part = Part::cut(&mut entries, head.index, |passed| same_history(previous_head, passed))?;
+                let part =
+                    Part::cut(&mut entries, head.index, |passed| check_same_history(previous_head, passed))?;
                 let sealed_part =
                     part.map(|part| (Object::seal(&key, &cluster, &part.content), part.end, part.full));
                 Ok((sealed_part, entries))
@@ -219,6 +220,7 @@ impl Sender<'_> {
             let (sealed_part, returned_entries) = sealing.await?;
             entries = returned_entries;
 
+            // No part is left once the reader has reached `head`.
             let Some((sealed, end, full)) = sealed_part else { return Ok((runs, entries)) };
             let object = self.send(sealed.object, sealed.bytes).await?;
             runs.push(Run { object, end: end.into(), full });
@@ -251,7 +253,7 @@ impl Sender<'_> {
     }
 }
 
-fn same_history(previous_head: Option<Head>, passed: &Head) -> Result<(), EntriesError> {
+fn check_same_history(previous_head: Option<Head>, passed: &Head) -> Result<(), EntriesError> {
     match previous_head {
         Some(previous_head) if previous_head.index == passed.index && previous_head != *passed => {
             Err(EntriesError::Diverged { dir: "the log".into(), at: previous_head.index })

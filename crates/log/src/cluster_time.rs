@@ -48,7 +48,7 @@ pub(crate) struct ClockReadings<'a> {
     pub all: BTreeMap<NodeId, Reading>,
     pub voters: &'a BTreeSet<NodeId>,
     /// Members whose clocks were off before. They must come well within the bound to count as right again.
-    pub before: &'a BTreeSet<NodeId>,
+    pub previously_off: &'a BTreeSet<NodeId>,
 }
 
 impl Clocks {
@@ -61,7 +61,7 @@ impl Clocks {
 
     /// Computes cluster time, and finds the clocks that differ too much from it.
     pub(crate) fn of(readings: &ClockReadings<'_>) -> Self {
-        let ClockReadings { node, all: all_readings, voters, before: previously_off } = readings;
+        let ClockReadings { node, all: all_readings, voters, previously_off } = readings;
         let own = all_readings.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
 
         // Cluster time is the latest time that the clocks of a majority have reached.
@@ -131,7 +131,7 @@ mod tests {
         let all = clocks.iter().enumerate().map(reading).collect();
         let voters = (0..voters).map(id).collect();
         let before = before.iter().copied().map(id).collect();
-        Clocks::of(&ClockReadings { node: id(0), all, voters: &voters, before: &before })
+        Clocks::of(&ClockReadings { node: id(0), all, voters: &voters, previously_off: &before })
     }
 
     fn evaluate(clocks: &[i64], voters: usize) -> Clocks {

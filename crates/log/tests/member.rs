@@ -219,7 +219,7 @@ fn fm_cfg6_votes_incarnations_and_fences_need_no_space() {
     let (log, _) = member(&disk);
     assert_eq!(log.vote(), Vote { term: Term::new(11), voted_for: Some(id(2)) });
     assert_eq!((log.fenced(), log.incarnations().own().count), (Some(Epoch::ZERO), own.count + 1));
-    assert_eq!(log.incarnations().known(id(2), incarnation), Some(Ok(())));
+    assert_eq!(log.incarnations().earlier_admission(id(2), incarnation), Some(Ok(())));
     assert_eq!(errors.count(), 0, "a full disk is not fatal");
 }
 

@@ -174,10 +174,10 @@ mod armed {
 
         let counting = COUNTING.lock().unwrap_or_else(PoisonError::into_inner);
         let text = fs::read_to_string(file).unwrap_or_default();
-        let Some((name, remaining, action)) = parse(&text).filter(|(name, ..)| *name == failpoint.name())
-        else {
+        let Some((name, remaining, action)) = parse(&text) else { return };
+        if name != failpoint.name() {
             return;
-        };
+        }
 
         if remaining > 1 {
             fs::write(file, format!("{name} {} {action}", remaining - 1))
@@ -192,7 +192,7 @@ mod armed {
                 panic!("a test panics at {name}");
             }
 
-            // Hang until the test creates the file with the extension `wake`.
+            // Hang until the test creates the file with the extension `wake`. Removing it fails while it is missing.
             while fs::remove_file(file.with_extension("wake")).is_err() {
                 std::thread::park_timeout(std::time::Duration::from_millis(20));
             }

@@ -263,7 +263,8 @@ impl SleepPool {
             // Grant the memory if it is free already. An environment that is stopping still holds its memory.
             let taken = self.charged(part, Phase::Awake) + self.charged(part, Phase::Stopping) + promised;
             let fits_in_part = taken + needed <= part.bytes;
-            if fits_in_part && self.used().bytes() + needed <= pool_bytes(part.plan) {
+            let is_memory_free = fits_in_part && self.used().bytes() + needed <= pool_bytes(part.plan);
+            if is_memory_free {
                 self.envs.entry(id).and_modify(|entry| entry.admit(planned));
                 continue;
             }
@@ -369,14 +370,15 @@ impl Entry {
             self.idle_since.get_or_insert(now);
         }
 
-        // The grant can shrink at once, because a plan lowers the memory only after the node has reported less use.
+        // If the plan has lowered the memory, the grant shrinks at once. That is safe, because a plan lowers it only
+        // after the node has reported less use.
         self.grant.memory = self.grant.memory.min(planned.memory);
 
         let is_idle_too_long = self.sleeps_at(planned).is_some_and(|sleeps_at| now >= sleeps_at);
         let is_settled = !activity.is_failing && !activity.is_starting;
         match self.grant.phase {
             Phase::Awake if is_idle_too_long && is_settled => self.stop(now),
-            // The plan needs no more memory, so its instances are admitted without a wait.
+            // The grant already covers the planned memory, so the plan's instances are admitted without a wait.
             Phase::Awake if self.grant.memory == planned.memory => self.admit(planned),
             Phase::Stopping if !activity.has_processes => self.grant = Grant::default(),
             _ => {}

@@ -270,12 +270,13 @@ impl Recovery {
             submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
         }
 
-        // The store may be mounted elsewhere now, or have a new access key.
-        let stored_setting = store_setting::decrypt(core, &state, None).await?;
+        // The cluster's own store, which belongs to no org, may be mounted elsewhere now, or have a new access key.
+        let org = None;
+        let stored_setting = store_setting::decrypt(core, &state, org).await?;
         let mut setting = stored_setting.unwrap_or_else(|| self.store.clone());
         setting.url = self.store.url.clone();
         setting.variables = self.store.variables.clone();
-        let set_store = backup_store::command(core, None, &setting).await?;
+        let set_store = backup_store::command(core, org, &setting).await?;
         submit(core, set_store).await?;
 
         let volumes = match &host {
@@ -347,7 +348,7 @@ async fn find_backups(
 ) -> Result<Vec<(VolumeId, StoredCopies)>> {
     let state = core.state();
     let mut restorable = Vec::new();
-    let mut lost = Vec::new();
+    let mut unrestorable = Vec::new();
 
     for org in state.orgs.keys() {
         let volumes: Vec<_> = state
@@ -369,19 +370,21 @@ async fn find_backups(
             };
             match copies {
                 Ok(copies) => restorable.push((*id, copies)),
+                // A disposable volume starts empty, and needs no warning.
                 Err(_) if state.is_disposable(volume.env, &volume.name) => {}
-                Err(why) => lost.push(format!("volume {}: {why}", volume.label)),
+                Err(why) => unrestorable.push(format!("volume {}: {why}", volume.label)),
             }
         }
     }
 
-    if !lost.is_empty() && !host.allow_empty {
-        let error = refused(Code::Conflict, format!("not every volume can be restored: {}", lost.join("; ")));
+    if !unrestorable.is_empty() && !host.allow_empty {
+        let error =
+            refused(Code::Conflict, format!("not every volume can be restored: {}", unrestorable.join("; ")));
         return Err(
             error.with_hint("the same command with --allow-empty, to start their apps without the data")
         );
     }
-    warnings.extend(lost.into_iter().map(|why| format!("{why}; it starts empty")));
+    warnings.extend(unrestorable.into_iter().map(|why| format!("{why}; it starts empty")));
     Ok(restorable)
 }
 
@@ -424,8 +427,8 @@ async fn backups_of(
         // concatenated in the order that keeps the newest backup last.
         let newest_here = contents.backups.last().map(|backup| backup.at);
         let newest_so_far = copies.backups.last().map(|backup| backup.at);
-        let index = if newest_here < newest_so_far { 0 } else { copies.backups.len() };
-        copies.backups.splice(index..index, contents.backups);
+        let insert_at = if newest_here < newest_so_far { 0 } else { copies.backups.len() };
+        copies.backups.splice(insert_at..insert_at, contents.backups);
         copies.damaged.extend(contents.failed);
         copies.wal.extend(contents.wal);
     }
@@ -450,7 +453,8 @@ async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
     for org in state.orgs.keys() {
         let Some(store) = store_setting::decrypt(core, &state, Some(*org)).await? else { continue };
         // Several orgs may share one store.
-        if !listed_stores.insert(store.url.clone()) {
+        let is_new_store = listed_stores.insert(store.url.clone());
+        if !is_new_store {
             continue;
         }
 

@@ -291,7 +291,7 @@ impl Server {
         let Self { config, core, cluster, address, tls, listener, mut writer, stop_peers, owner: _ } = self;
         let stop = shutdown.child_token();
 
-        // The futures are boxed, so that Tokio's task code is compiled once instead of once for each of them.
+        // `parts` holds the server's background tasks.
         let mut parts = JoinSet::new();
         reconciler::spawn_all(&mut parts, &core, &stop);
         let (audit, audit_recorder) = start_audit(&cluster, &core);
@@ -319,14 +319,15 @@ impl Server {
             ..Options::default()
         };
 
-        // Start the tasks that talk to external systems.
+        // Start the tasks that talk to external systems. Every future is boxed, so that Tokio's task code is compiled
+        // once instead of once for each of them.
         parts.spawn(webhooks.run(core.clone(), stop.clone()).boxed());
         parts.spawn(config.acme.run(core.clone(), stop.clone()).boxed());
         parts.spawn(
             console_host::run(core.clone(), config.console_host, certificates.clone(), stop.clone()).boxed(),
         );
-        let (router, http) = crate::router::with_state(core.clone(), options);
-        parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()).boxed());
+        let (router, handler_state) = crate::router::with_state(core.clone(), options);
+        parts.spawn(holdfast_resources_apps::git::follow_all(handler_state, stop.clone()).boxed());
 
         // Start the tasks that maintain backups, images and graphs.
         let backups = config.backups.map(Backups::new);
@@ -339,12 +340,14 @@ impl Server {
         parts.spawn(cluster.pushed_images(images.clone()).run(core.clone(), stop.clone()).boxed());
         parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()).boxed());
 
+        // Listeners for other machines may be added while the server runs. The API needs TLS to be served on one.
+        let external_api_server =
+            certificates.clone().map(|certificates| serve_api(certificates, router.clone()));
+        cluster.spawn_listeners(&mut parts, external_api_server, &stop, &stop_peers);
+
         // Start serving other members and clients.
         let services =
             Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
-        let serve_opened_api =
-            certificates.clone().map(|certificates| serve_api(certificates, router.clone()));
-        cluster.spawn_listeners(&mut parts, serve_opened_api, &stop, &stop_peers);
         cluster.start_services(services);
         spawn_member(&mut parts, &cluster, &core, names, &stop);
         parts.spawn(cluster.clone().keep_api_addresses(core.clone(), address, pin, stop.clone()).boxed());
@@ -567,7 +570,7 @@ pub struct Initialised {
     /// The secret of the first owner token until it was handed over: see [`Server::owner_taken`].
     pub owner: Option<Secret>,
     /// There was a log already; it is unchanged.
-    pub before: bool,
+    pub was_initialised_already: bool,
 }
 
 /// Initialises `data_dir` as the first member of a new cluster that other servers can join.
@@ -587,7 +590,8 @@ pub async fn init(
         .map_err(|error| log_error(data_dir, holdfast_log::cluster::OpenClusterError::Log(error)))?;
     let had_log = log_owner.is_some();
 
-    // A server that began to join but was never admitted has no log, and can start its own cluster.
+    // The stored `joined` flag is kept only if there is a log. A server that began to join but was never admitted has
+    // the flag without a log. Clearing the flag lets it found its own cluster.
     let joined = had_log && stored_settings.is_some_and(|stored| stored.joined);
     let settings = Settings { joined, ..settings.clone() };
     holdfast_server_cluster::use_database(data_dir, &settings)
@@ -616,7 +620,7 @@ pub async fn init(
                 node: cluster.node_id(),
                 pin,
                 owner,
-                before: had_log,
+                was_initialised_already: had_log,
             })
         }
         Err(error) => Err(error),
@@ -679,7 +683,7 @@ async fn replay_and_bootstrap(
 ) -> Result<Replayed, ServerError> {
     let dir = cluster.data_dir();
     let status = cluster.log().status();
-    let is_alone = status.voters.iter().eq([&status.own]);
+    let is_alone = status.voters.len() == 1 && status.voters.contains(&status.own);
 
     // Wait until a sole voter has elected itself, because only then is its whole log known to be committed. If the
     // election fails, for example on a full disk, the server still starts and serves reads.
@@ -703,8 +707,11 @@ async fn replay_and_bootstrap(
 
     // Without the right master key the server runs, but cannot decrypt secrets.
     let key_source = master_key.unwrap_or_else(|| Source::of(dir));
-    if is_alone && let Err(error) = key_source.create_if_first(core.random(), &core.state()) {
-        tracing::error!(%error, "the master key could not be created; secrets cannot be encrypted");
+    if is_alone {
+        let created = key_source.create_if_first(core.random(), &core.state());
+        if let Err(error) = created {
+            tracing::error!(%error, "the master key could not be created; secrets cannot be encrypted");
+        }
     }
     core.set_keyring(Keyring::new(key_source).await);
     if let Ok(keyring) = core.keyring()

@@ -27,7 +27,8 @@ impl Wire {
         let response = timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), self.send(request)).await;
         let response = response.map_err(|_| self.lost("it did not answer"))??;
         let status = response.status();
-        let connection = response.upgrade().await.map_err(|error| self.bad(status, error.to_string()))?;
+        let connection =
+            response.upgrade().await.map_err(|error| self.bad_answer(status, error.to_string()))?;
         Ok(ClientBuilder::new().limits(frame_limit()).take_over(connection))
     }
 
@@ -46,7 +47,7 @@ impl Wire {
                     return Ok(Session { grant, sender, receiver });
                 }
                 Some(Frame::Failed(problem)) => return Err(problem.into()),
-                _ => return Err(self.bad(StatusCode::SWITCHING_PROTOCOLS, "expected a grant".into())),
+                _ => return Err(self.bad_answer(StatusCode::SWITCHING_PROTOCOLS, "expected a grant".into())),
             }
         }
     }

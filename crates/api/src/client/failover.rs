@@ -26,7 +26,7 @@ pub(super) const DOWNLOAD: &str = "holdfast-download";
 pub(super) struct Failover {
     known: KnownServers,
     /// Whether requests ask the cluster to announce its servers.
-    is_learning: bool,
+    learns_servers: bool,
     current: Mutex<Wire>,
     /// Whether any server answered the probes before the first request.
     is_reachable: OnceCell<bool>,
@@ -52,14 +52,14 @@ impl Client {
 
     /// The servers that the cluster has announced, if this client asks for them.
     pub fn learned(&self) -> Option<Vec<String>> {
-        let failover = self.wire.failover.as_ref().filter(|failover| failover.is_learning)?;
+        let failover = self.wire.failover.as_ref().filter(|failover| failover.learns_servers)?;
         Some(failover.known.learned().borrow().clone())
     }
 
     /// A client for each server that this one may go on to.
     pub(crate) fn alternatives(&self) -> Vec<Self> {
         let all = self.wire.failover.as_ref().map(|failover| failover.known.all()).unwrap_or_default();
-        let wires = all.iter().filter_map(|server| self.wire.at(server).ok());
+        let wires = all.iter().filter_map(|server| self.wire.for_server(server).ok());
         wires.map(|wire| Self { wire, at_least: self.at_least }).collect()
     }
 }
@@ -68,7 +68,7 @@ impl Wire {
     /// Adds the addresses to try next, as [`Client::with_failover`] does.
     pub(crate) fn with_failover(self, others: &[String], learned: Option<Vec<String>>) -> Self {
         let failover = Failover {
-            is_learning: learned.is_some(),
+            learns_servers: learned.is_some(),
             known: KnownServers::new(self.pinned_url(), others.to_vec(), learned.unwrap_or_default(), 0),
             current: Mutex::new(self.current()),
             is_reachable: OnceCell::new(),
@@ -83,7 +83,7 @@ impl Wire {
     }
 
     /// The same settings for another server.
-    pub(crate) fn at(&self, server: &str) -> Result<Self, ClientError> {
+    pub(crate) fn for_server(&self, server: &str) -> Result<Self, ClientError> {
         let other = Self::new(server, self.secret.clone(), self.timeout)?;
         Ok(Self { aged: self.aged.clone(), ahead: Arc::clone(&self.ahead), ..other })
     }
@@ -95,7 +95,7 @@ impl Wire {
 
     /// The announced addresses that this client can use. URLs with plain HTTP are on a loopback address, and only valid on
     /// the same machine.
-    pub(crate) fn usable<'a>(&self, announced: impl Iterator<Item = &'a str>) -> Vec<String> {
+    pub(crate) fn usable_urls<'a>(&self, announced: impl Iterator<Item = &'a str>) -> Vec<String> {
         let is_here = self.server.starts_with("http://");
         let addresses = announced.filter_map(|server| server.parse::<ServerAddress>().ok());
         let addresses = addresses.filter(|address| is_here || address.url.starts_with("https://"));
@@ -116,7 +116,7 @@ impl Wire {
         let mut first_unready = None;
 
         while Instant::now() < deadline {
-            if let Some(wire) = unprobed.find_map(|server| self.at(server).ok()) {
+            if let Some(wire) = unprobed.find_map(|server| self.for_server(server).ok()) {
                 probes.push(wire.probe());
             }
             let has_unprobed = !unprobed.as_slice().is_empty();
@@ -165,8 +165,8 @@ impl Failover {
     ///
     /// `first` is the server for which the request was built. The request is redirected from there.
     pub(super) async fn send(&self, first: &Wire, request: RequestBuilder) -> Result<Response, ClientError> {
-        let mut request = request.build().map_err(|error| first.failed(&error))?;
-        if self.is_learning {
+        let mut request = request.build().map_err(|error| first.classify_error(&error))?;
+        if self.learns_servers {
             request.headers_mut().insert(routes::HOLDFAST_SERVERS, HeaderValue::from_static("?"));
         }
         // A request with a streamed body cannot be copied, and so cannot be sent twice.
@@ -178,7 +178,7 @@ impl Failover {
         let fails_fast = retry_request.is_some() && first.is_loopback();
         let needs_probe = servers.len() > 1 && !fails_fast;
         let is_first_request = !self.is_reachable.initialized();
-        let probe = async { !needs_probe || self.select(first, &servers).await };
+        let probe = async { if needs_probe { self.select(first, &servers).await } else { true } };
         let is_reachable = *self.is_reachable.get_or_init(|| probe).await;
         let has_probe_just_failed = is_first_request && !is_reachable;
 
@@ -192,7 +192,8 @@ impl Failover {
             let failed_server = wire.pinned_url();
             let others: Vec<String> =
                 servers.iter().filter(|server| **server != failed_server).cloned().collect();
-            if self.select(first, &others).await {
+            let has_switched = self.select(first, &others).await;
+            if has_switched {
                 let wire = first.current();
                 result = wire.send_here(wire.redirect(first, retry_request)).await;
             }
@@ -201,11 +202,11 @@ impl Failover {
         let response = result?;
 
         // Remember the servers that the cluster announces, for later failovers.
-        if self.is_learning
+        if self.learns_servers
             && let Some(announced) = response.headers().get(routes::HOLDFAST_SERVERS)
         {
             let announced_urls = announced.to_str().unwrap_or_default().split(',');
-            self.known.learn(first.usable(announced_urls));
+            self.known.learn(first.usable_urls(announced_urls));
         }
         Ok(response)
     }

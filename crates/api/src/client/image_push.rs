@@ -53,7 +53,7 @@ impl Client {
         let response = self.wire.send(request.query(&query)).await?;
 
         upload_of(response.headers())
-            .ok_or_else(|| self.wire.bad(response.status(), "it names no upload".to_owned()))
+            .ok_or_else(|| self.wire.bad_answer(response.status(), "it names no upload".to_owned()))
     }
 
     /// Sends the bytes of a blob in `range`, which ends it. There is no timeout.

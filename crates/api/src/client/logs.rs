@@ -13,7 +13,7 @@ fn decode_chunk(wire: &super::Wire, parser: &mut SseParser, chunk: &[u8]) -> Res
     for message in parser.push(chunk).map_err(|error| wire.unreadable(&error))? {
         STANDARD
             .decode_vec(&message.data, &mut text)
-            .map_err(|error| wire.bad(StatusCode::OK, error.to_string()))?;
+            .map_err(|error| wire.bad_answer(StatusCode::OK, error.to_string()))?;
     }
     Ok(text.into())
 }

@@ -323,14 +323,14 @@ impl Wire {
                 {
                     return Err(self.local_server_missing(*address, innermost(&error)).await);
                 }
-                return Err(self.failed(&error));
+                return Err(self.classify_error(&error));
             }
         };
 
         let status = response.status();
-        let clock_skew = self.note_time(&response);
+        let clock_skew = self.record_clock_skew(&response);
         if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
-            self.note_age(&response);
+            self.record_age(&response);
             return Ok(response);
         }
 
@@ -338,13 +338,13 @@ impl Wire {
         let body = self.body(response).await?;
         let Ok(problem) = serde_json::from_slice::<Problem>(&body) else {
             let excerpt = String::from_utf8_lossy(&body[..body.len().min(200)]);
-            return Err(self.bad(status, format!("status {status} with {excerpt:?}")));
+            return Err(self.bad_answer(status, format!("status {status} with {excerpt:?}")));
         };
         Err(ClientError::Problem(Box::new(with_clocks(problem, clock_skew))))
     }
 
     /// Records the age of the first response that has one, if the caller has asked for it.
-    fn note_age(&self, response: &Response) {
+    fn record_age(&self, response: &Response) {
         if let Some(first_age) = &self.aged
             && let Some(header) = response.headers().get(crate::routes::HOLDFAST_AGE)
             && let Ok(age) = header.to_str()
@@ -354,7 +354,7 @@ impl Wire {
     }
 
     /// Records the difference to the server's clock, and describes it if it is large.
-    fn note_time(&self, response: &Response) -> Option<String> {
+    fn record_clock_skew(&self, response: &Response) -> Option<String> {
         let date = response.headers().get("date")?.to_str().ok()?;
         let since_epoch = httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?;
         let server_time = Timestamp::from_ms(since_epoch.as_secs() * 1000);
@@ -409,7 +409,7 @@ impl Wire {
     pub(crate) async fn answer<T: DeserializeOwned>(&self, response: Response) -> Result<T, ClientError> {
         let status = response.status();
         let body = self.body(response).await?;
-        serde_json::from_slice(&body).map_err(|error| self.bad(status, error.to_string()))
+        serde_json::from_slice(&body).map_err(|error| self.bad_answer(status, error.to_string()))
     }
 
     /// Sends and reads one JSON answer, or none if there is no content.
@@ -423,7 +423,7 @@ impl Wire {
             return Ok(None);
         }
         let body = self.body(response).await?;
-        serde_json::from_slice(&body).map(Some).map_err(|error| self.bad(status, error.to_string()))
+        serde_json::from_slice(&body).map(Some).map_err(|error| self.bad_answer(status, error.to_string()))
     }
 
     /// Sends a write with its request id.
@@ -444,7 +444,7 @@ impl Wire {
         response: Response,
     ) -> impl Stream<Item = Result<Bytes, ClientError>> + Send + use<> {
         let wire = self.clone();
-        response.bytes_stream().map_err(move |error| wire.failed(&error))
+        response.bytes_stream().map_err(move |error| wire.classify_error(&error))
     }
 
     /// A page of changes of configuration. It can contain all values of a namespace, so only the time to the first
@@ -459,7 +459,7 @@ impl Wire {
         })??;
         let status = response.status();
         let body = self.body_within(response, limits::CONFIG_CACHE_BYTES as usize).await?;
-        serde_json::from_slice(&body).map_err(|error| self.bad(status, error.to_string()))
+        serde_json::from_slice(&body).map_err(|error| self.bad_answer(status, error.to_string()))
     }
 
     async fn body(&self, response: Response) -> Result<Vec<u8>, ClientError> {
@@ -471,16 +471,16 @@ impl Wire {
         let mut whole = Vec::new();
         let mut bytes = response.bytes_stream();
         while let Some(piece) = bytes.next().await {
-            whole.extend_from_slice(&piece.map_err(|error| self.failed(&error))?);
+            whole.extend_from_slice(&piece.map_err(|error| self.classify_error(&error))?);
             if whole.len() > max_bytes {
-                return Err(self.bad(status, format!("it is larger than {max_bytes} bytes")));
+                return Err(self.bad_answer(status, format!("it is larger than {max_bytes} bytes")));
             }
         }
         Ok(whole)
     }
 
     /// Only a failure to connect or to build the request proves that nothing was sent.
-    fn failed(&self, error: &reqwest::Error) -> ClientError {
+    fn classify_error(&self, error: &reqwest::Error) -> ClientError {
         let server = self.current().server;
         let mut why = innermost(error);
         if let Some(more) = about_tls(&why, self.pin) {
@@ -493,12 +493,12 @@ impl Wire {
         }
     }
 
-    pub(crate) fn bad(&self, status: StatusCode, why: String) -> ClientError {
+    pub(crate) fn bad_answer(&self, status: StatusCode, why: String) -> ClientError {
         ClientError::BadAnswer { server: self.current().server, status: status.as_u16(), why }
     }
 
     pub(crate) fn unreadable(&self, error: &SseError) -> ClientError {
-        self.bad(StatusCode::OK, error.to_string())
+        self.bad_answer(StatusCode::OK, error.to_string())
     }
 }
 

@@ -45,7 +45,7 @@ impl Client {
         let mut cookies =
             headers.iter().filter_map(|value| Some(value.to_str().ok()?.split(';').next()?.to_owned()));
         let Some(cookie) = cookies.next() else {
-            return Err(wire.bad(response.status(), "missing session cookie".into()));
+            return Err(wire.bad_answer(response.status(), "missing session cookie".into()));
         };
         let device = cookies.next();
 

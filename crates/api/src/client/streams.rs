@@ -27,7 +27,7 @@ impl Wire {
 
     pub(crate) fn read<T: DeserializeOwned>(&self, data: &str) -> Result<T, ClientError> {
         serde_json::from_slice(data.as_bytes())
-            .map_err(|error| self.bad(reqwest::StatusCode::OK, error.to_string()))
+            .map_err(|error| self.bad_answer(reqwest::StatusCode::OK, error.to_string()))
     }
 }
 

@@ -25,7 +25,7 @@ impl NodeClient {
         let Some((first, others)) = urls.split_first() else {
             return Err(ClientError::not_sent(server.clone(), "unknown to this node"));
         };
-        Ok(current.at(first)?.with_failover(others, None))
+        Ok(current.for_server(first)?.with_failover(others, None))
     }
 
     /// Answers a request for a copy with frames: the files, or how storing them has ended.

@@ -46,7 +46,7 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     let mut print = Fingerprinter::default();
     old.iter().for_each(|record| print.add(record));
     assert_eq!(restored.fingerprint, print.finish());
-    assert_eq!(restored.of, CLUSTER);
+    assert_eq!(restored.source_cluster, CLUSTER);
     let (wal, recovered) = Wal::open(disk(), &fixture.dir("new"), options()).expect("opens");
     assert_eq!((recovered.cluster.as_str(), wal.node()), ("the new cluster", NodeId::from_u128(9)));
     assert_eq!(recovered.dropped, None);
@@ -334,7 +334,7 @@ async fn restored_cluster_log_continues_without_old_members() {
     old.close();
     for (name, failover) in [("automatic", Failover::Automatic), ("operator", Failover::Operator)] {
         let restored = fixture.restore(name, To::Event(EventId::new(15))).await.expect("restores");
-        assert_eq!(restored.of, CLUSTER);
+        assert_eq!(restored.source_cluster, CLUSTER);
         let new = open_leader(&fixture.dir(name), failover).await;
         let head = write(&new, 3).await;
         assert_eq!(head.event, EventId::new(18));

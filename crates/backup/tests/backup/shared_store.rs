@@ -114,13 +114,13 @@ async fn taken_over_destination_fails_without_further_loss() {
         assert!(files(&fixture.objects) == before, "something was changed");
         // A backup can still be restored by id: its manifest names its cluster.
         let all = survey(&fixture.store, &key()).await.expect("reads");
-        let last = all.iter().rfind(|one| one.of == Origin::Cluster(CLUSTER.into())).expect("one").id;
+        let last = all.iter().rfind(|one| one.origin == Origin::Cluster(CLUSTER.into())).expect("one").id;
         let to = To::Event(last.event());
         let new = fixture.dir("new");
         let identity = new_identity();
         let restored =
             restore(&fixture.store, &key(), Some(last), disk(), &new, to, &identity, time_of).await;
-        assert_eq!(restored.expect("restores").of, CLUSTER);
+        assert_eq!(restored.expect("restores").source_cluster, CLUSTER);
     }
 }
 

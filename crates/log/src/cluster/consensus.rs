@@ -10,7 +10,7 @@ use super::{
     },
     proposal_queue::ProposalQueue,
     raft_storage::{RaftStorage, StateMachine},
-    startup_notice::greet,
+    startup_notice::announce_start,
     transport::Network,
     type_config::{Callback, Data, Leader, TypeConfig, from_raft_index},
 };
@@ -63,7 +63,7 @@ pub(super) struct Start {
     pub(super) reason: Arc<Mutex<Option<EpochReason>>>,
     pub(super) fence: watch::Receiver<Option<Epoch>>,
     /// The log these parts belong to; set once it is open.
-    pub(super) own: Arc<OnceLock<Weak<Inner>>>,
+    pub(super) weak_inner: Arc<OnceLock<Weak<Inner>>>,
 }
 
 pub(super) type Started = std::sync::mpsc::SyncSender<Result<Arc<dyn Backend>, OpenClusterError>>;
@@ -109,6 +109,8 @@ impl Start {
         let node = self.log.node();
         let mut storage = RaftStorage::new(Arc::clone(&self.log));
         storage.durable_first = self.options.failover == Failover::Operator;
+
+        // A fenced node neither stands for election nor sends heartbeats.
         let config = Config {
             enable_elect: self.options.failover == Failover::Automatic && self.log.fenced().is_none(),
             enable_heartbeat: self.log.fenced().is_none(),
@@ -124,6 +126,8 @@ impl Start {
             Ok(raft) => raft,
             Err(error) => return refuse_start(started, error),
         };
+
+        // Sending fails if the caller no longer waits for the log to open.
         if started.send(Ok(Arc::new(raft.clone()))).is_err() {
             return;
         }
@@ -132,10 +136,13 @@ impl Start {
         let steps_down_on_stop = self.options.failover == Failover::Automatic;
         let gate = Arc::clone(&self.gate);
         let (_, election_timeout_max) = self.options.election;
-        let start_announcements = greet(raft.clone(), self.network.clone(), election_timeout_max);
+        let start_announcements = announce_start(raft.clone(), self.network.clone(), election_timeout_max);
         let fitness_monitor = self.watch_fitness(raft.metrics());
-        let health_checks =
-            check_others(raft.server_metrics(), |metrics| metrics.current_leader, Arc::clone(&self.own));
+        let health_checks = check_others(
+            raft.server_metrics(),
+            |metrics| metrics.current_leader,
+            Arc::clone(&self.weak_inner),
+        );
 
         // Only `follow_authority` ends by itself, and only when consensus has stopped.
         let has_failed = tokio::select! {
@@ -177,7 +184,7 @@ impl Start {
             disk_timeout: self.options.election.1.max(limits::DISK_STALL_THRESHOLD.into()),
             ignores_hanging_disk: self.options.wal.mistake == Some(Mistake::HangingLeads),
         };
-        fitness.run(Arc::clone(&self.own))
+        fitness.run(Arc::clone(&self.weak_inner))
     }
 
     /// Keeps this node's authority, its right to append, in step with its Raft role. Returns when consensus stops.
@@ -194,7 +201,7 @@ impl Start {
         let mut pending_for = None;
         let mut last_stood_at = None::<Instant>;
         let (election_timeout_min, election_timeout_max) = self.options.election;
-        let election_pause = self.pause();
+        let election_pause = self.election_pause();
 
         // A `Mistake` is a deliberate bug, which only tests turn on.
         let skips_epoch_wait = self.options.wal.mistake == Some(Mistake::EpochNotAwaited);
@@ -204,7 +211,7 @@ impl Start {
 
         loop {
             let current_metrics = metrics.borrow_watched().clone();
-            let Some((leadership, has_no_leader)) = leading(&current_metrics) else {
+            let Some((leadership, has_no_leader)) = leadership_status(&current_metrics) else {
                 return self.set_authority(None);
             };
             let last_epoch = *epochs.borrow_and_update();
@@ -290,7 +297,7 @@ impl Start {
 
     /// How long this node waits for votes before it stands again. It differs between nodes, so that
     /// two candidates do not keep colliding.
-    pub(super) fn pause(&self) -> Duration {
+    pub(super) fn election_pause(&self) -> Duration {
         let (min, max) = self.options.election;
         let span = u128::max((max - min).as_millis(), 1);
         max + Duration::from_millis((self.log.node().as_u128() % span) as u64)
@@ -302,12 +309,12 @@ impl Start {
     fn may_stand(&self, opened: Option<EpochEntry>) -> bool {
         self.options.failover == Failover::Operator
             && lock(&self.gate).transfer_target.is_none()
-            && (self.is_named(opened) || self.led_last())
+            && (self.is_named_by_last_epoch(opened) || self.led_last())
     }
 
     /// Whether the last epoch in this log names this node. An uncommitted epoch counts: it may be
     /// committed elsewhere, and another node may have sequenced in it.
-    fn is_named(&self, opened: Option<EpochEntry>) -> bool {
+    fn is_named_by_last_epoch(&self, opened: Option<EpochEntry>) -> bool {
         let mut named = opened.map(|opened| opened.node);
         let opened_index = opened.map_or(Index::ZERO, |opened| from_raft_index(opened.id.index));
         let head = self.log.head().index;
@@ -400,11 +407,12 @@ impl Start {
         last_epoch: Option<EpochEntry>,
     ) -> Opening {
         Failpoint::EpochOpening.reached();
-        let is_promotion = self.options.failover == Failover::Operator && !self.is_named(last_epoch);
+        let is_promotion =
+            self.options.failover == Failover::Operator && !self.is_named_by_last_epoch(last_epoch);
         let default_reason = if is_promotion { REASON_PROMOTION_INTERRUPTED } else { REASON_ELECTED };
 
         // A given reason applies to one epoch only, so it is taken out of its slot. An expired reason is dropped.
-        let reason = lock(&self.reason).take().filter(EpochReason::holds);
+        let reason = lock(&self.reason).take().filter(EpochReason::is_unexpired);
         let why = reason.as_ref().map(|reason| &reason.why[..]);
         let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
         let data = Data { code: Kind::Epoch.code(), payload };
@@ -419,12 +427,14 @@ impl Start {
         let written = raft.write(data).responder(callback).with_leader(leader).await;
 
         // The wait has a timeout, because the callback may never be called once this node has lost its leadership.
+        // A write that could not even be submitted gets the reply of a refused entry.
         let (_, election_timeout_max) = self.options.election;
         let reply = match written {
             Ok(()) => tokio::time::timeout(election_timeout_max * 3, reply).await,
             Err(_) => Ok(Ok(Err(true))),
         };
 
+        // From the outside in, the three results are those of the timeout, of the channel, and of the write.
         match reply {
             Ok(Ok(Ok(()))) => Opening::Committed,
             // The entry has reached no log, so the reason is put back for the next attempt.
@@ -453,7 +463,7 @@ enum Opening {
 
 /// The term this node leads, if any, and whether no leader is known; `None` when consensus has stopped.
 /// The closed channel does not show that reliably, because another handle may keep it open.
-fn leading(metrics: &RaftServerMetrics<TypeConfig>) -> Option<(Option<Leader>, bool)> {
+fn leadership_status(metrics: &RaftServerMetrics<TypeConfig>) -> Option<(Option<Leader>, bool)> {
     let vote = &metrics.vote;
     let leads = (metrics.state == ServerState::Leader && vote.committed)
         .then_some(Leader { term: vote.leader_id.term, node: vote.leader_id.node });

@@ -155,10 +155,11 @@ impl Monitor {
             self.checked.iter().map(|(id, checked)| (*id, current_reading(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
 
-        let before = &self.off;
-        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before });
+        let previously_off = &self.off;
+        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, previously_off });
         self.off.clone_from(&clocks.off);
 
+        // Only a voter remembers the last cluster time.
         if !voters.contains(&node) {
             self.last_time = None;
         } else if let Some(time) = clocks.time {
@@ -308,7 +309,7 @@ impl ClusterLog {
 pub(super) async fn check_others<M: Send + Sync>(
     mut metrics: WatchReceiverOf<TypeConfig, M>,
     leader_of: fn(&M) -> Option<NodeId>,
-    own: Arc<OnceLock<Weak<Inner>>>,
+    weak_inner: Arc<OnceLock<Weak<Inner>>>,
 ) {
     let mut leader = None;
     let mut in_flight = BTreeSet::new();
@@ -336,7 +337,7 @@ pub(super) async fn check_others<M: Send + Sync>(
         }
 
         leader = leader_of(&metrics.borrow_watched());
-        let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
+        let Some(inner) = weak_inner.get().and_then(Weak::upgrade) else { continue };
         let log = ClusterLog::borrowed(inner);
         let members = log.status().members;
         log.set_members(&members);

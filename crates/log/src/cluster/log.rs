@@ -193,7 +193,7 @@ pub(super) struct EpochReason {
 }
 
 impl EpochReason {
-    pub(super) fn holds(&self) -> bool {
+    pub(super) fn is_unexpired(&self) -> bool {
         Instant::now() < self.until
     }
 }
@@ -256,7 +256,7 @@ impl ClusterLog {
             epochs: epochs.clone(),
             reason: Arc::clone(&reason),
             fence,
-            own: Arc::clone(&weak_inner),
+            weak_inner: Arc::clone(&weak_inner),
         };
 
         // Consensus starts on its own thread, and sends back its handle.
@@ -470,7 +470,7 @@ impl ClusterLog {
     fn may_take_over(&self, from: NodeId) -> Result<(), String> {
         self.may_sequence()?;
         let reason = lock(&self.0.reason);
-        let sender = reason.as_ref().filter(|reason| reason.holds()).and_then(|reason| reason.sender);
+        let sender = reason.as_ref().filter(|reason| reason.is_unexpired()).and_then(|reason| reason.sender);
         match self.0.failover {
             Failover::Operator if sender != Some(from) => {
                 Err(format!("node {from} gave no reason for the leadership transfer"))

@@ -57,14 +57,14 @@ pub(super) struct ProposalQueue {
     pub(super) transfer_target: Option<NodeId>,
     closed: bool,
     /// The head after all proposed entries are committed.
-    sent: EventId,
+    proposed_head: EventId,
     /// The head after the queue is committed too.
-    end: EventId,
+    queued_head: EventId,
     queue: VecDeque<Waiting>,
     /// Proposed entries without a result.
-    entries: usize,
+    pending_entries: usize,
     /// How many appends the last finished entry contained. Their callers often append again at once.
-    answered: usize,
+    last_entry_appends: usize,
     /// Another thread is proposing entries, and checks the queue again before it returns.
     sending: bool,
     /// The appends in proposed entries.
@@ -124,7 +124,7 @@ impl ProposalQueue {
     /// Refuses everything in the queue: none of it was written.
     fn refuse(&mut self, error: &AppendError) -> Answers {
         self.in_flight -= self.queue.len();
-        self.end = self.sent;
+        self.queued_head = self.proposed_head;
         Answers(self.queue.drain(..).map(|waiting| (waiting.pending, Err(error.clone()))).collect())
     }
 
@@ -138,13 +138,13 @@ impl ProposalQueue {
         answers
     }
 
-    /// Queues `batch` to be appended directly after the event `expected`, and returns a future for the result.
+    /// Queues `batch` to be appended directly after the event `expected_head`, and returns a future for the result.
     ///
     /// `committed_head` returns the last committed event. `describe_leader` returns the explanation for the error if
     /// this node is not the leader.
     pub(super) fn take(
         &mut self,
-        expected: EventId,
+        expected_head: EventId,
         batch: Batch,
         committed_head: impl FnOnce() -> EventId,
         describe_leader: impl FnOnce() -> String,
@@ -163,11 +163,11 @@ impl ProposalQueue {
 
         // With no append in flight, the queue ends where the committed log ends.
         if self.in_flight == 0 {
-            self.sent = committed_head();
-            self.end = self.sent;
+            self.proposed_head = committed_head();
+            self.queued_head = self.proposed_head;
         }
-        if expected != self.end {
-            return Err(AppendError::HeadMoved { head: self.end });
+        if expected_head != self.queued_head {
+            return Err(AppendError::HeadMoved { head: self.queued_head });
         }
         if self.in_flight >= limits::BATCHES_IN_FLIGHT {
             return Err(AppendError::Busy { waiting: self.in_flight });
@@ -175,7 +175,7 @@ impl ProposalQueue {
 
         let (pending, future) = AppendFuture::pending();
         self.in_flight += 1;
-        self.end = expected.plus(batch.events.len() as u64);
+        self.queued_head = expected_head.plus(batch.events.len() as u64);
         self.queue.push_back(Waiting { events: batch.events, pending });
         Ok(future)
     }
@@ -185,8 +185,8 @@ impl ProposalQueue {
         let (authority, leader) = self.authority?;
         // While an entry is in flight, wait for as many appends as the last one had: a sync takes
         // about as long for one append as for all of them.
-        let has_company = self.entries == 0 || self.queue.len() >= self.answered;
-        if self.entries >= ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
+        let has_company = self.pending_entries == 0 || self.queue.len() >= self.last_entry_appends;
+        if self.pending_entries >= ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
             return None;
         }
 
@@ -203,9 +203,9 @@ impl ProposalQueue {
             events.extend(waiting.events);
         }
 
-        let payload = entry::proposal(self.sent, authority.epoch, &events);
-        self.sent = self.sent.plus(events.len() as u64);
-        self.entries += 1;
+        let payload = entry::proposal(self.proposed_head, authority.epoch, &events);
+        self.proposed_head = self.proposed_head.plus(events.len() as u64);
+        self.pending_entries += 1;
         Some(Next { payload, leader, parts })
     }
 
@@ -298,8 +298,8 @@ impl<B: Backend> PendingAnswers<B> {
         let (parts, refusals) = {
             let mut gate = lock(&self.gate);
             let parts = std::mem::take(&mut *lock(&self.parts));
-            gate.entries -= 1;
-            gate.answered = parts.len();
+            gate.pending_entries -= 1;
+            gate.last_entry_appends = parts.len();
             gate.in_flight -= parts.len();
             let refusals = match &answer {
                 Ok(_) => Answers(Vec::new()),
@@ -349,16 +349,20 @@ mod tests {
         let head = EventId::new(head);
         ProposalQueue {
             authority: Some((authority, leader)),
-            sent: head,
-            end: head,
+            proposed_head: head,
+            queued_head: head,
             ..ProposalQueue::default()
         }
     }
 
-    fn take(gate: &mut ProposalQueue, expected: u64, sizes: &[usize]) -> Result<AppendFuture, AppendError> {
+    fn take(
+        gate: &mut ProposalQueue,
+        expected_head: u64,
+        sizes: &[usize],
+    ) -> Result<AppendFuture, AppendError> {
         let events = sizes.iter().map(|size| Bytes::from(vec![7; *size])).collect();
-        let head = gate.sent;
-        gate.take(EventId::new(expected), Batch::new(events), || head, String::new)
+        let head = gate.proposed_head;
+        gate.take(EventId::new(expected_head), Batch::new(events), || head, String::new)
     }
 
     #[test]
@@ -385,7 +389,7 @@ mod tests {
     #[test]
     fn batch_waits_for_previous_size_while_entry_in_flight() {
         let mut gate = gate(0);
-        gate.answered = 3;
+        gate.last_entry_appends = 3;
         let _one = take(&mut gate, 0, &[1]).expect("is taken");
         assert!(gate.next().is_some(), "nothing is under way");
         let _two = take(&mut gate, 1, &[1]).expect("is taken");
@@ -394,7 +398,7 @@ mod tests {
         let _four = take(&mut gate, 3, &[1]).expect("is taken");
         assert_eq!(gate.next().expect("all are there").parts.len(), 3);
         let _five = take(&mut gate, 4, &[1]).expect("is taken");
-        gate.entries = 0;
+        gate.pending_entries = 0;
         assert_eq!(gate.next().expect("nothing is under way").parts.len(), 1);
     }
 
@@ -424,7 +428,7 @@ mod tests {
         let second = take(&mut gate, 1, &[1]).expect("waits");
         gate.answer_unknown().send();
         assert_eq!(first.wait(), Err(AppendError::Unknown));
-        assert_eq!((gate.in_flight, gate.entries), (1, 1), "one waits, and an entry is not settled");
+        assert_eq!((gate.in_flight, gate.pending_entries), (1, 1), "one waits, and an entry is not settled");
         assert!(lock(&parts).is_empty(), "no append is answered twice");
         gate.set_authority(None).send();
         assert!(matches!(second.wait(), Err(AppendError::NoAuthority { .. })), "it was never written");

@@ -184,7 +184,7 @@ pub(super) async fn repair_within(
         tracing::warn!(%what, members = peers.len(),
             "damaged record; fetching the lost entries from other members");
 
-        let run = RepairRun { others, known: peers, what: what.clone(), waits: *waits };
+        let run = RepairRun { others, peers, what: what.clone(), waits: *waits };
         let outcome = run.restore(work).await?;
         let (first_entry, last_entry) = outcome.entries;
         tracing::warn!(%what, first = %first_entry, last = %last_entry, kept = ?outcome.kept,
@@ -197,7 +197,7 @@ pub(super) async fn repair_within(
 /// The repair of one damaged range.
 struct RepairRun<'a> {
     others: &'a dyn Others,
-    known: BTreeMap<NodeId, Member>,
+    peers: BTreeMap<NodeId, Member>,
     what: String,
     waits: RepairTimeouts,
 }
@@ -209,23 +209,23 @@ enum Fetched {
     /// The member has different entries before the damage.
     Differs,
     /// The member did not return the entries.
-    Not(String),
+    Failed(String),
 }
 
 /// When a member last answered, and the last result of each.
 struct Replies {
-    at: Instant,
+    last_answer_at: Instant,
     answers: BTreeMap<NodeId, String>,
 }
 
 impl Replies {
-    fn note(&mut self, of: NodeId, answer: Result<&str, &TransportError>) {
+    fn record(&mut self, node: NodeId, answer: Result<&str, &TransportError>) {
         let answered = matches!(answer, Ok(_) | Err(TransportError::Refused(_)));
         if answered {
-            self.at = Instant::now();
+            self.last_answer_at = Instant::now();
         }
         let text = answer.map_or_else(ToString::to_string, str::to_owned);
-        self.answers.insert(of, text);
+        self.answers.insert(node, text);
     }
 
     fn text(&self) -> String {
@@ -241,7 +241,7 @@ impl RepairRun<'_> {
     async fn restore(&self, mut work: Repair) -> Result<Repaired, NotRepaired> {
         let failed = |source| NotRepaired::Failed { what: self.what.clone(), source };
         let started_at = Instant::now();
-        let mut replies = Replies { at: started_at, answers: BTreeMap::new() };
+        let mut replies = Replies { last_answer_at: started_at, answers: BTreeMap::new() };
         let mut backoff = Backoff::peer();
         loop {
             // Damage at the end of the log is repaired from the leader, if there is one.
@@ -262,7 +262,7 @@ impl RepairRun<'_> {
                 return work.finish(&end, None).map_err(failed);
             }
 
-            if replies.at.elapsed() >= self.waits.alone {
+            if replies.last_answer_at.elapsed() >= self.waits.alone {
                 return Err(NotRepaired::NoAnswer { what: self.what.clone(), why: replies.text() });
             }
             self.others.report_status(&format!(
@@ -285,7 +285,7 @@ impl RepairRun<'_> {
             match self.fetch(work, node, &end, replies).await? {
                 Fetched::All => return Ok(Some((node, end))),
                 Fetched::Differs => work.step_back()?,
-                Fetched::Not(why) => {
+                Fetched::Failed(why) => {
                     replies.answers.insert(node, why);
                     return Ok(None);
                 }
@@ -302,19 +302,19 @@ impl RepairRun<'_> {
         replies: &mut Replies,
     ) -> Result<bool, RepairError> {
         let mut differ = 0;
-        for node in self.known.keys() {
+        for node in self.peers.keys() {
             match self.fetch(work, *node, &end, replies).await? {
                 Fetched::All => return Ok(true),
                 Fetched::Differs => {
-                    replies.note(*node, Ok("its log has diverged"));
+                    replies.record(*node, Ok("its log has diverged"));
                     differ += 1;
                 }
-                Fetched::Not(why) => {
+                Fetched::Failed(why) => {
                     replies.answers.insert(*node, why);
                 }
             }
         }
-        if differ == self.known.len() && work.extend_damage_to_end()? {
+        if differ == self.peers.len() && work.extend_damage_to_end()? {
             tracing::warn!(
                 what = self.what,
                 "no member has the entries after the damage: they were never committed"
@@ -325,7 +325,7 @@ impl RepairRun<'_> {
 
     /// Finds the current leader and the end of its log.
     async fn leader(&self, replies: &mut Replies) -> Option<(NodeId, Head)> {
-        let requests = self.known.iter().map(|(node, member)| {
+        let requests = self.peers.iter().map(|(node, member)| {
             let answer = self.others.ask(*node, member, &Question::Lead);
             async move { (*node, answer.await) }
         });
@@ -333,12 +333,12 @@ impl RepairRun<'_> {
         for (node, answer) in join_all(requests).await {
             match answer {
                 Ok(Answer::Leads(end)) => {
-                    replies.note(node, Ok("it leads"));
+                    replies.record(node, Ok("it leads"));
                     let end = end.try_into().ok().map(|end| Head::from_bytes(&end));
                     leader = leader.or(end.map(|end| (node, end)));
                 }
-                Ok(_) => replies.note(node, Ok("unexpected response")),
-                Err(error) => replies.note(node, Err(&error)),
+                Ok(_) => replies.record(node, Ok("unexpected response")),
+                Err(error) => replies.record(node, Err(&error)),
             }
         }
         leader
@@ -352,7 +352,7 @@ impl RepairRun<'_> {
         target: &Head,
         replies: &mut Replies,
     ) -> Result<Fetched, RepairError> {
-        let member = &self.known[&node];
+        let member = &self.peers[&node];
 
         // An earlier attempt may have fetched beyond this target.
         if work.head().index > target.index {
@@ -368,7 +368,7 @@ impl RepairRun<'_> {
                     (true, _) => Ok(Fetched::All),
                     (false, true) => {
                         work.start_over()?;
-                        Ok(Fetched::Not("its entries do not end at the expected entry".into()))
+                        Ok(Fetched::Failed("its entries do not end at the expected entry".into()))
                     }
                     (false, false) => Ok(Fetched::Differs),
                 };
@@ -376,7 +376,7 @@ impl RepairRun<'_> {
 
             let question = Question::Entries { after: head.to_bytes().to_vec(), until: target.index };
             let answer = self.others.ask(node, member, &question).await;
-            replies.note(node, answer.as_ref().map(|_| "it answers"));
+            replies.record(node, answer.as_ref().map(|_| "it answers"));
             match answer {
                 Ok(Answer::Entries(entries)) if !entries.is_empty() => {
                     match work.take(Bytes::from(entries)) {
@@ -388,7 +388,7 @@ impl RepairRun<'_> {
                         )),
                         Err(RepairError::Foreign(why)) => {
                             work.start_over()?;
-                            return Ok(Fetched::Not(why));
+                            return Ok(Fetched::Failed(why));
                         }
                         Err(error) => return Err(error),
                     }
@@ -396,9 +396,9 @@ impl RepairRun<'_> {
                 // The entries from an earlier attempt may have been truncated in the cluster since, so drop them.
                 Ok(Answer::Differs) if has_fetched_entries => work.start_over()?,
                 Ok(Answer::Differs) => return Ok(Fetched::Differs),
-                Ok(Answer::Short) => return Ok(Fetched::Not("its log is too short".into())),
-                Ok(_) => return Ok(Fetched::Not("unexpected response".into())),
-                Err(error) => return Ok(Fetched::Not(error.to_string())),
+                Ok(Answer::Short) => return Ok(Fetched::Failed("its log is too short".into())),
+                Ok(_) => return Ok(Fetched::Failed("unexpected response".into())),
+                Err(error) => return Ok(Fetched::Failed(error.to_string())),
             }
         }
     }

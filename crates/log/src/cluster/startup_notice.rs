@@ -13,7 +13,7 @@ use std::{
 };
 
 /// Announces this start to every other member until each has answered. Never returns.
-pub(super) async fn greet(
+pub(super) async fn announce_start(
     raft: Raft<TypeConfig, super::raft_storage::StateMachine>,
     network: Network,
     pause: Duration,
@@ -158,7 +158,11 @@ mod tests {
         assert_eq!(notice.done, BTreeSet::from([id(2)]));
         assert_eq!(*fake.calls.lock().expect("no panics"), 4, "and no more once it has answered");
         let own = log.incarnations().own();
-        assert_eq!(fake.other.incarnations().known(id(1), own), Some(Ok(())), "this life is known");
+        assert_eq!(
+            fake.other.incarnations().earlier_admission(id(1), own),
+            Some(Ok(())),
+            "this life is known"
+        );
     }
 
     #[tokio::test]

@@ -184,7 +184,7 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
     let incarnation = Incarnation { count: number_at(18), nonce };
 
     // Each start of a member is checked once, on its first message. The result is written to disk, which blocks.
-    let admission = match log.incarnations().known(sender, incarnation) {
+    let admission = match log.incarnations().earlier_admission(sender, incarnation) {
         Some(earlier_admission) => earlier_admission,
         None => {
             let sender_state =

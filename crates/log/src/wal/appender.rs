@@ -210,7 +210,7 @@ impl Wal {
     pub(super) fn settle_vote(&mut self) -> Result<Vote, VoteError> {
         let store = Arc::clone(&self.store);
         let mut vote = Ok(Vote::default());
-        let settled = self.spend_reserve(|| match Vote::settle(&*store.disk, &store.dir) {
+        let settled = self.write_using_reserve(|| match Vote::settle(&*store.disk, &store.dir) {
             Err(VoteError::Disk(error)) => Err(error),
             found => {
                 vote = found;
@@ -232,7 +232,7 @@ impl Wal {
             return Err(GroupError::Stopped);
         }
         let store = Arc::clone(&self.store);
-        let saved = self.spend_reserve(|| vote.save(&*store.disk, &store.dir));
+        let saved = self.write_using_reserve(|| vote.save(&*store.disk, &store.dir));
         let saved = saved.map_err(GroupError::of_small_file);
         self.stopped |= matches!(saved, Err(GroupError::Failed(_)));
         saved
@@ -246,7 +246,7 @@ impl Wal {
 
         let store = Arc::clone(&self.store);
         let mut read_error = None;
-        let saved = self.spend_reserve(|| match truncated::keep(&store, last) {
+        let saved = self.write_using_reserve(|| match truncated::save_copy(&store, last) {
             Ok(()) => Ok(()),
             Err(TruncatedError::Disk(error) | TruncatedError::Read(ReadError::Disk(error))) => Err(error),
             Err(TruncatedError::Read(error)) => {
@@ -263,7 +263,7 @@ impl Wal {
     }
 
     /// Writes small files. If the disk is full, the reserve is released for them.
-    pub(super) fn spend_reserve(
+    pub(super) fn write_using_reserve(
         &mut self,
         mut write: impl FnMut() -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
@@ -309,12 +309,12 @@ impl Wal {
         let mut view = self.store.change();
         let view = &mut *view;
         let segment = view.segments.last_mut().expect("a log has a segment");
-        let buffer_offset = segment.used;
-        let mut offset = segment.used;
+        let buffer_offset = segment.durable_bytes;
+        let mut offset = segment.durable_bytes;
         for (uncommitted, end_in_buffer) in encoded {
-            segment.note(offset, buffer_offset + end_in_buffer, uncommitted.end);
+            segment.add_record(offset, buffer_offset + end_in_buffer, uncommitted.end);
             offset = buffer_offset + end_in_buffer;
-            view.replica.wait(uncommitted);
+            view.replica.push_uncommitted(uncommitted);
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl Wal {
     }
 
     fn used(&self) -> u64 {
-        self.store.view().segments.last().expect("a log has a segment").used
+        self.store.view().segments.last().expect("a log has a segment").durable_bytes
     }
 
     fn last_file(&self) -> Arc<dyn DiskFile> {
@@ -341,7 +341,7 @@ impl Wal {
 
     /// Whether the reserve could not be allocated. Appends still succeed within the remaining space, but new
     /// work should wait.
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn lacks_reserve(&self) -> bool {
         self.short
     }
 
@@ -476,7 +476,7 @@ impl Wal {
             // The first segment may lose all its entries, but the file stays.
             let position = position.saturating_sub(1);
             let segment = &view.segments[position];
-            (segment.before, segment.used, Arc::clone(&segment.file))
+            (segment.before, segment.durable_bytes, Arc::clone(&segment.file))
         };
         let (head, offset) = find_end(end, used, &file, last).map_err(GroupError::Failed)?;
 
@@ -490,7 +490,7 @@ impl Wal {
         // The mark contains what the next start must find, so it is lowered first. If that fails on a full
         // disk, nothing has changed.
         let lower_mark = || save_mark(disk, &store.dir, &head);
-        self.spend_reserve(lower_mark).map_err(GroupError::of_small_file)?;
+        self.write_using_reserve(lower_mark).map_err(GroupError::of_small_file)?;
         self.cut_files(head, offset, &file).map_err(GroupError::Failed)
     }
 

@@ -108,7 +108,8 @@ pub(super) fn seal(store: &Store, at: EventId) -> Result<usize, SealError> {
             // Uncommitted entries may be truncated, so they must not be archived.
             let candidate =
                 candidate.filter(|segment| segment.end.event <= at && segment.end.index <= view.head.index);
-            candidate.map(|segment| (segment.path.clone(), segment.before, segment.end, segment.used))
+            candidate
+                .map(|segment| (segment.path.clone(), segment.before, segment.end, segment.durable_bytes))
         };
         let Some((path, before, end, used)) = next else { return Ok(sealed) };
 

@@ -31,13 +31,13 @@ pub(super) struct DamagedRange {
     pub files: Vec<LogFile>,
     /// The files that will replace them: first entries and kinds. Empty for a range at the end of the log,
     /// where a new file begins when the one before is full.
-    pub begins: Vec<LogFile>,
+    pub planned_files: Vec<LogFile>,
     /// Whether the range includes the end of the log.
     pub is_end: bool,
     /// The plain segments before the range with the heads before them, newest first.
-    pub before: Vec<(LogFile, Head)>,
+    pub earlier_segments: Vec<(LogFile, Head)>,
     /// The plain segments after the range.
-    pub behind: Vec<LogFile>,
+    pub later_files: Vec<LogFile>,
     /// The first problem.
     pub problem: Problem,
     /// The last readable membership entry.
@@ -63,7 +63,7 @@ pub(super) fn first_damaged_range(
     let first_damaged = checked.iter().position(|file| file.problem.is_some());
     let lacks_first_file =
         checked.first().is_some_and(|file| file.problem.is_none() && file.before != Some(NOTHING));
-    let lacks_live_segment = checked.last().is_none_or(|file| file.part.archived);
+    let lacks_live_segment = checked.last().is_none_or(|file| file.log_file.archived);
     let was_shortened = matches!(refusal, OpenError::Shortened { .. }) && first_damaged.is_none();
     let is_short = lacks_live_segment || was_shortened;
 
@@ -77,7 +77,7 @@ pub(super) fn first_damaged_range(
         }
         // All files are intact, but the end of the log is missing. The range is the last file, unless that is archived.
         None if is_short => {
-            let is_last_live = checked.last().is_some_and(|file| !file.part.archived);
+            let is_last_live = checked.last().is_some_and(|file| !file.log_file.archived);
             checked.len() - usize::from(is_last_live)..checked.len()
         }
         None => return Err(refusal),
@@ -117,7 +117,7 @@ fn describe_range(
     let base = span.start.checked_sub(1).map_or(NOTHING, |previous| checked[previous].end);
     let next = checked.get(span.end);
     let target = next.and_then(|next| next.before);
-    let files: Vec<LogFile> = checked[span.clone()].iter().map(|file| file.part).collect();
+    let files: Vec<LogFile> = checked[span.clone()].iter().map(|file| file.log_file).collect();
 
     // Of two adjacent intact files, the second must begin where the first ends.
     let is_one_history = checked.windows(2).all(|pair| {
@@ -128,28 +128,31 @@ fn describe_range(
     }
 
     // Plan where each restored file begins. In the middle of the log, the boundaries of the damaged files are kept.
-    let mut begins = Vec::new();
+    let mut planned_files = Vec::new();
     if let Some(next) = next {
-        let is_archived = files.first().map_or(next.part.archived, |file| file.archived);
-        begins.push(LogFile { first: base.index.next(), archived: is_archived });
-        let later_files =
-            files.iter().filter(|file| file.first > base.index.next() && next.part.first > file.first);
-        begins.extend(later_files);
+        let is_archived = files.first().map_or(next.log_file.archived, |file| file.archived);
+        planned_files.push(LogFile { first: base.index.next(), archived: is_archived });
+        let other_damaged_files =
+            files.iter().filter(|file| file.first > base.index.next() && next.log_file.first > file.first);
+        planned_files.extend(other_damaged_files);
     }
 
     let first_problem = checked[span.clone()].iter().find_map(|file| Some((file, file.problem.clone()?)));
     let problem = match first_problem {
-        Some((file, (offset, what))) => Problem { path: file.part.path(dir), offset, what },
+        Some((file, (offset, what))) => Problem { path: file.log_file.path(dir), offset, what },
         None => problem_of(refusal, dir),
     };
 
     // The repair may have to extend the range backwards. List the unarchived segments before it, newest first, each
     // with the head at which it begins.
-    let earlier_positions = (0..span.start).rev().filter(|position| !checked[*position].part.archived);
+    let earlier_positions = (0..span.start).rev().filter(|position| !checked[*position].log_file.archived);
     let earlier_segments = earlier_positions.map(|position| {
-        (checked[position].part, position.checked_sub(1).map_or(NOTHING, |previous| checked[previous].end))
+        (
+            checked[position].log_file,
+            position.checked_sub(1).map_or(NOTHING, |previous| checked[previous].end),
+        )
     });
-    let later_files = checked[span.end..].iter().map(|file| file.part).collect();
+    let later_files = checked[span.end..].iter().map(|file| file.log_file).collect();
     let latest_members =
         checked.iter().filter_map(|file| file.members.clone()).max_by_key(|(index, _)| *index);
 
@@ -157,10 +160,10 @@ fn describe_range(
         base,
         target,
         files,
-        begins,
+        planned_files,
         is_end: next.is_none(),
-        before: earlier_segments.collect(),
-        behind: later_files,
+        earlier_segments: earlier_segments.collect(),
+        later_files,
         problem,
         members: latest_members,
     })

@@ -118,20 +118,20 @@ impl Stale {
 /// What is known of another member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Other {
-    heard: Incarnation,
+    admitted: Incarnation,
     promised: DurableState,
     refused: Incarnation,
 }
 
 impl Other {
     /// Whether messages of this start are accepted; `None` if it is new and must be stored first.
-    fn known(&self, node: NodeId, incarnation: Incarnation) -> Option<Result<(), Stale>> {
+    fn earlier_admission(&self, node: NodeId, incarnation: Incarnation) -> Option<Result<(), Stale>> {
         let count = incarnation.count;
-        if incarnation == self.heard {
+        if incarnation == self.admitted {
             Some(Ok(()))
-        } else if count < self.heard.count {
-            Some(Err(Stale::Older { node, count, seen: self.heard.count }))
-        } else if count == self.heard.count {
+        } else if count < self.admitted.count {
+            Some(Err(Stale::Older { node, count, seen: self.admitted.count }))
+        } else if count == self.admitted.count {
             Some(Err(Stale::Twin { node }))
         } else if incarnation == self.refused {
             Some(Err(Stale::Forgot { node, count, promised: self.promised }))
@@ -197,8 +197,8 @@ impl Incarnations {
     }
 
     /// Whether messages of this start are accepted, if that is known without disk access.
-    pub fn known(&self, node: NodeId, incarnation: Incarnation) -> Option<Result<(), Stale>> {
-        self.others().get(&node).copied().unwrap_or_default().known(node, incarnation)
+    pub fn earlier_admission(&self, node: NodeId, incarnation: Incarnation) -> Option<Result<(), Stale>> {
+        self.others().get(&node).copied().unwrap_or_default().earlier_admission(node, incarnation)
     }
 
     /// Decides whether to accept messages from the member `node` after it has restarted as `incarnation`.
@@ -217,7 +217,7 @@ impl Incarnations {
         let mut file = self.file();
         let mut others = self.others().clone();
         let other = others.entry(node).or_default();
-        if let Some(admission) = other.known(node, incarnation) {
+        if let Some(admission) = other.earlier_admission(node, incarnation) {
             return admission;
         }
 
@@ -227,7 +227,7 @@ impl Incarnations {
             (state_at_start < promised).then_some(Stale::Forgot { node, count: incarnation.count, promised });
         match &refusal {
             Some(_) => other.refused = incarnation,
-            None => other.heard = incarnation,
+            None => other.admitted = incarnation,
         }
 
         // `others` is a copy. The shared state is updated only after the write, and a refusal holds even if that fails.
@@ -241,7 +241,7 @@ impl Incarnations {
         }
 
         stored.map_err(|error| Stale::NotNoted { node, why: error.to_string() })?;
-        self.others().entry(node).or_default().heard = incarnation;
+        self.others().entry(node).or_default().admitted = incarnation;
         Ok(())
     }
 
@@ -256,7 +256,7 @@ impl Incarnations {
     ///
     /// # Errors
     /// The disk failed; what was noted before may be all that is.
-    pub(super) fn note(&self) -> Result<(), DiskError> {
+    pub(super) fn save_progress(&self) -> Result<(), DiskError> {
         let mut file = self.file();
         let others = self.others().clone();
         if others.is_empty() { Ok(()) } else { file.store(&*self.disk, &encode(&self.own, &others)) }
@@ -278,9 +278,9 @@ fn encode(own: &Incarnation, others: &BTreeMap<NodeId, Other>) -> Vec<u8> {
     }
     let mut body = Vec::with_capacity(INCARNATION_BYTES + others.len() * OTHER);
     put(&mut body, own);
-    for (node, Other { heard, promised, refused }) in others {
+    for (node, Other { admitted, promised, refused }) in others {
         body.extend_from_slice(&node.as_u128().to_le_bytes());
-        put(&mut body, heard);
+        put(&mut body, admitted);
         body.extend_from_slice(&promised.vote.get().to_le_bytes());
         body.extend_from_slice(&promised.entry.get().to_le_bytes());
         put(&mut body, refused);
@@ -310,11 +310,11 @@ fn incarnation(bytes: &[u8]) -> Option<Incarnation> {
 fn decode(body: &[u8]) -> Option<Stored> {
     let (own, rest) = body.split_at_checked(INCARNATION_BYTES)?;
     let others = rest.chunks(OTHER).map(|bytes| {
-        let (heard, rest) = bytes.get(16..)?.split_at_checked(INCARNATION_BYTES)?;
+        let (admitted, rest) = bytes.get(16..)?.split_at_checked(INCARNATION_BYTES)?;
         let promised =
             DurableState { vote: Term::new(number(rest)?), entry: Index::new(number(rest.get(8..)?)?) };
         let refused = incarnation(rest.get(PROMISE..)?)?;
-        Some((node(bytes)?, Other { heard: incarnation(heard)?, promised, refused }))
+        Some((node(bytes)?, Other { admitted: incarnation(admitted)?, promised, refused }))
     });
     Some(Stored { own: incarnation(own)?, others: others.collect::<Option<_>>()? })
 }
@@ -381,7 +381,7 @@ mod tests {
             "the life that was heard goes on"
         );
         let forgot = |count| Err(Stale::Forgot { node, count, promised: has(4, 20) });
-        assert_eq!(incarnations.known(node, incarnation(8, 9)), Some(forgot(8)));
+        assert_eq!(incarnations.earlier_admission(node, incarnation(8, 9)), Some(forgot(8)));
         disk.restart();
         let incarnations = begun(&disk, 8);
         assert_eq!(incarnations.admit(node, incarnation(8, 9), has(9, 99)), forgot(8), "noted");
@@ -397,7 +397,7 @@ mod tests {
         let node = id(2);
         let incarnations = begun(&disk, 7);
         incarnations.promised(node, has(4, 20));
-        incarnations.note().expect("noted");
+        incarnations.save_progress().expect("noted");
         disk.restart();
         let refused = begun(&disk, 8).admit(node, incarnation(1, 1), has(4, 19));
         assert!(matches!(refused, Err(Stale::Forgot { .. })), "{refused:?}");

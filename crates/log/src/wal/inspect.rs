@@ -72,7 +72,7 @@ impl Report {
     fn add(&mut self, file: &CheckedFile, path: &Path) {
         let expected = self.head.index.next();
         if let Some(before) = file.before {
-            if file.part.first > expected {
+            if file.log_file.first > expected {
                 let what = format!("the entries from {expected} on, up to this file, are missing");
                 self.problem(path, 0, what);
             } else if before != self.head {
@@ -137,9 +137,9 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Report, ScanError> {
 
     let files = check_files(disk, dir, &format)?;
     for file in &files {
-        report.add(file, &file.part.path(dir));
+        report.add(file, &file.log_file.path(dir));
     }
-    if files.last().is_none_or(|file| file.part.archived) {
+    if files.last().is_none_or(|file| file.log_file.archived) {
         report.problem(dir, 0, "there is no segment to write to");
     }
 
@@ -175,7 +175,7 @@ impl LogFile {
 /// The content of a log file, and the first problem in it.
 #[derive(Debug)]
 pub(super) struct CheckedFile {
-    pub part: LogFile,
+    pub log_file: LogFile,
     /// The head before its first entry; none if the header is damaged.
     pub before: Option<Head>,
     /// The head after its last valid entry.
@@ -189,12 +189,12 @@ pub(super) struct CheckedFile {
 }
 
 impl CheckedFile {
-    fn new(part: LogFile, before: Head) -> Self {
+    fn new(log_file: LogFile, before: Head) -> Self {
         let entries = 0;
         let events = 0;
         let torn_tail = None;
         Self {
-            part,
+            log_file,
             before: Some(before),
             end: before,
             problem: None,
@@ -205,8 +205,8 @@ impl CheckedFile {
         }
     }
 
-    fn bad(part: LogFile, why: impl Into<String>) -> Self {
-        Self { before: None, problem: Some((0, why.into())), ..Self::new(part, NOTHING) }
+    fn bad(log_file: LogFile, why: impl Into<String>) -> Self {
+        Self { before: None, problem: Some((0, why.into())), ..Self::new(log_file, NOTHING) }
     }
 
     /// Reads all records. Returns where they end, and why.
@@ -237,36 +237,39 @@ pub(super) fn check_files(
     let plain = inventory.segments.iter().filter(|first| !inventory.archived.contains(first));
     let mut parts: Vec<LogFile> =
         archived.chain(plain.map(|first| LogFile { first: *first, archived: false })).collect();
-    parts.sort_by_key(|part| part.first);
+    parts.sort_by_key(|log_file| log_file.first);
     let last = parts.last().copied();
-    parts.into_iter().map(|part| check_file(disk, dir, format, part, Some(part) == last)).collect()
+    parts
+        .into_iter()
+        .map(|log_file| check_file(disk, dir, format, log_file, Some(log_file) == last))
+        .collect()
 }
 
-/// Reads the log file `part`, and returns its extent and its first problem, if any.
+/// Reads the log file `log_file`, and returns its extent and its first problem, if any.
 ///
 /// `is_last` is true for the log's last segment, which alone may end with an incomplete write.
 fn check_file(
     disk: &dyn Disk,
     dir: &Path,
     format: &Format,
-    part: LogFile,
+    log_file: LogFile,
     is_last: bool,
 ) -> Result<CheckedFile, DiskError> {
-    let path = part.path(dir);
-    if part.archived {
-        return check_archived(disk, &path, format, part);
+    let path = log_file.path(dir);
+    if log_file.archived {
+        return check_archived(disk, &path, format, log_file);
     }
 
     let file: Arc<dyn DiskFile> = disk.open_read(&path)?.into();
     let header = match SegmentHeader::read(&*file)? {
         Ok(header) => header,
-        Err(why) => return Ok(CheckedFile::bad(part, why)),
+        Err(why) => return Ok(CheckedFile::bad(log_file, why)),
     };
-    if let Err(why) = belongs(&header.log_id, header.before, format, part) {
-        return Ok(CheckedFile::bad(part, why));
+    if let Err(why) = check_belongs_to_log(&header.log_id, header.before, format, log_file) {
+        return Ok(CheckedFile::bad(log_file, why));
     }
 
-    let mut checked = CheckedFile::new(part, header.before);
+    let mut checked = CheckedFile::new(log_file, header.before);
     let (valid_length, stop) = checked.read(Source::File(Arc::clone(&file)))?;
     match stop {
         Stop::Misplaced(offset, why) => checked.problem = Some((offset, why)),
@@ -294,7 +297,7 @@ fn classify_live_tail(segment: &Segment, stop: Stop) -> Result<Option<Dropped>, 
         Err(damage @ OpenError::Damaged { .. }) => {
             let mut again = Segment::new(segment.before, segment.path.clone(), Arc::clone(&segment.file));
             recover::scan_segment(&mut again, Check::Full)?;
-            if again.used > segment.used { Ok(None) } else { Err(damage) }
+            if again.durable_bytes > segment.durable_bytes { Ok(None) } else { Err(damage) }
         }
         other => other.map(|(dropped, _)| dropped),
     }
@@ -304,16 +307,16 @@ fn check_archived(
     disk: &dyn Disk,
     path: &Path,
     format: &Format,
-    part: LogFile,
+    log_file: LogFile,
 ) -> Result<CheckedFile, DiskError> {
     let archived = match Archived::read(disk, path)? {
         Ok(archived) => archived,
-        Err(why) => return Ok(CheckedFile::bad(part, why)),
+        Err(why) => return Ok(CheckedFile::bad(log_file, why)),
     };
-    if let Err(why) = belongs(&archived.log_id, archived.before, format, part) {
-        return Ok(CheckedFile::bad(part, why));
+    if let Err(why) = check_belongs_to_log(&archived.log_id, archived.before, format, log_file) {
+        return Ok(CheckedFile::bad(log_file, why));
     }
-    let mut checked = CheckedFile::new(part, archived.before);
+    let mut checked = CheckedFile::new(log_file, archived.before);
     match archive::unpack(disk, &archived) {
         Ok(plain) => match checked.read(Source::Memory(plain))?.1 {
             Stop::Broken(offset, why) | Stop::Misplaced(offset, why) => checked.problem = Some((offset, why)),
@@ -329,11 +332,16 @@ fn check_archived(
     Ok(checked)
 }
 
-fn belongs(log_id: &[u8; 16], before: Head, format: &Format, part: LogFile) -> Result<(), &'static str> {
+fn check_belongs_to_log(
+    log_id: &[u8; 16],
+    before: Head,
+    format: &Format,
+    log_file: LogFile,
+) -> Result<(), &'static str> {
     if *log_id != format.log_id() {
         return Err("it belongs to another log");
     }
-    if before.index.next() != part.first {
+    if before.index.next() != log_file.first {
         return Err("its first entry does not match its name");
     }
     Ok(())

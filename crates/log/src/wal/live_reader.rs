@@ -76,7 +76,7 @@ pub struct Entries {
     head: Head,
     open: Option<Open>,
     /// Everything up to here was committed when the segment was last read.
-    known: Index,
+    committed_until: Index,
 }
 
 /// The open segment.
@@ -106,12 +106,28 @@ impl Entries {
         let format = recover::read_format(&*disk, dir)?;
         let log_id = format.log_id();
         let identity = Identity { cluster: format.cluster, node: format.node, mode: format.mode };
-        Ok(Self { disk, dir: dir.into(), log_id, identity, head: NOTHING, open: None, known: Index::ZERO })
+        Ok(Self {
+            disk,
+            dir: dir.into(),
+            log_id,
+            identity,
+            head: NOTHING,
+            open: None,
+            committed_until: Index::ZERO,
+        })
     }
 
     /// As [`Self::open`], for a directory without `format`.
     pub(super) fn of(disk: Arc<dyn Disk>, dir: &Path, log_id: [u8; 16], identity: Identity) -> Self {
-        Self { disk, dir: dir.into(), log_id, identity, head: NOTHING, open: None, known: Index::ZERO }
+        Self {
+            disk,
+            dir: dir.into(),
+            log_id,
+            identity,
+            head: NOTHING,
+            open: None,
+            committed_until: Index::ZERO,
+        }
     }
 
     /// The owner of the log.
@@ -140,7 +156,7 @@ impl Entries {
         let first = firsts.filter(|first| **first <= to.index).max().copied();
         let first = first.ok_or(EntriesError::Missing { dir: self.dir.clone(), from: Index::new(1) })?;
 
-        self.head = self.enter(first)?;
+        self.head = self.open_segment(first)?;
         while self.next(to.index)?.is_some() {}
         if self.head != *to {
             return Err(EntriesError::Diverged { dir: self.dir.clone(), at: to.index });
@@ -159,11 +175,11 @@ impl Entries {
             return Ok(None);
         }
 
-        if until > self.known {
+        if until > self.committed_until {
             // More entries are committed than at the last call. The buffer may hold uncommitted entries that have been
             // replaced since, so it is filled again. The open file is still the right one, because a segment with
             // committed entries is never removed.
-            self.known = until;
+            self.committed_until = until;
             if let Some(open) = &mut self.open {
                 open.reread_from(open.reader.offset());
             }
@@ -174,7 +190,7 @@ impl Entries {
         loop {
             // If no segment is open, open the segment that holds the next entry.
             let Some(open) = &mut self.open else {
-                let before = self.enter(self.head.index.next())?;
+                let before = self.open_segment(self.head.index.next())?;
                 if before != self.head {
                     let path = &self.open.as_ref().expect("it was just entered").path;
                     return Err(problem(path, 0, "it does not chain to the segment before it"));
@@ -202,7 +218,7 @@ impl Entries {
     }
 
     /// Opens the segment that begins with this entry, and returns the head before it.
-    fn enter(&mut self, first: Index) -> Result<Head, EntriesError> {
+    fn open_segment(&mut self, first: Index) -> Result<Head, EntriesError> {
         let path = segment_path(&self.dir, first);
         if let Some(file) = if_exists(self.disk.open_read(&path))? {
             return self.enter_plain(path, file.into());
@@ -249,9 +265,13 @@ impl Entries {
     pub fn find_committed(&self) -> Result<Head, EntriesError> {
         if self.identity.mode == Mode::Replicated {
             let inventory = Inventory::take(&*self.disk, &self.dir)?;
-            let noted = CommittedNote::load(&*self.disk, &self.dir)?.map(|note| note.head);
+            let noted_head = CommittedNote::load(&*self.disk, &self.dir)?.map(|note| note.head);
             let sealed = self.last_sealed(&inventory)?;
-            return Ok(noted.into_iter().chain([sealed]).max_by_key(|head| head.index).unwrap_or(NOTHING));
+            return Ok(noted_head
+                .into_iter()
+                .chain([sealed])
+                .max_by_key(|head| head.index)
+                .unwrap_or(NOTHING));
         }
 
         // Holding the lock keeps writers out. If the lock cannot be taken, a writer may be running.

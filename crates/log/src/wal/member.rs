@@ -61,7 +61,7 @@ pub struct MemberLog {
     promised: watch::Receiver<Vote>,
     node: NodeId,
     vote: Mutex<Vote>,
-    short: Arc<AtomicBool>,
+    is_short_of_space: Arc<AtomicBool>,
     incarnations: Arc<Incarnations>,
     /// Never locked during disk access.
     fence: Mutex<Option<Fence>>,
@@ -99,7 +99,7 @@ impl MemberLog {
         on_fatal: Fatal,
     ) -> Result<(Self, Recovered), OpenError> {
         let (mut wal, recovered) = Wal::open(disk, dir, options)?;
-        wal.found(founding)?;
+        wal.found_cluster(founding)?;
         wal.finish_recovery()?;
         let store = Arc::clone(&wal.store);
         if let Some(why) = stale_copy_marker::load(&*store.disk, dir)? {
@@ -111,7 +111,7 @@ impl MemberLog {
         let vote = wal.settle_vote()?;
         let durable_state = DurableState { vote: vote.term, entry: wal.tail().index };
         let mut incarnations = Incarnations::load(Arc::clone(&store.disk), dir)?;
-        wal.spend_reserve(|| incarnations.begin(nonce, durable_state))?;
+        wal.write_using_reserve(|| incarnations.begin(nonce, durable_state))?;
         let incarnations = Arc::new(incarnations);
 
         *store.truncated_entries() = truncated::aside(&*store.disk, dir)?;
@@ -129,7 +129,7 @@ impl MemberLog {
             store: Arc::clone(&store),
             durable: durable_sender,
             promised: promised_sender,
-            short: Arc::clone(&is_short_of_space),
+            is_short_of_space: Arc::clone(&is_short_of_space),
             incarnations: Arc::clone(&incarnations),
         };
         let handle = match spawner.tasks() {
@@ -151,7 +151,7 @@ impl MemberLog {
             promised,
             node,
             vote,
-            short: is_short_of_space,
+            is_short_of_space,
             incarnations,
             fence,
             marker,
@@ -177,7 +177,7 @@ impl MemberLog {
 
     /// Whether the disk is nearly full. New work should wait; pending entries still fit.
     pub fn is_short_of_space(&self) -> bool {
-        self.short.load(Ordering::Relaxed)
+        self.is_short_of_space.load(Ordering::Relaxed)
     }
 
     /// How long the current write to disk has taken; none if there is none.
@@ -279,7 +279,7 @@ impl MemberLog {
         entries.iter().try_for_each(replica::check)?;
         // Update memory and queue under one lock, so that both have the same order.
         let queue = self.shared.lock();
-        self.store.hand_over(&entries);
+        self.store.cache_for_replication(&entries);
         self.shared.push(queue, Job::Append { entries, done });
         Ok(())
     }
@@ -327,7 +327,7 @@ impl MemberLog {
     /// Writes the queue, stops the writer and stores the end of the log. Jobs that find no disk space fail
     /// with [`LogStopped`]. Blocks. Dropping the log does the same.
     pub fn close(&self) {
-        self.shared.lock().open = false;
+        self.shared.lock().is_open = false;
         self.shared.wake();
         let writer = self.writer.lock().expect("no code panics while it holds this lock").take();
         if let Some(writer) = writer
@@ -349,7 +349,7 @@ fn fence_of(wal: &mut Wal) -> Result<(Option<Fence>, PreallocatedFile), DiskErro
     let store = Arc::clone(&wal.store);
     let mut marker = fence_marker::file(&store.dir);
     let fence = fence_marker::load(&*store.disk, &marker, store.head().epoch)?;
-    match wal.spend_reserve(|| fence_marker::settle(&*store.disk, &mut marker, fence)) {
+    match wal.write_using_reserve(|| fence_marker::settle(&*store.disk, &mut marker, fence)) {
         Err(error) if !is_only_space(&error) => Err(error),
         _ => Ok((fence, marker)),
     }

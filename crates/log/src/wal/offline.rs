@@ -221,18 +221,18 @@ impl Wal {
         // An interrupted run may have written some of these entries already, after the original last entry.
         let written_count = self.tail().index.get().saturating_sub(last.get());
         let written_count = usize::try_from(written_count).unwrap_or(usize::MAX).min(entries.len());
-        store.hand_over(&entries[written_count..]);
+        store.cache_for_replication(&entries[written_count..]);
         self.append(&entries[written_count..]).map_err(founding_error)?;
 
         let vote = Vote { term, voted_for: Some(node) };
-        self.spend_reserve(|| vote.save(disk, dir))?;
+        self.write_using_reserve(|| vote.save(disk, dir))?;
         self.commit();
-        self.spend_reserve(|| store.note_committed())?;
+        self.write_using_reserve(|| store.note_committed())?;
 
         // The fence and the stale-copy marker applied to the old node, and not to the recovered one.
         if disk.exists(&dir.join(marker::FENCE))? {
             let mut file = marker::file(dir);
-            self.spend_reserve(|| marker::save(disk, &mut file, None))?;
+            self.write_using_reserve(|| marker::save(disk, &mut file, None))?;
         }
         stale_copy_marker::lift(disk, dir)?;
 
@@ -240,6 +240,6 @@ impl Wal {
         let finished_format = Format { recovering: None, ..format.clone() };
         let write_format =
             || holdfast_rt::replace_file(disk, &dir.join(FORMAT), finished_format.encode().as_bytes());
-        Ok(self.spend_reserve(write_format)?)
+        Ok(self.write_using_reserve(write_format)?)
     }
 }

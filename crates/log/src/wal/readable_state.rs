@@ -38,7 +38,7 @@ pub(super) struct Segment {
     pub path: PathBuf,
     pub file: Arc<dyn DiskFile>,
     /// The end of its durable records.
-    pub used: u64,
+    pub durable_bytes: u64,
     /// An index of some of its records.
     marks: Vec<Mark>,
 }
@@ -53,22 +53,22 @@ struct Mark {
 
 impl Segment {
     pub(super) fn new(before: Head, path: PathBuf, file: Arc<dyn DiskFile>) -> Self {
-        Self { before, end: before, path, file, used: SEGMENT_HEADER as u64, marks: Vec::new() }
+        Self { before, end: before, path, file, durable_bytes: SEGMENT_HEADER as u64, marks: Vec::new() }
     }
 
     /// Adds a durable record from `offset` to `next`, after which the head is `end`.
-    pub(super) fn note(&mut self, offset: u64, next: u64, end: Head) {
+    pub(super) fn add_record(&mut self, offset: u64, next: u64, end: Head) {
         if self.marks.last().is_none_or(|mark| offset >= mark.offset + MARK_EVERY) {
             self.marks.push(Mark { index: self.end.index.next(), event: self.end.event.next(), offset });
         }
         self.end = end;
-        self.used = next;
+        self.durable_bytes = next;
     }
 
     /// Removes everything from `used` on.
     pub(super) fn cut(&mut self, used: u64, end: Head) {
         self.marks.retain(|mark| mark.offset < used);
-        self.used = used;
+        self.durable_bytes = used;
         self.end = end;
     }
 
@@ -274,7 +274,8 @@ impl Store {
             && segment.before.event <= after
         {
             let source = Source::File(Arc::clone(&segment.file));
-            let reader = Reader::new(source, segment.offset_of_event(after.next()), segment.used, self.check);
+            let reader =
+                Reader::new(source, segment.offset_of_event(after.next()), segment.durable_bytes, self.check);
             return Ok(Location::Segment { path: segment.path.clone(), reader, until: view.head.event });
         }
 

@@ -208,7 +208,7 @@ pub(super) struct Inspected {
     pub segments: Segments,
     unfinished: Vec<PathBuf>,
     /// Plain segments that are also archived.
-    twice: Vec<PathBuf>,
+    already_archived: Vec<PathBuf>,
 }
 
 /// Checks that the log in `dir` can be opened, and returns its files. Nothing is changed on disk.
@@ -235,18 +235,19 @@ pub(super) fn inspect_dir(
     // Read the stored durable and committed positions before the segments. A running writer may advance them, and
     // they must not be ahead of the segments that are checked.
     let mark = load_mark(&**disk, dir)?;
-    let noted = CommittedNote::load(&**disk, dir)?;
+    let commit_note = CommittedNote::load(&**disk, dir)?;
 
     let inventory = Inventory::take(&**disk, dir)?;
     let archived = open_archive(&**disk, dir, log_id, &inventory.archived)?;
     let archive_end = archived.last().map_or(NOTHING, |archived| archived.end);
 
     // A crash during archiving can leave a segment both in the archive and in its original file.
-    let (twice, live) = sealed_twice(&**disk, dir, &archived, &inventory.segments, archive_end)?;
+    let (already_archived, live) =
+        split_off_archived(&**disk, dir, &archived, &inventory.segments, archive_end)?;
     let segments = open_segments(disk, dir, log_id, archive_end, &live, check)?;
-    check_notes(&segments.all, mark, noted)?;
+    check_reaches_stored_positions(&segments.all, mark, commit_note)?;
     check_snapshots(&**disk, dir, &segments.all, &inventory.snapshots, &log_id)?;
-    Ok(Inspected { format, check, archived, segments, unfinished: inventory.unfinished, twice })
+    Ok(Inspected { format, check, archived, segments, unfinished: inventory.unfinished, already_archived })
 }
 
 /// Locks and checks a log directory, and then cleans up after a crash.
@@ -256,7 +257,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     }
     let lock = lock(&*disk, dir)?;
 
-    let Inspected { format, check, archived, segments, unfinished, twice: already_archived } =
+    let Inspected { format, check, archived, segments, unfinished, already_archived } =
         inspect_dir(&disk, dir, options)?;
     let Segments { all: segments, dropped, mut reserved, last_group } = segments;
     let log_id = format.log_id();
@@ -309,7 +310,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
 /// after a failed sync the kernel considers the pages clean, so a sync alone would do nothing. Writing the
 /// same bytes again forces them to disk.
 fn rewrite_last_group(last: &Segment, from: u64) -> Result<(), DiskError> {
-    let size = usize::try_from(last.used.saturating_sub(from)).expect("a group fits the address space");
+    let size =
+        usize::try_from(last.durable_bytes.saturating_sub(from)).expect("a group fits the address space");
     let mut bytes = vec![0; size];
     let read = last.file.read_at(from, &mut bytes)?;
     last.file.write_at(from, &bytes[..read])?;
@@ -408,14 +410,14 @@ fn open_archive(
 }
 
 /// Splits plain segments into those that are also archived, after a crash, and the others.
-fn sealed_twice(
+fn split_off_archived(
     disk: &dyn Disk,
     dir: &Path,
     archived: &[Archived],
     segments: &[Index],
     history: Head,
 ) -> Result<(Vec<PathBuf>, Vec<Index>), OpenError> {
-    let mut twice = Vec::new();
+    let mut already_archived = Vec::new();
     for first in segments.iter().filter(|first| **first <= history.index) {
         let path = segment_path(dir, *first);
         let matching = archived.iter().find(|archived| archived.before.index.next() == *first);
@@ -435,9 +437,9 @@ fn sealed_twice(
                 ),
             },
         })?;
-        twice.push(path);
+        already_archived.push(path);
     }
-    Ok((twice, segments.iter().copied().filter(|first| *first > history.index).collect()))
+    Ok((already_archived, segments.iter().copied().filter(|first| *first > history.index).collect()))
 }
 
 /// The plain segments, and the state of the last one.
@@ -488,9 +490,11 @@ fn open_segments(
 /// The error for a gap before the file `next`: the segment before it is incomplete, or a file is missing.
 fn missing_or_damaged(before: Option<&Segment>, head: Head, next: PathBuf) -> OpenError {
     match before {
-        Some(segment) if has_content(segment) => {
-            damaged(segment, segment.used, format!("missing entry: the next segment is {}", next.display()))
-        }
+        Some(segment) if has_content(segment) => damaged(
+            segment,
+            segment.durable_bytes,
+            format!("missing entry: the next segment is {}", next.display()),
+        ),
         _ => OpenError::Missing { from: head.index.next(), next },
     }
 }
@@ -502,8 +506,8 @@ fn has_content(segment: &Segment) -> bool {
 
 fn rest(segment: &Segment) -> Result<Bytes, DiskError> {
     let size = segment.file.size()?;
-    let mut bytes = vec![0; usize::try_from(size.saturating_sub(segment.used)).unwrap_or(0)];
-    let read = segment.file.read_at(segment.used, &mut bytes)?;
+    let mut bytes = vec![0; usize::try_from(size.saturating_sub(segment.durable_bytes)).unwrap_or(0)];
+    let read = segment.file.read_at(segment.durable_bytes, &mut bytes)?;
     bytes.truncate(read);
     Ok(bytes.into())
 }
@@ -543,7 +547,7 @@ pub(super) fn scan_segment(segment: &mut Segment, check: Check) -> Result<Walked
     let mut synced = None;
     let mut last_group = SEGMENT_HEADER as u64;
     let stop = segment_reader::walk(source, segment.before, check, |offset, frame, next| {
-        segment.note(offset, next, frame.head());
+        segment.add_record(offset, next, frame.head());
         if synced.replace(frame.synced) != Some(frame.synced) {
             last_group = offset;
         }
@@ -558,7 +562,7 @@ pub(super) fn scan_segment(segment: &mut Segment, check: Check) -> Result<Walked
 /// tail to cut, and the length of the file.
 pub(super) fn classify_tail(segment: &Segment, stop: Stop) -> Result<(Option<Dropped>, u64), OpenError> {
     let bytes = rest(segment)?;
-    let length = segment.used + bytes.len() as u64;
+    let length = segment.durable_bytes + bytes.len() as u64;
     let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
         // Cutting the file restores its alignment.
         return Ok((None, length));
@@ -571,11 +575,12 @@ pub(super) fn classify_tail(segment: &Segment, stop: Stop) -> Result<(Option<Dro
                 format!("invalid entry: {why}")
             }
         };
-        let behind = segment.used + offset as u64;
+        let behind = segment.durable_bytes + offset as u64;
         let why = format!("{what}; the entry at offset {behind} shows that entry {lost} was durable");
-        return Err(damaged(segment, segment.used, why));
+        return Err(damaged(segment, segment.durable_bytes, why));
     }
-    let dropped = Dropped { segment: segment.path.clone(), offset: segment.used, bytes: last as u64 + 1 };
+    let dropped =
+        Dropped { segment: segment.path.clone(), offset: segment.durable_bytes, bytes: last as u64 + 1 };
     Ok((Some(dropped), length))
 }
 
@@ -596,16 +601,16 @@ fn find_witness(bytes: &Bytes, lost: Index) -> Option<usize> {
 /// The error for a log that is shorter than a witness shows.
 fn shortened(last: &Segment, durable: EventId, witness: String) -> OpenError {
     let segment = last.path.clone();
-    let offset = last.used;
+    let offset = last.durable_bytes;
     let found = last.end.event;
     OpenError::Shortened { segment, offset, found, durable, witness }
 }
 
 /// Checks that the log reaches the stored mark and commit index.
-fn check_notes(
+fn check_reaches_stored_positions(
     segments: &[Segment],
     mark: Option<Head>,
-    noted: Option<CommittedNote>,
+    commit_note: Option<CommittedNote>,
 ) -> Result<(), OpenError> {
     let last = segments.last().expect("a log has a segment");
     if let Some(mark) = mark {
@@ -619,9 +624,9 @@ fn check_notes(
             }
         }
     }
-    let noted = noted.map_or(NOTHING, |note| note.head);
-    if noted.index > last.end.index {
-        return Err(shortened(last, noted.event, "the saved commit index".into()));
+    let committed_head = commit_note.map_or(NOTHING, |note| note.head);
+    if committed_head.index > last.end.index {
+        return Err(shortened(last, committed_head.event, "the saved commit index".into()));
     }
     Ok(())
 }

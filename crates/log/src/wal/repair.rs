@@ -114,13 +114,13 @@ pub struct Repair {
     log_id: [u8; 16],
     segment_bytes: u64,
     /// The stored commit index.
-    noted: Head,
+    committed_head: Head,
     damaged: DamagedRange,
     /// The end of the restored entries.
     head: Head,
     /// The restored files, and the end of the last one.
     files: Vec<LogFile>,
-    open: Option<(Arc<dyn DiskFile>, u64)>,
+    open_file: Option<(Arc<dyn DiskFile>, u64)>,
     _lock: Box<dyn DiskLock>,
 }
 
@@ -148,27 +148,30 @@ impl Repair {
         };
 
         // A member that has lost its vote, or its record of the other members' starts, must not rejoin the cluster.
-        // So the repair is refused unless both files can be loaded.
+        // So the repair is refused unless both files can be loaded. The vote is loaded only for that check, and its
+        // file may be missing only if the member was never started.
         let incarnations = Incarnations::load(Arc::clone(disk), dir)?;
         let was_started = incarnations.own().count > 0;
-        let vote = if was_started { Vote::load_existing(&**disk, dir) } else { Vote::load(&**disk, dir) };
-        vote.map_err(OpenError::from)?;
+        let vote_check =
+            if was_started { Vote::load_existing(&**disk, dir) } else { Vote::load(&**disk, dir) };
+        vote_check.map_err(OpenError::from)?;
+
         if !quarantine::has_room(&**disk, dir)? {
             return Err(RepairError::Quarantine { dir: dir.into() });
         }
 
-        let noted = CommittedNote::load(&**disk, dir)?.map_or(Head::NOTHING, |note| note.head);
+        let committed_head = CommittedNote::load(&**disk, dir)?.map_or(Head::NOTHING, |note| note.head);
         let mut repair = Self {
             disk: Arc::clone(disk),
             dir: dir.into(),
             node: format.node,
             log_id: format.log_id(),
             segment_bytes: options.segment_bytes,
-            noted,
+            committed_head,
             head: damaged.base,
             damaged,
             files: Vec::new(),
-            open: None,
+            open_file: None,
             _lock: lock,
         };
         repair.resume()?;
@@ -190,9 +193,13 @@ impl Repair {
     /// # Errors
     /// The disk failed.
     pub fn members(&self) -> Result<Option<Bytes>, DiskError> {
-        let noted = CommittedNote::load(&*self.disk, &self.dir)?.and_then(|note| note.members);
-        let candidates =
-            self.damaged.members.clone().into_iter().chain(noted.map(|note| (note.index, note.payload)));
+        let noted_members = CommittedNote::load(&*self.disk, &self.dir)?.and_then(|note| note.members);
+        let candidates = self
+            .damaged
+            .members
+            .clone()
+            .into_iter()
+            .chain(noted_members.map(|note| (note.index, note.payload)));
         Ok(candidates.max_by_key(|(index, _)| *index).map(|(_, payload)| payload))
     }
 
@@ -222,12 +229,12 @@ impl Repair {
     /// # Errors
     /// The disk failed.
     pub fn extend_damage_to_end(&mut self) -> Result<bool, RepairError> {
-        let DamagedRange { is_end, begins, behind, .. } = &self.damaged;
-        if *is_end || begins.iter().chain(behind).any(|part| part.archived) {
+        let DamagedRange { is_end, planned_files, later_files, .. } = &self.damaged;
+        if *is_end || planned_files.iter().chain(later_files).any(|part| part.archived) {
             return Ok(false);
         }
-        self.damaged.files.append(&mut self.damaged.behind);
-        self.damaged.begins.clear();
+        self.damaged.files.append(&mut self.damaged.later_files);
+        self.damaged.planned_files.clear();
         self.damaged.is_end = true;
         self.damaged.target = None;
         self.start_over()?;
@@ -240,11 +247,11 @@ impl Repair {
     /// # Errors
     /// [`RepairError::History`] if it was committed.
     pub fn step_back(&mut self) -> Result<(), RepairError> {
-        let committed = self.damaged.base.index <= self.noted.index;
-        if committed || !self.damaged.is_end || self.damaged.before.is_empty() {
+        let committed = self.damaged.base.index <= self.committed_head.index;
+        if committed || !self.damaged.is_end || self.damaged.earlier_segments.is_empty() {
             return Err(RepairError::History { dir: self.dir.clone(), at: self.damaged.base.index });
         }
-        let (part, base) = self.damaged.before.remove(0);
+        let (part, base) = self.damaged.earlier_segments.remove(0);
         self.damaged.files.insert(0, part);
         self.damaged.base = base;
         self.damaged.target = None;
@@ -256,7 +263,7 @@ impl Repair {
     /// # Errors
     /// The disk failed.
     pub fn start_over(&mut self) -> Result<(), RepairError> {
-        self.open = None;
+        self.open_file = None;
         self.files.clear();
         self.head = self.damaged.base;
         Ok(clear(&*self.disk, &self.dir)?)
@@ -272,10 +279,10 @@ impl Repair {
         while !entries.is_empty() {
             let entry = ExportedEntry::take(&mut entries).map_err(|why| RepairError::Foreign(why.into()))?;
             let head = entry.follows(&self.head).map_err(RepairError::Foreign)?;
-            if head.index == self.noted.index && head.chain != self.noted.chain {
+            if head.index == self.committed_head.index && head.chain != self.committed_head.chain {
                 return Err(RepairError::History { dir: self.dir.clone(), at: head.index });
             }
-            if self.open.is_none() || self.begins_with(head.index, buffer.len()) {
+            if self.open_file.is_none() || self.begins_with(head.index, buffer.len()) {
                 self.write(&mut buffer)?;
                 self.begin_file()?;
             }
@@ -297,15 +304,15 @@ impl Repair {
     /// Whether a file begins with this entry.
     fn begins_with(&self, index: Index, waiting: usize) -> bool {
         if self.damaged.is_end {
-            self.open.as_ref().is_some_and(|(_, used)| used + waiting as u64 > self.segment_bytes)
+            self.open_file.as_ref().is_some_and(|(_, used)| used + waiting as u64 > self.segment_bytes)
         } else {
-            self.damaged.begins.iter().any(|part| part.first == index)
+            self.damaged.planned_files.iter().any(|part| part.first == index)
         }
     }
 
     fn begin_file(&mut self) -> Result<(), RepairError> {
         let first = self.head.index.next();
-        let matching = self.damaged.begins.iter().find(|part| part.first == first);
+        let matching = self.damaged.planned_files.iter().find(|part| part.first == first);
         let part = matching.copied().unwrap_or(LogFile { first, archived: false });
         let repair_dir = self.dir.join(REPAIR_DIR);
         if self.files.is_empty() {
@@ -315,13 +322,13 @@ impl Repair {
         let path = segment_path(&repair_dir, first);
         let header = SegmentHeader { log_id: self.log_id, before: self.head };
         holdfast_rt::replace_file(&*self.disk, &path, &header.encode())?;
-        self.open = Some((self.disk.open(&path)?.into(), SEGMENT_HEADER as u64));
+        self.open_file = Some((self.disk.open(&path)?.into(), SEGMENT_HEADER as u64));
         self.files.push(part);
         Ok(())
     }
 
     fn write(&mut self, buffer: &mut Vec<u8>) -> Result<(), RepairError> {
-        if let Some((file, used)) = self.open.as_mut().filter(|_| !buffer.is_empty()) {
+        if let Some((file, used)) = self.open_file.as_mut().filter(|_| !buffer.is_empty()) {
             file.write_at(*used, buffer)?;
             file.sync_data()?;
             *used += buffer.len() as u64;
@@ -386,20 +393,21 @@ impl Repair {
             }
             file.sync_data()?;
 
-            let planned_file = self.damaged.begins.iter().find(|part| part.first == *first);
+            let planned_file = self.damaged.planned_files.iter().find(|part| part.first == *first);
             self.files.push(planned_file.copied().unwrap_or(LogFile { first: *first, archived: false }));
-            self.open = Some((file, used));
+            self.open_file = Some((file, used));
             self.head = end;
         }
         Ok(())
     }
 
     fn step_back_to(&mut self, begun: Head) -> Option<()> {
-        let is_possible = self.damaged.is_end && self.damaged.before.iter().any(|(_, base)| *base == begun);
+        let is_possible =
+            self.damaged.is_end && self.damaged.earlier_segments.iter().any(|(_, base)| *base == begun);
         if !is_possible {
             return None;
         }
-        let (part, base) = self.damaged.before.remove(0);
+        let (part, base) = self.damaged.earlier_segments.remove(0);
         self.damaged.files.insert(0, part);
         self.damaged.base = base;
         self.damaged.target = None;
@@ -426,10 +434,10 @@ impl Repair {
         }
 
         // Close the restored files. There must be at least one file, even if it has no entries.
-        if self.open.is_none() {
+        if self.open_file.is_none() {
             self.begin_file()?;
         }
-        self.open = None;
+        self.open_file = None;
         self.pack()?;
         if let Some(leader) = leader {
             self.vote_for(leader, target)?;

@@ -83,7 +83,7 @@ pub(super) struct KnownCommitted {
     pub committed: Head,
     members: Option<MembersNote>,
     waiting: VecDeque<Uncommitted>,
-    noted: Index,
+    noted_index: Index,
 }
 
 /// Uncommitted and recent entries.
@@ -115,7 +115,7 @@ impl Replica {
         self.hot_from = self.hot_from.min(last.get() + 1);
     }
 
-    pub(super) fn wait(&mut self, mut waiting: Uncommitted) {
+    pub(super) fn push_uncommitted(&mut self, mut waiting: Uncommitted) {
         let bytes = waiting.bytes();
         if self.waiting_bytes + bytes > WAITING_BYTES {
             waiting.records = None;
@@ -219,34 +219,34 @@ impl View {
 impl Store {
     /// Works out how much of the log is known to be committed when it is opened.
     ///
-    /// `noted` is the stored commit position, which may lag. Returns the committed head, the membership at that head,
-    /// and the entries that still wait for their commit.
+    /// `commit_note` is the stored commit position, which may lag. Returns the committed head, the membership at that
+    /// head, and the entries that still wait for their commit.
     pub(super) fn known_committed(
         &self,
-        noted: Option<CommittedNote>,
+        commit_note: Option<CommittedNote>,
         is_standalone: bool,
     ) -> Result<KnownCommitted, ReadError> {
-        let noted = noted.unwrap_or(CommittedNote { head: NOTHING, members: None });
-        let mut committed = noted.head;
-        let mut members = noted.members;
+        let commit_note = commit_note.unwrap_or(CommittedNote { head: NOTHING, members: None });
+        let mut committed = commit_note.head;
+        let mut members = commit_note.members;
         let mut waiting = VecDeque::new();
 
-        // A standalone log is committed up to its end.
+        // A standalone log is committed up to its end. Only its last entry is read, in case that is a membership.
         if is_standalone {
             committed = self.view().tail();
             self.walk(committed.index, |_, frame| {
                 members = members_in(&frame.header, &frame.payload);
                 true
             })?;
-            return Ok(KnownCommitted { committed, members, waiting, noted: noted.head.index });
+            return Ok(KnownCommitted { committed, members, waiting, noted_index: commit_note.head.index });
         }
 
-        self.check_noted(&noted.head)?;
+        self.check_noted_head(&commit_note.head)?;
 
         // Entries that are archived or covered by a snapshot are committed too, even if the note is older.
         let sealed = self.view().archived.last().map_or(NOTHING, |archived| archived.end);
-        let snapshot_event = snapshot::newest_after(self, noted.head.event).map_err(ReadError::Disk)?;
-        self.walk(noted.head.index.next(), |head, frame| {
+        let snapshot_event = snapshot::newest_after(self, commit_note.head.event).map_err(ReadError::Disk)?;
+        self.walk(commit_note.head.index.next(), |head, frame| {
             if head.index <= sealed.index || committed.event < snapshot_event {
                 committed = head;
                 members = members_in(&frame.header, &frame.payload).or(members.take());
@@ -255,7 +255,7 @@ impl Store {
             }
             true
         })?;
-        Ok(KnownCommitted { committed, members, waiting, noted: noted.head.index })
+        Ok(KnownCommitted { committed, members, waiting, noted_index: commit_note.head.index })
     }
 
     /// Makes the committed entries visible. Called before anything is read.
@@ -265,16 +265,16 @@ impl Store {
         let mut view = self.change();
         view.replica.members = state.members;
         view.replica.hot_from = view.tail().index.get() + 1;
-        state.waiting.into_iter().for_each(|waiting| view.replica.wait(waiting));
+        state.waiting.into_iter().for_each(|waiting| view.replica.push_uncommitted(waiting));
         view.head = state.committed;
         drop(view);
-        *self.noted() = state.noted;
+        *self.noted() = state.noted_index;
         self.announce();
         Ok(())
     }
 
     /// Checks that the entry in the note is the one in the log.
-    fn check_noted(&self, noted: &Head) -> Result<(), ReadError> {
+    fn check_noted_head(&self, noted: &Head) -> Result<(), ReadError> {
         let head = self.head_at(noted.index)?;
         if head.is_none_or(|head| head.chain == noted.chain) && noted.index <= self.view().tail().index {
             return Ok(());
@@ -299,7 +299,7 @@ impl Store {
     }
 
     /// Adds entries that the writer will make durable. They can be sent to other members at once.
-    pub(super) fn hand_over(&self, entries: &[RawEntry]) {
+    pub(super) fn cache_for_replication(&self, entries: &[RawEntry]) {
         let mut view = self.change();
         let tail = view.tail().index;
         let replica = &mut view.replica;
@@ -528,7 +528,8 @@ impl Store {
                     let position = view.segments.partition_point(|segment| segment.end.index < next);
                     let segment = &view.segments[position];
                     let source = Source::File(segment.file.clone());
-                    let reader = Reader::new(source, segment.offset_of_entry(next), segment.used, self.check);
+                    let reader =
+                        Reader::new(source, segment.offset_of_entry(next), segment.durable_bytes, self.check);
                     (reader, segment.path.clone(), segment.end.index)
                 }
             };
@@ -572,7 +573,7 @@ impl Wal {
     /// Founds a cluster: turns a standalone log into the log of the cluster's first member.
     ///
     /// It does nothing if the log already belongs to a cluster.
-    pub(super) fn found(&mut self, members: Bytes) -> Result<(), OpenError> {
+    pub(super) fn found_cluster(&mut self, members: Bytes) -> Result<(), OpenError> {
         let store = Arc::clone(&self.store);
         let disk = &*store.disk;
         let dir = &store.dir;
@@ -585,21 +586,21 @@ impl Wal {
         let node = format.node;
         if store.members().is_none() {
             let entry = [RawEntry { kind: Kind::Membership, term, leader: node, payload: members }];
-            store.hand_over(&entry);
+            store.cache_for_replication(&entry);
             self.append(&entry).map_err(founding_error)?;
         }
 
         // The existing entries count as written under this node's leadership, so the first election gets a later term.
         let own_vote = Vote { term, voted_for: Some(node) };
         if Vote::load(disk, dir)?.term < own_vote.term {
-            self.spend_reserve(|| own_vote.save(disk, dir))?;
+            self.write_using_reserve(|| own_vote.save(disk, dir))?;
         }
         self.commit();
-        self.spend_reserve(|| store.note_committed())?;
+        self.write_using_reserve(|| store.note_committed())?;
 
         // The format file changes last, so that a start after a crash repeats the steps above.
         let format = Format { mode: Mode::Replicated, ..format };
-        Ok(self.spend_reserve(|| {
+        Ok(self.write_using_reserve(|| {
             holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())
         })?)
     }

@@ -53,7 +53,7 @@ fn step(random: &SimRandom, wal: &mut Wal, model: &mut Model, term: &mut Term) {
         0..=3 => {
             *term = term.plus((draw >> 8 & 7 == 0).into());
             let entries = vec![random_entry(random, wal, *term)];
-            wal.store.hand_over(&entries);
+            wal.store.cache_for_replication(&entries);
             model.maybe_durable.clone_from(&entries);
             if wal.append(&entries).is_ok() {
                 model.durable.append(&mut model.maybe_durable);

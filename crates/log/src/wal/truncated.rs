@@ -65,7 +65,7 @@ pub(super) enum TruncatedError {
 }
 
 /// Saves a copy of the entries after `last`, which are about to be truncated. Nothing is saved if they hold no events.
-pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
+pub(super) fn save_copy(store: &Store, last: Index) -> Result<(), TruncatedError> {
     let tail = store.view().tail().index;
 
     // Find the log's head at `last`, and walk on until the first later entry with events.

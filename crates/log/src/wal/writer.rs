@@ -49,8 +49,8 @@ pub(super) struct WriterState {
 pub(super) struct Queue {
     jobs: VecDeque<Job>,
     /// When the current write began.
-    busy: Option<Instant>,
-    pub(super) open: bool,
+    busy_since: Option<Instant>,
+    pub(super) is_open: bool,
     /// Whether the writer waits for disk space.
     pub(super) waits_for_space: bool,
 }
@@ -78,7 +78,12 @@ impl WriterState {
     /// An empty queue, for a writer thread or task.
     pub(super) fn new(is_task: bool, on_fatal: Fatal) -> Self {
         Self {
-            queue: Mutex::new(Queue { jobs: VecDeque::new(), busy: None, open: true, waits_for_space: true }),
+            queue: Mutex::new(Queue {
+                jobs: VecDeque::new(),
+                busy_since: None,
+                is_open: true,
+                waits_for_space: true,
+            }),
             wake: Condvar::new(),
             task: is_task.then(Notify::new),
             on_fatal: Mutex::new(Some(on_fatal)),
@@ -92,16 +97,16 @@ impl WriterState {
 
     /// How long the current write has taken.
     pub(super) fn busy(&self) -> Option<Duration> {
-        self.lock().busy.map(|since| since.elapsed())
+        self.lock().busy_since.map(|since| since.elapsed())
     }
 
     pub(super) fn push(&self, mut queue: MutexGuard<'_, Queue>, job: Job) {
-        if !queue.open {
+        if !queue.is_open {
             job.done()(Err(LogStopped));
             return;
         }
         queue.jobs.push_back(job);
-        let sleeps = queue.busy.is_none();
+        let sleeps = queue.busy_since.is_none();
         // Release the lock first: the writer needs it.
         drop(queue);
         if sleeps {
@@ -160,7 +165,7 @@ pub(super) struct Writer {
     pub(super) store: Arc<Store>,
     pub(super) durable: watch::Sender<Index>,
     pub(super) promised: watch::Sender<Vote>,
-    pub(super) short: Arc<AtomicBool>,
+    pub(super) is_short_of_space: Arc<AtomicBool>,
     pub(super) incarnations: Arc<Incarnations>,
 }
 
@@ -181,7 +186,7 @@ impl Writer {
     /// Runs the queued jobs one after another, until the log is closed or the disk fails.
     pub(super) async fn run(mut self) {
         let guard = StopOnPanic(Arc::clone(&self.shared));
-        while let Some(step) = self.take().await {
+        while let Some(step) = self.next_step().await {
             // In simulations, the disk can ask for a delay to imitate slow writes.
             let lag = self.store.disk.lag();
             if self.shared.task.is_some() && !lag.is_zero() {
@@ -211,8 +216,8 @@ impl Writer {
 
             match result {
                 Ok(()) => {
-                    self.note_sync(!callbacks.is_empty());
-                    self.note_space(self.wal.is_short());
+                    self.report_sync_time(!callbacks.is_empty());
+                    self.report_space_shortage(self.wal.lacks_reserve());
                     self.durable.send_replace(self.wal.tail().index);
                     callbacks.into_iter().for_each(|done| done(Ok(())));
                 }
@@ -222,7 +227,7 @@ impl Writer {
 
         // The log is closed and the queue is empty: this is a clean shutdown.
         drop(guard);
-        if let Err(error) = self.incarnations.note() {
+        if let Err(error) = self.incarnations.save_progress() {
             tracing::debug!(%error, "cannot save the progress of other members");
         }
         if let Err(error) = self.store.note_committed().and_then(|()| self.wal.close()) {
@@ -244,13 +249,13 @@ impl Writer {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::error!(%error, "the disk of the log is full; writes wait for free space");
                     }
-                    self.note_space(true);
+                    self.report_space_shortage(true);
                     let mut queue = self.shared.lock();
-                    if !queue.open || !queue.waits_for_space {
+                    if !queue.is_open || !queue.waits_for_space {
                         return Err(GroupError::NoSpace(error));
                     }
                     // The disk has responded.
-                    queue.busy = Some(Instant::now());
+                    queue.busy_since = Some(Instant::now());
                     self.shared.wait(queue, Some(SPACE_WAIT)).await;
                 }
                 result => return result,
@@ -270,7 +275,7 @@ impl Writer {
     }
 
     /// Reports how long the write took.
-    fn note_sync(&self, was_requested: bool) {
+    fn report_sync_time(&self, was_requested: bool) {
         let Some(took) = self.shared.busy().filter(|_| was_requested) else { return };
         if took > limits::DISK_STALL_THRESHOLD.into() {
             tracing::warn!(ms = took.as_millis(), "slow fsync on the disk of the log");
@@ -280,8 +285,8 @@ impl Writer {
         }
     }
 
-    fn note_space(&self, short: bool) {
-        if self.short.swap(short, Ordering::Relaxed) != short {
+    fn report_space_shortage(&self, short: bool) {
+        if self.is_short_of_space.swap(short, Ordering::Relaxed) != short {
             if short {
                 tracing::error!("the disk of the log has no space in reserve; no new writes")
             } else {
@@ -294,19 +299,19 @@ impl Writer {
     ///
     /// Consecutive appends are combined into one step. Returns `None` when the log is closed and the queue is empty.
     #[allow(clippy::await_holding_lock, reason = "it is given to the wait, which lets go of it")]
-    async fn take(&mut self) -> Option<Step> {
+    async fn next_step(&mut self) -> Option<Step> {
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.lock();
-        queue.busy = None;
+        queue.busy_since = None;
         while queue.jobs.is_empty() {
-            if !queue.open {
+            if !queue.is_open {
                 return None;
             }
-            if self.wal.is_short() {
+            if self.wal.lacks_reserve() {
                 // No new job arrives while the disk is full, so the writer wakes by itself to check for space.
                 shared.wait(queue, Some(SPACE_WAIT)).await;
                 queue = shared.lock();
-                if queue.jobs.is_empty() && queue.open {
+                if queue.jobs.is_empty() && queue.is_open {
                     return Some(Step::Replenish);
                 }
                 continue;
@@ -315,7 +320,7 @@ impl Writer {
             queue = shared.lock();
         }
 
-        queue.busy = Some(Instant::now());
+        queue.busy_since = Some(Instant::now());
         let mut group = Vec::new();
         let mut callbacks = Vec::new();
         let mut bytes = 0;
@@ -342,7 +347,7 @@ impl Writer {
     fn stop(self, error: GroupError, callbacks: Vec<OnDurable>) {
         let behind = {
             let mut queue = self.shared.lock();
-            queue.open = false;
+            queue.is_open = false;
             std::mem::take(&mut queue.jobs)
         };
         callbacks.into_iter().for_each(|done| done(Err(LogStopped)));
@@ -363,7 +368,7 @@ struct StopOnPanic(Arc<WriterState>);
 impl Drop for StopOnPanic {
     fn drop(&mut self) {
         let Ok(mut queue) = self.0.queue.lock() else { return };
-        queue.open = false;
+        queue.is_open = false;
         let callbacks = std::mem::take(&mut queue.jobs);
         drop(queue);
         callbacks.into_iter().for_each(|job| job.done()(Err(LogStopped)));

@@ -49,9 +49,9 @@ struct Pool {
 struct Open {
     /// By their numbers, which rise.
     all: BTreeMap<u64, Arc<ConnectionUsage>>,
-    admitted: u64,
+    admitted_count: u64,
     /// Connections that came or left since the ranking.
-    changes: usize,
+    changes_since_ranking: usize,
     ranking: Ranking,
     logged: Option<Instant>,
 }
@@ -105,7 +105,7 @@ struct Candidate {
 
 #[derive(Debug, Default)]
 struct Ranking {
-    made: Option<Instant>,
+    made_at: Option<Instant>,
     /// The next to close is the last.
     candidates: Vec<Candidate>,
     /// The weights of the largest holder only.
@@ -135,7 +135,7 @@ impl ConnectionPool {
         let mut open = locked(&self.0.open);
         if open.all.len() >= self.0.size {
             let victim = open.next_to_close(self.0.size)?;
-            open.log(&self.0, victim.holders);
+            open.warn_pool_full(&self.0, victim.holders);
 
             // The new connection would add 1 to the weight of its client's connections.
             let weight_after = open.ranking.weight_of((address, env)).map(|weight| weight + 1);
@@ -161,9 +161,9 @@ impl ConnectionPool {
             is_evicted: AtomicBool::new(false),
             eviction: Notify::new(),
         });
-        open.admitted += 1;
-        open.changes += 1;
-        let number = open.admitted;
+        open.admitted_count += 1;
+        open.changes_since_ranking += 1;
+        let number = open.admitted_count;
         open.all.insert(number, Arc::clone(&usage));
         self.0.used.store(open.all.len(), Relaxed);
         Some(ConnectionPermit { pool: Arc::clone(&self.0), number, usage })
@@ -208,7 +208,9 @@ impl Open {
     /// `None` if no connection is open.
     fn next_to_close(&mut self, size: usize) -> Option<Candidate> {
         let count = size.div_ceil(RANKING_PARTS);
-        if self.changes < count && self.ranking.made.is_some_and(|made| made.elapsed() < RANKING_TTL) {
+        if self.changes_since_ranking < count
+            && self.ranking.made_at.is_some_and(|made_at| made_at.elapsed() < RANKING_TTL)
+        {
             while let Some(next) = self.ranking.candidates.last().copied() {
                 let now = self.all.get(&next.number).map(|usage| (usage.holders(), usage.stage()));
                 if now == Some((next.holders, next.stage)) {
@@ -218,11 +220,11 @@ impl Open {
             }
         }
         self.ranking = rank(&self.all, count);
-        self.changes = 0;
+        self.changes_since_ranking = 0;
         self.ranking.candidates.last().copied()
     }
 
-    fn log(&mut self, pool: &Pool, (address, env): Holders) {
+    fn warn_pool_full(&mut self, pool: &Pool, (address, env): Holders) {
         if self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
             self.logged = Some(Instant::now());
             let env = env.map(tracing::field::display);
@@ -268,8 +270,9 @@ fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
     let Some((&largest_holder, _)) = largest else { return Ranking::default() };
     candidates.retain(|candidate| each_holder(candidate.holders).contains(&largest_holder));
 
-    // Replace each candidate's weight with a running total over the candidates that have the same address and
-    // environment. Sorting by that total puts the largest group's first victim at the end, where eviction begins.
+    // Candidates with the same address and environment form a group. Within each group, the weights are replaced with
+    // a running total that is highest for the connection that the group would close first. After sorting by that
+    // total, the end of the list therefore always holds the next victim of the group that is then the heaviest.
     candidates.sort_by_key(|candidate| Reverse(candidate.closing_order()));
     let mut weights = HashMap::<Holders, u64>::new();
     for candidate in &mut candidates {
@@ -289,7 +292,7 @@ fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
         Holder::Env(env) => Some(env),
         Holder::Address(_) => None,
     };
-    Ranking { made: Some(Instant::now()), candidates: next_to_close, weights, env, majority }
+    Ranking { made_at: Some(Instant::now()), candidates: next_to_close, weights, env, majority }
 }
 
 fn each_holder((address, env): Holders) -> [Holder; 2] {
@@ -332,7 +335,7 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = locked(&self.pool.open);
         if open.all.remove(&self.number).is_some() {
-            open.changes += 1;
+            open.changes_since_ranking += 1;
             self.pool.used.store(open.all.len(), Relaxed);
         }
     }

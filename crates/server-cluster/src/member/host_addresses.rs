@@ -66,13 +66,15 @@ impl Cluster {
         }
 
         let command = Command::Cluster(ClusterCommand::RecordAddresses { hosts: changed.clone() });
-        match core.submit(command, Actor::System, None).await.failure() {
-            None => {
-                for (id, _) in &changed {
-                    rate_limit.count(*id, core.steady());
-                }
-            }
-            Some(why) => tracing::debug!(why, "the addresses of hosts are not recorded yet"),
+        let outcome = core.submit(command, Actor::System, None).await;
+        if let Some(why) = outcome.failure() {
+            tracing::debug!(why, "the addresses of hosts are not recorded yet");
+            return;
+        }
+
+        // Only changes that were recorded count towards the rate limit.
+        for (id, _) in &changed {
+            rate_limit.count(*id, core.steady());
         }
     }
 

@@ -241,7 +241,7 @@ pub struct Joined {
     pub cluster: String,
     pub node: NodeId,
     /// The member had joined before.
-    pub before: bool,
+    pub was_member_already: bool,
 }
 
 /// Joins a cluster through the member at `address`, and stores what the new member needs in `data_dir`.
@@ -265,7 +265,7 @@ pub async fn join(
         let identity = Identity::load(data_dir, &cluster, node)?;
         let fingerprint = identity.and_then(|identity| identity.fingerprint().ok());
         if has_joined && fingerprint == Some(invitation.authority) {
-            return Ok(Joined { cluster, node, before: true });
+            return Ok(Joined { cluster, node, was_member_already: true });
         }
         return Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster });
     }
@@ -290,14 +290,15 @@ pub async fn join(
     let welcome = ask(address, invitation, &join, nonce, master_keys).await?;
 
     // If the cluster keeps its log on PostgreSQL, the database's settings follow the encoded admission.
-    let (admission, rest): (Admission, _) =
+    let (admission, encoded_database): (Admission, _) =
         postcard::take_from_bytes(&welcome.admission).map_err(unreadable)?;
     let Admission { cluster, node, .. } = &admission;
-    let mut shared_database = None;
-    if !rest.is_empty() {
-        shared_database = Some(postcard::from_bytes(rest).map_err(unreadable)?);
+    let mut cluster_database = None;
+    if !encoded_database.is_empty() {
+        cluster_database = Some(postcard::from_bytes(encoded_database).map_err(unreadable)?);
     }
-    settings.postgres = database(settings.postgres.take(), shared_database, cluster).await?;
+    let configured_database = settings.postgres.take();
+    settings.postgres = database(configured_database, cluster_database, cluster).await?;
 
     // Store the keys, options and certificates that the cluster has sent.
     if let (Some(keys), Source::File(path)) = (&welcome.master_keys, &master_key) {
@@ -318,7 +319,7 @@ pub async fn join(
     // The log is created last, because its existence marks the join as finished.
     Wal::create_member(&disk, &log_dir, cluster, *node)?;
     disk.remove(&data_dir.join(FILE))?;
-    Ok(Joined { cluster: cluster.clone(), node: *node, before: false })
+    Ok(Joined { cluster: cluster.clone(), node: *node, was_member_already: false })
 }
 
 /// Sends a join request, and opens its answer.
@@ -489,7 +490,8 @@ impl Cluster {
         Failpoint::MemberAdmitted.reached();
 
         let admission = self.admission(core, node)?;
-        let options = self.0.local.get().map(|local| local.options.clone()).unwrap_or_default();
+        let options =
+            self.0.start_options.get().map(|start_options| start_options.options.clone()).unwrap_or_default();
         let welcome =
             postcard::to_stdvec(&Welcome { admission, master_keys, options }).expect("it is plain data");
         let sealed = sealed_box::seal(&offer.public_key, welcome);
@@ -499,7 +501,8 @@ impl Cluster {
     /// Returns the encoded certificates and settings that the newly admitted member `node` needs in order to start.
     fn admission(&self, core: &holdfast_server_core::Core, node: NodeId) -> Result<Vec<u8>, AdmissionError> {
         let member = core.state().members.get(&node).cloned();
-        if member.as_ref().is_some_and(|member| !member.is_present()) {
+        let was_removed = member.as_ref().is_some_and(|member| !member.is_present());
+        if was_removed {
             return Err(refused("the member that joined with this token was removed"));
         }
         let votes = member.is_some_and(|member| member.votes);
@@ -518,6 +521,7 @@ impl Cluster {
         };
         let encoded = postcard::to_stdvec(&admission).expect("it is plain data");
 
+        // If the log is on PostgreSQL, the database's settings are appended to the encoded admission.
         let Some(target) = &settings.postgres else { return Ok(encoded) };
 
         // Only a voter gets the database's password, because the password gives full control of the cluster.

@@ -40,7 +40,7 @@ pub(crate) struct StartOptions {
     /// The options that it passes on to joining servers, as TOML.
     pub(super) options: String,
     /// Held while the settings change.
-    change: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
 }
 
 /// The addresses of this machine.
@@ -100,8 +100,12 @@ pub enum OpenToOthersError {
 impl Cluster {
     /// Records what the server knows from its command line, which lets it be opened to others later.
     pub fn introduce(&self, name: Name, listen: SocketAddr, options: String) {
-        let _once =
-            self.0.local.set(StartOptions { name, listen, options, change: tokio::sync::Mutex::new(()) });
+        let _once = self.0.start_options.set(StartOptions {
+            name,
+            listen,
+            options,
+            change_lock: tokio::sync::Mutex::new(()),
+        });
     }
 
     /// The fingerprint for clients on other machines, if this server listens on loopback and was opened to them.
@@ -122,13 +126,13 @@ impl Cluster {
         core: &Core,
         advertise: Option<IpAddr>,
     ) -> Result<String, OpenToOthersError> {
-        let local = self.0.local.get().ok_or(OpenToOthersError::FixedAddresses)?;
-        let _change_guard = local.change.lock().await;
+        let start_options = self.0.start_options.get().ok_or(OpenToOthersError::FixedAddresses)?;
+        let _change_guard = start_options.change_lock.lock().await;
 
         let addresses =
             Addresses { routed: holdfast_rt::own_addresses(), all: holdfast_rt::host_addresses() };
         let before = self.settings();
-        let after = Arc::new(reachable_settings(&before, local, advertise, &addresses)?);
+        let after = Arc::new(reachable_settings(&before, start_options, advertise, &addresses)?);
         if after.peer != before.peer && self.log().status().members.len() > 1 {
             return Err(OpenToOthersError::PeerAddressInUse { peer: before.peer.clone() });
         }
@@ -149,7 +153,7 @@ impl Cluster {
             tracing::info!(api = %after.api, peer = %after.peer, "listening for other machines");
         }
 
-        // Wait until the log has this address. A member that joined earlier would never learn where this server is.
+        // Wait until the log has this address. A server that joined before then would never learn where this one is.
         let deadline = tokio::time::Instant::now() + Duration::from(RECORD_TIMEOUT);
         while !self.is_peer_address_recorded(core, &after.peer) {
             if tokio::time::Instant::now() > deadline {
@@ -176,7 +180,8 @@ impl Cluster {
         if self.settings().listen.is_none() {
             tokio::spawn(self.clone().serve_members_once_opened(stop_peers.clone()));
         }
-        let is_loopback = self.0.local.get().is_some_and(|local| local.listen.ip().is_loopback());
+        let is_loopback =
+            self.0.start_options.get().is_some_and(|start_options| start_options.listen.ip().is_loopback());
         if is_loopback && let Some(serve_api) = serve_api {
             parts.spawn(self.clone().serve_opened_api(serve_api, stop.clone()));
         }
@@ -245,15 +250,19 @@ async fn check_can_bind(new: Option<SocketAddr>, old: Option<SocketAddr>) -> Res
 /// Addresses that are already set are kept, unless `advertise` gives a new IP address.
 fn reachable_settings(
     before: &Settings,
-    local: &StartOptions,
+    start_options: &StartOptions,
     advertise: Option<IpAddr>,
     own: &Addresses,
 ) -> Result<Settings, OpenToOthersError> {
-    let listen = local.listen;
+    let listen = start_options.listen;
     let mut after = before.clone();
+
+    // An empty `api` or `peer` means that the server announces no such address yet.
     let is_loopback = listen.ip().is_loopback();
-    let is_api_reachable = !is_loopback || !before.api.is_empty();
-    let is_open_already = !before.peer.is_empty() && is_api_reachable;
+    let has_api_url = !before.api.is_empty();
+    let has_peer_address = !before.peer.is_empty();
+    let is_api_reachable = !is_loopback || has_api_url;
+    let is_open_already = has_peer_address && is_api_reachable;
     if advertise.is_none() && is_open_already {
         return Ok(after);
     }
@@ -265,7 +274,7 @@ fn reachable_settings(
     };
     let local_ip = own.local_address_for(ip).ok_or(OpenToOthersError::ForeignAddress(ip))?;
 
-    if advertise.is_some() || before.peer.is_empty() {
+    if advertise.is_some() || !has_peer_address {
         // By default the peer listener binds the wildcard address. With a specific address, the server could not start
         // after that address has changed.
         let wildcard =
@@ -282,13 +291,13 @@ fn reachable_settings(
     } else {
         check_listener("--listen", listen, ip, local_ip)?;
     }
-    let needs_new_api_url = advertise.is_some() || before.api.is_empty() || is_loopback;
+    let needs_new_api_url = advertise.is_some() || !has_api_url || is_loopback;
     if needs_new_api_url {
         after.api = format!("https://{}", SocketAddr::new(ip, listen.port()));
     }
 
     if after.name.is_empty() {
-        after.name = local.name.to_string();
+        after.name = start_options.name.to_string();
     }
     Ok(after)
 }
@@ -344,9 +353,9 @@ mod tests {
         let own = Addresses { routed: vec![ip("192.0.2.1")], all: [ip("192.0.2.1"), ip("10.0.0.1")].into() };
         let name = "one".parse().expect("a name");
         let listen = listen.parse().expect("an address");
-        let local =
-            StartOptions { name, listen, options: String::new(), change: tokio::sync::Mutex::new(()) };
-        reachable_settings(before, &local, advertise.map(ip), &own).map_err(|error| error.to_string())
+        let start_options =
+            StartOptions { name, listen, options: String::new(), change_lock: tokio::sync::Mutex::new(()) };
+        reachable_settings(before, &start_options, advertise.map(ip), &own).map_err(|error| error.to_string())
     }
 
     #[test]

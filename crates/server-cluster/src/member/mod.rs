@@ -74,7 +74,7 @@ struct MemberState {
     name: String,
     /// The addresses in the settings change when the server is opened to others.
     settings: watch::Sender<Arc<Settings>>,
-    local: OnceLock<listen_for_others::StartOptions>,
+    start_options: OnceLock<listen_for_others::StartOptions>,
     identity: Identity,
     data_dir: PathBuf,
     transport: PeerTransport,

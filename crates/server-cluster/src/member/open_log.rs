@@ -155,7 +155,7 @@ impl Cluster {
             log,
             name,
             settings: tokio::sync::watch::Sender::new(Arc::new(settings)),
-            local: OnceLock::new(),
+            start_options: OnceLock::new(),
             identity,
             data_dir: data_dir.to_owned(),
             transport,

@@ -43,7 +43,8 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
     }
 
     // An embedded log can be replaced only while it is empty.
-    if cluster.is_some() {
+    let has_embedded_log = cluster.is_some();
+    if has_embedded_log {
         let has_history =
             settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0;
         if has_history {
@@ -69,7 +70,8 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
         return Err(CopyError::Refused(why).into());
     }
 
-    if cluster.is_none() {
+    // A new cluster is founded with a local log, which is then copied to the database.
+    if !has_embedded_log {
         create_cluster(&disk, &dir, &SystemClock)?;
     }
     let save_settings = || settings.save(data_dir).map_err(io::Error::other);

@@ -127,7 +127,8 @@ impl Cluster {
 
         let mut reports = BTreeMap::new();
         for (process, (_, report)) in self.versions().nodes.lock().iter() {
-            if matches!(process, Process::Node(id, _) if !state.is_revoked(*id)) {
+            let is_active_node = matches!(process, Process::Node(id, _) if !state.is_revoked(*id));
+            if is_active_node {
                 reports.insert(*process, report.clone());
             }
         }

@@ -66,7 +66,7 @@ pub(super) struct PeerConnection {
     pub to: NodeId,
     pub address: String,
     pub tls: Tls,
-    pub record: HealthRecorder,
+    pub health: HealthRecorder,
     pub requests: mpsc::Receiver<PeerRequest>,
     /// The member has connected to this one since the last request.
     pub peer_connected: Arc<AtomicBool>,
@@ -98,10 +98,11 @@ impl PeerConnection {
             }
 
             // If the peer has connected to this member in the meantime, it is up again, so the pause ends.
-            if self.peer_connected.swap(false, Ordering::Relaxed) {
+            let has_peer_connected = self.peer_connected.swap(false, Ordering::Relaxed);
+            if has_peer_connected {
                 pause = RetryPause::default();
             }
-            if let Some(why) = pause.remaining() {
+            if let Some(why) = pause.reason_if_active() {
                 request.fail(TransportError::Unreachable(why));
                 continue;
             }
@@ -109,8 +110,10 @@ impl PeerConnection {
             let stream = match self.connect_in_time().await {
                 Ok(stream) => stream,
                 Err(error) => {
-                    self.record.record_failure(&error.to_string());
+                    self.health.record_failure(&error.to_string());
                     pause.begin(without_prefix(&error));
+
+                    // The requests that were queued during the attempt fail with it.
                     request.fail(error.clone());
                     while let Ok(waiting) = self.requests.try_recv() {
                         waiting.fail(error.clone());
@@ -119,14 +122,14 @@ impl PeerConnection {
                 }
             };
 
-            self.record.connected();
+            self.health.connected();
             let close_reason = self.exchange(stream, request).await;
-            self.record.disconnected();
+            self.health.disconnected();
             match close_reason {
                 CloseReason::Idle => pause = RetryPause::default(),
                 CloseReason::Unused => return,
                 CloseReason::Broken { why, was_useful } => {
-                    self.record.record_failure(&why);
+                    self.health.record_failure(&why);
                     if was_useful {
                         pause = RetryPause::default();
                     }
@@ -226,7 +229,7 @@ impl PeerConnection {
         let ended = tokio::select! {
             // Reading first: the peer's reason is better than "connection closed".
             biased;
-            why = receive(reading, &waiting, &self.record) => Err(why),
+            why = receive(reading, &waiting, &self.health) => Err(why),
             error = send(queue, writing) => Err(error),
             ended = enqueue(&mut self.requests, &waiting, &outbox) => Ok(ended),
         };
@@ -278,7 +281,7 @@ async fn send(queue: Queue, to: WriteHalf<Stream>) -> String {
 }
 
 /// Delivers responses until the connection ends; returns the reason.
-async fn receive(mut from: ReadHalf<Stream>, waiting: &PendingRequests, record: &HealthRecorder) -> String {
+async fn receive(mut from: ReadHalf<Stream>, waiting: &PendingRequests, health: &HealthRecorder) -> String {
     let mut reader = Reader::new(PEER_MESSAGE);
     loop {
         let frame = match reader.read(&mut from).await {
@@ -292,7 +295,7 @@ async fn receive(mut from: ReadHalf<Stream>, waiting: &PendingRequests, record: 
             Kind::Parting => return format!("refused: {}", text(&frame.bytes)),
             kind => return format!("unexpected response {kind:?}"),
         }
-        record.record_response();
+        health.record_response();
     }
 }
 
@@ -396,7 +399,7 @@ impl RetryPause {
         self.why = why;
     }
 
-    fn remaining(&self) -> Option<String> {
+    fn reason_if_active(&self) -> Option<String> {
         let left = self.until?.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())?;
         Some(format!("{} (retrying in {} ms)", self.why, left.as_millis().max(1)))
     }
@@ -442,7 +445,7 @@ mod tests {
         let result = |error: TransportError| {
             let mut pause = RetryPause::default();
             pause.begin(without_prefix(&error));
-            TransportError::Unreachable(pause.remaining().expect("it rests")).to_string()
+            TransportError::Unreachable(pause.reason_if_active().expect("it rests")).to_string()
         };
         let silent = result(TransportError::Unreachable("10.0.0.1:7071: refused".into()));
         assert_wording!("unreachable peer", silent);

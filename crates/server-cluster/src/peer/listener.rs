@@ -241,7 +241,7 @@ pub async fn serve(
 ) {
     let slots = ConnectionPool::new("peer connections", PEER_CONNECTIONS);
     let connections = TaskTracker::new();
-    let server = PeerServer { tls, log: handler, contacts };
+    let server = PeerServer { tls, handler, contacts };
 
     loop {
         slots.let_evicted_close().await;
@@ -280,7 +280,7 @@ pub async fn serve(
 #[derive(Clone)]
 struct PeerServer {
     tls: Tls,
-    log: Arc<dyn RequestHandler>,
+    handler: Arc<dyn RequestHandler>,
     contacts: Contacts,
 }
 
@@ -338,7 +338,7 @@ impl PeerServer {
 
     /// Answers a join request, which needs no certificate.
     async fn admit(self, join: Frame, from: SocketAddr, mut stream: TlsStream<TcpStream>) {
-        let result = match timeout(PEER_JOIN_TIMEOUT.into(), self.log.admit(join.bytes)).await {
+        let result = match timeout(PEER_JOIN_TIMEOUT.into(), self.handler.admit(join.bytes)).await {
             Ok(result) => result,
             Err(_) => Err(AdmissionError::Unclear(format!(
                 "the cluster did not answer within {}",
@@ -370,7 +370,10 @@ impl PeerServer {
             return Err(format!("another cluster ({cluster}, not {})", self.tls.cluster));
         }
 
-        if mode.ends_with("+postgres") != self.tls.mode.ends_with("+postgres") {
+        // A mode is the kind of failover, followed by "+postgres" if the log is on PostgreSQL.
+        let peer_uses_postgres = mode.ends_with("+postgres");
+        let uses_postgres = self.tls.mode.ends_with("+postgres");
+        if peer_uses_postgres != uses_postgres {
             return Err(format!(
                 "only one of {node} and {} has its log on PostgreSQL: finish the move with holdfast log copy --to URL",
                 self.tls.node
@@ -396,14 +399,14 @@ impl PeerServer {
 
     fn check_membership(&self, peer: NodeId) -> Result<NodeId, String> {
         let is_excluded =
-            self.log.membership().excludes(peer, |leader| self.contacts.has_recent_request(leader));
+            self.handler.membership().excludes(peer, |leader| self.contacts.has_recent_request(leader));
         if is_excluded { Err(format!("not a member: {peer}")) } else { Ok(peer) }
     }
 
     /// Answers the requests of a member until the connection ends or the member is removed.
     async fn serve_member(self, peer: NodeId, from: SocketAddr, stream: TlsStream<TcpStream>) {
         let _connection_guard = self.contacts.open_connection(peer);
-        self.log.on_connect(peer);
+        self.handler.on_connect(peer);
         let (mut reading, mut writing) = tokio::io::split(stream);
         let (outbox, queue) = outbox();
 
@@ -427,6 +430,7 @@ impl PeerServer {
             Err(why) => why,
         };
 
+        // A connection that has only gone silent is closed too, but does not count as refused.
         if !has_timed_out {
             self.contacts.record_refusal(from, &why);
         }
@@ -473,16 +477,16 @@ impl PeerServer {
             return;
         }
 
-        if let Some(sender) = self.log.sender(&request.bytes).filter(|sender| *sender != peer) {
+        if let Some(sender) = self.handler.sender(&request.bytes).filter(|sender| *sender != peer) {
             let why = format!("{peer} claims to be {sender}");
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
 
-        let log = Arc::clone(&self.log);
+        let handler = Arc::clone(&self.handler);
         let outbox = outbox.clone();
         in_flight.spawn(async move {
-            let response = match log.receive(request.bytes).await {
+            let response = match handler.receive(request.bytes).await {
                 Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
                 Ok(bytes) => refusal(request.id, format!("response too large: {} bytes", bytes.len())),
                 Err(TransportError::Refused(why)) => refusal(request.id, why),

@@ -101,7 +101,7 @@ impl TransportState {
             queues.get(&to).is_some_and(|queue| queue.address == address && !queue.requests.is_closed());
         if !has_connection {
             let (sender, receiver) = mpsc::channel(PEER_REQUESTS);
-            let record =
+            let health =
                 HealthRecorder { member: to, clock: Arc::clone(&self.clock), all: Arc::clone(&self.health) };
             let tls = self.tls.clone();
             let peer_connected = Arc::<AtomicBool>::default();
@@ -109,7 +109,7 @@ impl TransportState {
                 to,
                 address: address.clone(),
                 tls,
-                record,
+                health,
                 requests: receiver,
                 peer_connected: Arc::clone(&peer_connected),
             };

@@ -1,6 +1,6 @@
 //! The newest changes of a topic, encoded once for all its watches.
 //!
-//! The buffer has everything after `floor` and is bounded: a watch that is further back reads the log, so slow
+//! The buffer has everything after `complete_after` and is bounded: a watch that is further back reads the log, so slow
 //! clients delay no others.
 
 use super::reader::{Position, TopicKey};
@@ -82,12 +82,12 @@ pub(crate) struct Topic {
 
 struct Buffer {
     /// Everything after this event is in the buffer.
-    floor: EventId,
+    complete_after: EventId,
     recent: VecDeque<Buffered>,
     /// All current values, as encoded for the last watch that started.
-    whole: Option<Buffered>,
-    /// `whole` is valid up to this event.
-    whole_until: EventId,
+    snapshot: Option<Buffered>,
+    /// `snapshot` is valid up to this event.
+    snapshot_valid_until: EventId,
     has_ended: bool,
 }
 
@@ -99,9 +99,14 @@ struct Buffered {
 
 impl Topic {
     /// Creates an empty topic; earlier changes are only in the log.
-    pub(crate) fn new(key: TopicKey, floor: EventId, memory: Arc<Memory>) -> Self {
-        let buffer =
-            Buffer { floor, recent: VecDeque::new(), whole: None, whole_until: floor, has_ended: false };
+    pub(crate) fn new(key: TopicKey, complete_after: EventId, memory: Arc<Memory>) -> Self {
+        let buffer = Buffer {
+            complete_after,
+            recent: VecDeque::new(),
+            snapshot: None,
+            snapshot_valid_until: complete_after,
+            has_ended: false,
+        };
         Self { key, buffer: Mutex::new(buffer), moved: watch::Sender::new(()), memory }
     }
 
@@ -115,11 +120,11 @@ impl Topic {
         let buffer = self.buffer.lock();
         match position {
             _ if buffer.has_ended => Next::Over,
-            Position::Start => match &buffer.whole {
-                Some(entry) if buffer.whole_until >= known => Next::News(entry.message.clone()),
+            Position::Start => match &buffer.snapshot {
+                Some(entry) if buffer.snapshot_valid_until >= known => Next::News(entry.message.clone()),
                 _ => Next::Behind,
             },
-            Position::After(event) if *event >= buffer.floor => {
+            Position::After(event) if *event >= buffer.complete_after => {
                 let next = buffer.recent.partition_point(|entry| entry.event <= *event);
                 buffer.recent.get(next).map_or(Next::Nothing, |entry| Next::News(entry.message.clone()))
             }
@@ -138,20 +143,21 @@ impl Topic {
 
         // The cached snapshot of all values is outdated now.
         let mut buffer = self.buffer.lock();
-        let snapshot = buffer.whole.take();
+        let snapshot = buffer.snapshot.take();
         self.free(snapshot);
 
         for (news, position) in changes {
             // Skip the later messages of a change that was not buffered.
-            if news.event <= buffer.floor {
+            if news.event <= buffer.complete_after {
                 continue;
             }
 
             // The buffer must have no gaps. If this change cannot be buffered, the buffer restarts after it.
             let message = Message::new(&news, position);
             let has_more_messages = news.more;
-            if has_more_messages || !self.memory.reserve(message.bytes.len()) {
-                buffer.floor = news.event;
+            let is_buffered = !has_more_messages && self.memory.reserve(message.bytes.len());
+            if !is_buffered {
+                buffer.complete_after = news.event;
                 let dropped = buffer.recent.drain(..);
                 self.free(dropped);
                 continue;
@@ -172,24 +178,31 @@ impl Topic {
     }
 
     /// Keeps the encoded current values for the next new watch.
-    pub(crate) fn keep_whole(&self, news: &ConfigNews, message: &Message) {
+    pub(crate) fn cache_snapshot(&self, news: &ConfigNews, message: &Message) {
         let mut buffer = self.buffer.lock();
-        let newest = buffer.recent.back().map_or(buffer.floor, |entry| entry.event);
-        let is_known = buffer.whole.is_some() && buffer.whole_until >= news.event;
+        let newest = buffer.recent.back().map_or(buffer.complete_after, |entry| entry.event);
+        let is_known = buffer.snapshot.is_some() && buffer.snapshot_valid_until >= news.event;
         if news.event < newest || is_known || !self.memory.reserve(message.bytes.len()) {
             return;
         }
         let entry = Buffered { event: news.event, message: message.clone(), since: Instant::now() };
-        buffer.whole_until = news.event;
-        let before = buffer.whole.replace(entry);
+        buffer.snapshot_valid_until = news.event;
+        let before = buffer.snapshot.replace(entry);
         self.free(before);
     }
 
     /// A watch starts that knows this event: extends the validity of the cached values if nothing changed.
-    pub(crate) fn extend_whole(&self, known: EventId, has_moved_after: impl FnOnce(EventId) -> bool) {
+    pub(crate) fn extend_snapshot_validity(
+        &self,
+        known: EventId,
+        has_moved_after: impl FnOnce(EventId) -> bool,
+    ) {
         let mut buffer = self.buffer.lock();
-        if buffer.whole.is_some() && buffer.whole_until < known && !has_moved_after(buffer.whole_until) {
-            buffer.whole_until = known;
+        if buffer.snapshot.is_some()
+            && buffer.snapshot_valid_until < known
+            && !has_moved_after(buffer.snapshot_valid_until)
+        {
+            buffer.snapshot_valid_until = known;
         }
     }
 
@@ -199,7 +212,7 @@ impl Topic {
         while buffer.recent.front().is_some_and(|entry| entry.since < before) {
             self.drop_oldest(&mut buffer);
         }
-        if let Some(whole) = buffer.whole.take_if(|entry| entry.since < before) {
+        if let Some(whole) = buffer.snapshot.take_if(|entry| entry.since < before) {
             self.free([whole]);
         }
     }
@@ -217,7 +230,7 @@ impl Topic {
 
     fn drop_oldest(&self, buffer: &mut Buffer) {
         if let Some(oldest) = buffer.recent.pop_front() {
-            buffer.floor = oldest.event;
+            buffer.complete_after = oldest.event;
             self.free([oldest]);
         }
     }
@@ -232,7 +245,7 @@ impl Drop for Topic {
     fn drop(&mut self) {
         let mut buffer = self.buffer.lock();
         let recent = std::mem::take(&mut buffer.recent);
-        let whole = buffer.whole.take();
+        let whole = buffer.snapshot.take();
         drop(buffer);
         self.free(recent.into_iter().chain(whole));
     }

@@ -54,7 +54,7 @@ struct FeedState {
     memory: Arc<Memory>,
     catching_up: Arc<Semaphore>,
     /// The turns of each caller that has a watch. They keep its thousands of watches out of the queue of all.
-    turns: Mutex<BTreeMap<Actor, Weak<Semaphore>>>,
+    catch_up_permits: Mutex<BTreeMap<Actor, Weak<Semaphore>>>,
     /// Signals that the last watch has ended.
     unsubscribed: Arc<Notify>,
     /// The last event that changed permissions.
@@ -66,7 +66,7 @@ struct FeedState {
 #[derive(Default)]
 struct Topics {
     /// The follower has processed everything up to here.
-    at: EventId,
+    cursor: EventId,
     /// The state at that event; none if the follower is not running.
     state: Option<Arc<State>>,
     subscribers: BTreeMap<TopicKey, Subscribers>,
@@ -91,7 +91,7 @@ impl ChangeFeed {
             topics: Mutex::default(),
             memory: Arc::default(),
             catching_up: Arc::new(Semaphore::new(CONFIG_CATCH_UPS)),
-            turns: Mutex::default(),
+            catch_up_permits: Mutex::default(),
             unsubscribed: Arc::default(),
             permissions_version: AtomicU64::new(0),
             sent: AtomicU64::new(0),
@@ -120,7 +120,7 @@ impl ChangeFeed {
 
         // The topic's cached snapshot stays valid up to the last event, unless the namespace has changed since.
         let last_event = history.last_event();
-        topic.extend_whole(last_event, |event| reader::has_changed(&history, namespace, event));
+        topic.extend_snapshot_validity(last_event, |event| reader::has_changed(&history, namespace, event));
 
         // If nothing has changed since `position`, skip ahead to the last event. This saves reading the log when
         // thousands of watches reconnect at once.
@@ -135,7 +135,7 @@ impl ChangeFeed {
 
         Watch {
             feed: self.clone(),
-            turns: self.turns_of(caller),
+            catch_up_permits: self.catch_up_permits_of(caller),
             moved: topic.moved(),
             topic,
             position,
@@ -145,12 +145,12 @@ impl ChangeFeed {
         }
     }
 
-    fn turns_of(&self, caller: Actor) -> Arc<Semaphore> {
-        let mut all = self.0.turns.lock();
+    fn catch_up_permits_of(&self, caller: Actor) -> Arc<Semaphore> {
+        let mut all = self.0.catch_up_permits.lock();
         if let Some(own) = all.get(&caller).and_then(Weak::upgrade) {
             return own;
         }
-        all.retain(|_, turns| turns.strong_count() > 0);
+        all.retain(|_, catch_up_permits| catch_up_permits.strong_count() > 0);
         let own = Arc::new(Semaphore::new(CONFIG_CATCH_UPS - 1));
         all.insert(caller, Arc::downgrade(&own));
         own
@@ -161,14 +161,15 @@ impl ChangeFeed {
         let mut topics = self.0.topics.lock();
 
         // The first watch starts the task that follows the log.
-        if topics.state.is_none() {
+        let is_following = topics.state.is_some();
+        if !is_following {
             let history = History::of(&self.0.core);
-            topics.at = history.last_event();
+            topics.cursor = history.last_event();
             topics.state = Some(history.state().clone());
             drop(holdfast_rt::spawn(follow(Arc::downgrade(&self.0))));
         }
 
-        let cursor = topics.at;
+        let cursor = topics.cursor;
         match topics.subscribers.get_mut(topic_key) {
             // A topic that has ended is replaced with a new one. Its old watches end too, and their clients reconnect.
             Some(subscribers) if subscribers.topic.is_over() => {
@@ -181,7 +182,7 @@ impl ChangeFeed {
                 topics
                     .subscribers
                     .insert(topic_key.clone(), Subscribers { topic, count: 0, layers: Vec::new() });
-                topics.index(&History::of(&self.0.core), topic_key, cursor);
+                topics.index_layers(&History::of(&self.0.core), topic_key, cursor);
             }
         }
 
@@ -243,8 +244,8 @@ impl FeedState {
         }
 
         // Advance the feed's cursor, and find the topics that depend on a namespace which has changed since.
-        let previous_cursor = topics.at;
-        topics.at = history.last_event().max(previous_cursor);
+        let previous_cursor = topics.cursor;
+        topics.cursor = history.last_event().max(previous_cursor);
         let changed_namespaces: BTreeSet<NamespaceId> = history.changed_after(previous_cursor).collect();
         let mut affected_keys = BTreeSet::new();
         for namespace in changed_namespaces {
@@ -281,7 +282,7 @@ impl FeedState {
             }
         }
 
-        self.topics.lock().index(history, &topic.key, history.last_event());
+        self.topics.lock().index_layers(history, &topic.key, history.last_event());
         if history.has_rollout(topic.key.namespace) {
             topic.wake();
         }
@@ -290,7 +291,7 @@ impl FeedState {
 
 impl Topics {
     /// Records which namespaces affect a topic.
-    fn index(&mut self, history: &History, topic_key: &TopicKey, at: EventId) {
+    fn index_layers(&mut self, history: &History, topic_key: &TopicKey, at: EventId) {
         let Some(subscribers) = self.subscribers.get_mut(topic_key) else { return };
         let layers: Vec<NamespaceId> =
             history.at(topic_key.namespace, at).layers().map(|(id, _)| id).collect();
@@ -394,7 +395,7 @@ async fn update_topics(shared: Arc<FeedState>) -> ControlFlow<()> {
 pub struct Watch {
     feed: ChangeFeed,
     /// Those of its caller.
-    turns: Arc<Semaphore>,
+    catch_up_permits: Arc<Semaphore>,
     topic: Arc<Topic>,
     moved: watch::Receiver<()>,
     position: Position,
@@ -478,7 +479,8 @@ impl Watch {
     ///
     /// The number of concurrent reads is limited, both for each caller and for the whole feed.
     async fn catch_up(&mut self) -> Result<(), FeedEnded> {
-        let caller_permit = Arc::clone(&self.turns).acquire_owned().await.expect("it is never closed");
+        let caller_permit =
+            Arc::clone(&self.catch_up_permits).acquire_owned().await.expect("it is never closed");
         let feed_permit =
             Arc::clone(&self.feed.0.catching_up).acquire_owned().await.expect("it is never closed");
 
@@ -539,7 +541,7 @@ fn read(
     for (news, position) in changes.news {
         let message = Message::new(&news, position);
         if begins && news.whole && !news.more {
-            topic.keep_whole(&news, &message);
+            topic.cache_snapshot(&news, &message);
         }
         ready.push_back(message);
     }

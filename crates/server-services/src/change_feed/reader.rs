@@ -70,9 +70,9 @@ impl Position {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     event: EventId,
-    what: ChangeKind,
+    kind: ChangeKind,
     /// Everything up to this key was sent.
-    last: Option<ConfigKey>,
+    last_sent_key: Option<ConfigKey>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ struct Draft {
     values: Vec<Version>,
     deleted: Vec<ConfigKey>,
     /// The last key, if the change was split.
-    cut: Option<ConfigKey>,
+    split_after: Option<ConfigKey>,
     cost: u64,
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn changes_after(
         }
     }
 
-    let news = write(history, topic, drafts)?;
+    let news = build_messages(history, topic, drafts)?;
     Ok(Changes { news, position, more: has_more })
 }
 
@@ -149,8 +149,8 @@ fn part_at(history: &History, namespace: NamespaceId, position: &Position) -> Op
     match position {
         Position::Start => {
             let is_deleted = history.namespace(namespace).is_some_and(|row| row.deleted.is_some());
-            let what = if is_deleted { ChangeKind::Deleted } else { ChangeKind::Whole };
-            Some(Part { event: history.last_event(), what, last: None })
+            let kind = if is_deleted { ChangeKind::Deleted } else { ChangeKind::Whole };
+            Some(Part { event: history.last_event(), kind, last_sent_key: None })
         }
         Position::After(event) => next(history, namespace, *event),
         Position::Within(part) => Some(part.clone()),
@@ -194,28 +194,28 @@ fn next(history: &History, id: NamespaceId, after: EventId) -> Option<Part> {
 struct Earliest(Option<Part>);
 
 impl Earliest {
-    fn offer(&mut self, event: EventId, what: ChangeKind) {
+    fn offer(&mut self, event: EventId, kind: ChangeKind) {
         if self.0.as_ref().is_none_or(|earliest| event < earliest.event) {
-            self.0 = Some(Part { event, what, last: None });
+            self.0 = Some(Part { event, kind, last_sent_key: None });
         }
     }
 }
 
 /// Plans the message for one part of a change: selects the keys and versions to send, without reading their values.
 ///
-/// If they do not all fit into one message, the draft's `cut` is the last key that the message covers.
+/// If they do not all fit into one message, the draft's `split_after` is the last key that the message covers.
 fn draft_message(history: &History, topic: &TopicKey, part: Part) -> Draft {
     let event = part.event;
     let view_after = history.for_client(topic.namespace, event, &topic.stages);
-    let mut draft = Draft { part, values: Vec::new(), deleted: Vec::new(), cut: None, cost: 0 };
+    let mut draft = Draft { part, values: Vec::new(), deleted: Vec::new(), split_after: None, cost: 0 };
 
-    match draft.part.what {
+    match draft.part.kind {
         ChangeKind::Deleted => {}
         ChangeKind::Whole => {
-            let last_sent_key = draft.part.last.clone();
+            let last_sent_key = draft.part.last_sent_key.clone();
             for version in view_after.versions(&topic.prefix, last_sent_key.as_ref()) {
                 if !draft.has_room(&version) {
-                    draft.cut = draft.values.last().map(|last| last.key.clone());
+                    draft.split_after = draft.values.last().map(|last| last.key.clone());
                     break;
                 }
                 draft.add(version);
@@ -229,7 +229,7 @@ fn draft_message(history: &History, topic: &TopicKey, part: Part) -> Draft {
                 match (view_before.version(&key), view_after.version(&key)) {
                     (Some(_), None) => draft.add_deleted(key.clone()),
                     (_, Some(new)) if !draft.has_room(&new) => {
-                        draft.cut = last_key;
+                        draft.split_after = last_key;
                         break;
                     }
                     (old, Some(new)) if old.as_ref() != Some(&new) => draft.add(new),
@@ -252,7 +252,7 @@ fn changed_keys(history: &History, topic: &TopicKey, part: &Part) -> Vec<ConfigK
         }
     }
 
-    keys.retain(|key| key.as_str().starts_with(&*topic.prefix) && Some(key) > part.last.as_ref());
+    keys.retain(|key| key.as_str().starts_with(&*topic.prefix) && Some(key) > part.last_sent_key.as_ref());
     keys.sort_unstable();
     keys
 }
@@ -275,8 +275,10 @@ impl Draft {
     }
 
     fn end(&self) -> Position {
-        match (&self.cut, self.part.what) {
-            (Some(last), _) => Position::Within(Part { last: Some(last.clone()), ..self.part.clone() }),
+        match (&self.split_after, self.part.kind) {
+            (Some(last), _) => {
+                Position::Within(Part { last_sent_key: Some(last.clone()), ..self.part.clone() })
+            }
             (None, ChangeKind::Deleted) => Position::End(self.part.event),
             (None, _) => Position::After(self.part.event),
         }
@@ -284,13 +286,13 @@ impl Draft {
 
     /// Whether there is anything to send; a change that was started also needs an end.
     fn has_content(&self) -> bool {
-        let is_rest = self.part.last.is_some();
-        self.part.what != ChangeKind::Values || is_rest || !self.values.is_empty() || !self.deleted.is_empty()
+        let is_rest = self.part.last_sent_key.is_some();
+        self.part.kind != ChangeKind::Values || is_rest || !self.values.is_empty() || !self.deleted.is_empty()
     }
 }
 
 /// Adds the values. All are read together, because many are adjacent in the log.
-fn write(
+fn build_messages(
     history: &History,
     topic: &TopicKey,
     mut drafts: Vec<(Draft, Position)>,
@@ -302,16 +304,16 @@ fn write(
 
     let mut messages = Vec::with_capacity(drafts.len());
     for ((draft, position), count) in drafts.into_iter().zip(counts) {
-        let Part { event, what, last } = draft.part;
+        let Part { event, kind, last_sent_key } = draft.part;
         let release = history.for_client(topic.namespace, event, &topic.stages).release();
         let news = ConfigNews {
             event,
             epoch: history.state().epoch_of(event),
             log: log.clone(),
             release,
-            whole: what == ChangeKind::Whole && last.is_none(),
-            more: draft.cut.is_some(),
-            deleted: what == ChangeKind::Deleted,
+            whole: kind == ChangeKind::Whole && last_sent_key.is_none(),
+            more: draft.split_after.is_some(),
+            deleted: kind == ChangeKind::Deleted,
             values: values.by_ref().take(count).filter_map(|value| history.row(&value)).collect(),
             gone: draft.deleted,
         };

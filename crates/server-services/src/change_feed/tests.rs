@@ -48,7 +48,7 @@ impl FeedFixture {
 
     async fn wait_for_feed(&self, event: EventId) {
         for _ in 0..1000 {
-            if self.feed.0.topics.lock().at >= event {
+            if self.feed.0.topics.lock().cursor >= event {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -152,8 +152,8 @@ async fn catch_ups_of_one_caller_leave_a_turn_for_others() {
     fixture.core.wait_for(fixture.core.state().head).await.expect("seen");
     let greedy = Actor::Token(holdfast_types::TokenId::from_u128(1));
     let mut waiting = fixture.feed.watch(greedy, shop, "a".into(), None, Position::Start);
-    let turns = fixture.feed.turns_of(greedy);
-    let reading = turns.try_acquire_many(CONFIG_CATCH_UPS as u32 - 1).expect("free");
+    let catch_up_permits = fixture.feed.catch_up_permits_of(greedy);
+    let reading = catch_up_permits.try_acquire_many(CONFIG_CATCH_UPS as u32 - 1).expect("free");
     let mut next = std::pin::pin!(waiting.next());
     assert!(next.as_mut().now_or_never().is_none());
     drop(fixture.watch(shop, "b").await);

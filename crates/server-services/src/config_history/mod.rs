@@ -206,7 +206,8 @@ impl History {
         for version in &wanted {
             let has_value = matches!(version.row.became, VersionEffect::Set { .. });
             if has_value && self.current_value(version).is_none() {
-                in_log.push((version.row.held, &version.key));
+                let value_event = version.row.held;
+                in_log.push((value_event, &version.key));
             }
         }
         let mut older_values = read_values(&self.core, &in_log)?.into_iter();

@@ -52,12 +52,12 @@ impl Head {
             Some(before) => Some(hex::decode(&before)?),
             None => None,
         };
-        let start = Start { first: record.first, before, lost: record.lost };
+        let start = Start { first: record.first, chain_before: before, first_lost: record.lost };
         Some(Self { start, entries: record.last, chain: hex::decode(&record.chain)? })
     }
 
     /// Writes the file without a sync.
-    pub fn note(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    pub fn write_unsynced(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
         let path = dir.join(NAME);
         let file = match disk.open(&path) {
             Err(error) if error.is_not_found() => disk.create(&path)?,
@@ -67,7 +67,7 @@ impl Head {
     }
 
     /// Replaces the file durably, for a segment that cannot be placed without it.
-    pub fn keep(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    pub fn write_durably(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
         let next = dir.join(NEXT);
         if disk.exists(&next)? {
             disk.remove(&next)?;
@@ -84,8 +84,8 @@ impl Head {
         let record = Noted {
             v: VERSION,
             first: start.first,
-            before: start.before.map(hex::encode),
-            lost: start.lost,
+            before: start.chain_before.map(hex::encode),
+            lost: start.first_lost,
             last: entries,
             chain: hex::encode(chain),
         };

@@ -22,9 +22,9 @@ pub struct Start {
     pub first: u64,
     /// The hash chain before it, so that it can be verified without the previous segments. The name of a
     /// segment that was put back lacks it.
-    pub before: Option<[u8; 32]>,
+    pub chain_before: Option<[u8; 32]>,
     /// The first of the lost lines before it; none if nothing was lost.
-    pub lost: Option<u64>,
+    pub first_lost: Option<u64>,
 }
 
 /// A sealed segment.
@@ -37,21 +37,21 @@ pub(super) struct Sealed {
 impl Start {
     /// The file name of the sealed segment.
     pub fn name(&self) -> String {
-        let before = self.before.map(|before| format!(".{}", hex::encode(before)));
-        let lost = self.lost.map(|lost| format!(".{lost:0DIGITS$}"));
+        let before = self.chain_before.map(|before| format!(".{}", hex::encode(before)));
+        let lost = self.first_lost.map(|lost| format!(".{lost:0DIGITS$}"));
         format!("{NAME}.{:0DIGITS$}{}{}", self.first, before.unwrap_or_default(), lost.unwrap_or_default())
     }
 }
 
 fn parse(name: &str) -> Option<Start> {
     let mut parts = name.strip_prefix(NAME)?.strip_prefix('.')?.split('.');
-    let mut start = Start { first: parse_line_number(parts.next()?)?, before: None, lost: None };
+    let mut start = Start { first: parse_line_number(parts.next()?)?, chain_before: None, first_lost: None };
     for part in parts {
         match (hex::decode(part), parse_line_number(part)) {
-            (Some(before), _) if start.before.is_none() && start.lost.is_none() => {
-                start.before = Some(before)
+            (Some(before), _) if start.chain_before.is_none() && start.first_lost.is_none() => {
+                start.chain_before = Some(before)
             }
-            (None, Some(lost)) if start.lost.is_none() => start.lost = Some(lost),
+            (None, Some(lost)) if start.first_lost.is_none() => start.first_lost = Some(lost),
             _ => return None,
         }
     }
@@ -67,18 +67,18 @@ fn parse_line_number(digits: &str) -> Option<u64> {
 
 /// The name under which a file with lost lines can be restored.
 pub(super) fn put_back_as(first: u64) -> String {
-    Start { first, before: None, lost: None }.name()
+    Start { first, chain_before: None, first_lost: None }.name()
 }
 
 /// The number of lost lines. They no longer count once a segment with the first of them is restored, or the segment
 /// after them was moved away.
-pub(super) fn missing(disk: &dyn Disk, dir: &Path, in_use: &Start) -> Result<u64, JournalError> {
+pub(super) fn missing_line_count(disk: &dyn Disk, dir: &Path, current: &Start) -> Result<u64, JournalError> {
     let mut starts: Vec<Start> = sealed(disk, dir)?.iter().map(|segment| segment.start).collect();
-    starts.push(*in_use);
+    starts.push(*current);
 
     let mut count = 0;
     for start in &starts {
-        let Some(first_lost) = start.lost else { continue };
+        let Some(first_lost) = start.first_lost else { continue };
         let is_restored = starts.iter().any(|other| other.first == first_lost);
         if !is_restored {
             count += start.first - first_lost;
@@ -106,7 +106,7 @@ pub(super) fn sealed(disk: &dyn Disk, dir: &Path) -> Result<Vec<Sealed>, Journal
 }
 
 /// The content of the current segment; empty if it is missing.
-pub(super) fn in_use(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, JournalError> {
+pub(super) fn current_content(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, JournalError> {
     match disk.read(path) {
         Ok(content) => Ok(content),
         Err(error) if error.is_not_found() => Ok(Vec::new()),
@@ -127,25 +127,26 @@ pub(super) fn read(
     let mut newest_read = None;
 
     loop {
-        let read_before = newest_read;
+        let newest_of_last_round = newest_read;
         for (position, segment) in segments.iter().enumerate() {
-            if read_before.is_some_and(|first| segment.start.first <= first) {
+            let is_read_already = newest_of_last_round.is_some_and(|first| segment.start.first <= first);
+            if is_read_already {
                 continue;
             }
             let next_segment = segments.get(position + 1);
-            reader.sealed(disk, segment, next_segment, &mut each)?;
+            reader.read_sealed(disk, segment, next_segment, &mut each)?;
             newest_read = Some(segment.start.first);
         }
 
         // Read the head file before the current segment, so that the head cannot be ahead of the segment.
         let head = Head::read(disk, dir);
-        let content = in_use(disk, &current)?;
+        let content = current_content(disk, &current)?;
 
         // If the writer has sealed another segment meanwhile, go round again to read that segment first.
         segments = sealed(disk, dir)?;
         let newest_sealed = segments.last().map(|segment| segment.start.first);
         if newest_sealed <= newest_read {
-            reader.in_use(&current, &content, head.as_ref(), each)?;
+            reader.read_current(&current, &content, head.as_ref(), each)?;
             reader.finish(head.as_ref());
             return Ok(reader.verified);
         }
@@ -166,7 +167,7 @@ fn has_later_group(rest: &[u8], seq: u64) -> bool {
 pub(super) struct ChainReader {
     pub(super) verified: Verified,
     /// The chain after the last line; none before a first line whose segment does not name it.
-    before: Option<[u8; 32]>,
+    chain_before: Option<[u8; 32]>,
     /// Whether a segment was entered.
     is_started: bool,
 }
@@ -180,19 +181,19 @@ impl ChainReader {
     /// unless its name says that lines were lost.
     pub(super) fn enter(&mut self, start: &Start) {
         let next = self.verified.entries + 1;
-        let lost = if self.is_started { Some(next) } else { start.lost };
+        let lost = if self.is_started { Some(next) } else { start.first_lost };
         if !self.is_started || start.first > next {
             self.verified.missing.extend(lost.map(|lost| lost..=start.first - 1));
-            self.before = if start.first == 1 { Some([0; 32]) } else { start.before };
+            self.chain_before = if start.first == 1 { Some([0; 32]) } else { start.chain_before };
             self.verified.entries = start.first.saturating_sub(1);
-            self.verified.chain = self.before.unwrap_or_default();
+            self.verified.chain = self.chain_before.unwrap_or_default();
         }
         self.is_started = true;
     }
 
     /// Reads a sealed segment up to the start of the next one: a restored file may contain lines that the next
     /// segment has too.
-    pub(super) fn sealed(
+    pub(super) fn read_sealed(
         &mut self,
         disk: &dyn Disk,
         segment: &Sealed,
@@ -201,14 +202,14 @@ impl ChainReader {
     ) -> Result<(), JournalError> {
         self.enter(&segment.start);
         let until = match next {
-            Some(next) if next.start.lost.is_some() => next.start.first,
+            Some(next) if next.start.first_lost.is_some() => next.start.first,
             _ => u64::MAX,
         };
-        self.lines(&segment.path, &disk.read(&segment.path)?, Some(until), each)
+        self.read_lines(&segment.path, &disk.read(&segment.path)?, Some(until), each)
     }
 
     /// Reads the current segment and returns where it starts.
-    pub(super) fn in_use(
+    pub(super) fn read_current(
         &mut self,
         path: &Path,
         content: &[u8],
@@ -217,7 +218,7 @@ impl ChainReader {
     ) -> Result<Start, JournalError> {
         let start = self.start_of(content, head);
         self.enter(&start);
-        self.lines(path, content, None, each)?;
+        self.read_lines(path, content, None, each)?;
         Ok(start)
     }
 
@@ -225,8 +226,9 @@ impl ChainReader {
     /// away, the head file or the first line of `content` shows it.
     fn start_of(&self, content: &[u8], head: Option<&Head>) -> Start {
         // The chain before the very first line is zero.
-        let before = if self.is_started { self.before } else { Some(self.before.unwrap_or([0; 32])) };
-        let after_sealed = Start { first: self.verified.entries + 1, before, lost: None };
+        let before =
+            if self.is_started { self.chain_before } else { Some(self.chain_before.unwrap_or([0; 32])) };
+        let after_sealed = Start { first: self.verified.entries + 1, chain_before: before, first_lost: None };
 
         let first_line = content.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let first_seq = entry::read(first_line).ok().map(|entry| entry.seq);
@@ -238,7 +240,7 @@ impl ChainReader {
         } else if let Some(first) = first_seq
             && first > after_sealed.first
         {
-            return Start { first, before: None, lost: Some(after_sealed.first) };
+            return Start { first, chain_before: None, first_lost: Some(after_sealed.first) };
         }
         after_sealed
     }
@@ -255,7 +257,7 @@ impl ChainReader {
     ///
     /// For a sealed segment, `until` is the line number at which to stop, or `u64::MAX` to read all of it. For the
     /// current segment it is `None`, and only that segment may end with an incomplete write.
-    pub(super) fn lines(
+    pub(super) fn read_lines(
         &mut self,
         path: &Path,
         content: &[u8],
@@ -274,22 +276,24 @@ impl ChainReader {
             }
 
             // Zero bytes in the lines that were written last come from an interrupted write, and are not damage.
-            if is_current_segment && line.contains(&0) && !has_later_group(after, seq) {
+            let is_torn_write = is_current_segment && line.contains(&0) && !has_later_group(after, seq);
+            if is_torn_write {
                 break;
             }
 
-            let (entry, chain) = entry::check(&line[..end], self.before)
+            let (entry, chain) = entry::check(&line[..end], self.chain_before)
                 .map_err(|error| damaged(path, seq, error.to_string()))?;
             if entry.seq != seq {
                 return Err(damaged(path, seq, format!("unexpected sequence number {}", entry.seq)));
             }
 
             // Note the first verified line. A line can be verified only if the hash of the line before it is known.
-            if self.verified.first == 0 && self.before.is_some() {
+            let is_first_verified_line = self.verified.first == 0 && self.chain_before.is_some();
+            if is_first_verified_line {
                 self.verified.first = seq;
             }
 
-            self.before = Some(chain);
+            self.chain_before = Some(chain);
             self.verified.chain = chain;
             self.verified.entries = seq;
             self.verified.length += line.len() as u64;

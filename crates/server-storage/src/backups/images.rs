@@ -41,7 +41,7 @@ impl Worker {
             let has_backup = state.backups.made.as_ref().is_some_and(|made| made.place == self.place);
             let mut wait = INTERVAL;
             if has_backup && self.backups.unsaved_images(&state) > 0 {
-                let _turn = self.image_turn.lock().await;
+                let _turn = self.image_lock.lock().await;
                 if self.save_images().await.is_none() {
                     wait = RETRY;
                 }
@@ -53,7 +53,7 @@ impl Worker {
 
     /// Removes the blobs of images that the log no longer has.
     pub(super) async fn prune_images(&self) -> Result<(), StepError> {
-        let _turn = self.image_turn.lock().await;
+        let _turn = self.image_lock.lock().await;
         // Without all manifests it is not known what is needed.
         let Some((files, needed)) = self.save_images().await else { return Ok(()) };
         Ok(files.prune(&needed, SystemClock.now().minus(limits::BACKUP_GRACE)).await?)
@@ -100,7 +100,7 @@ impl Worker {
         }
 
         let is_complete = saved.len() == image_count;
-        self.backups.0.now.lock().saved_images = saved;
+        self.backups.0.status.lock().saved_images = saved;
         match failure {
             Some(error) => Err(error),
             None if is_complete => Ok(Some((files, needed_files))),

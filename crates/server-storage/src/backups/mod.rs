@@ -140,7 +140,7 @@ pub struct Backups(Arc<BackupState>);
 
 struct BackupState {
     settings: Settings,
-    now: Mutex<Status>,
+    status: Mutex<Status>,
     requested: Notify,
 }
 
@@ -161,8 +161,8 @@ impl Backups {
     /// No backup is made before [`Backups::run`] runs.
     pub fn new(settings: Settings) -> Self {
         let place = settings.destination.as_ref().map(|(url, _)| url.clone());
-        let now = Mutex::new(Status { place, ..Status::default() });
-        Self(Arc::new(BackupState { settings, now, requested: Notify::new() }))
+        let status = Mutex::new(Status { place, ..Status::default() });
+        Self(Arc::new(BackupState { settings, status, requested: Notify::new() }))
     }
 
     /// Whether the server was started with a destination.
@@ -173,8 +173,8 @@ impl Backups {
     /// The number of pushed images that are not known to be in the store.
     pub fn unsaved_images(&self, state: &State) -> usize {
         let all = images::all(state);
-        let now = self.0.now.lock();
-        all.iter().filter(|image| !now.saved_images.contains(*image)).count()
+        let status = self.0.status.lock();
+        all.iter().filter(|image| !status.saved_images.contains(*image)).count()
     }
 
     /// Requests a backup as soon as possible.
@@ -184,25 +184,25 @@ impl Backups {
 
     /// The current state; none while backups are off.
     pub fn report(&self) -> Option<Report> {
-        let now = self.0.now.lock();
-        let failing = now.failing.iter().map(|(step, (why, at))| (*step, why.clone(), *at));
+        let status = self.0.status.lock();
+        let failing = status.failing.iter().map(|(step, (why, at))| (*step, why.clone(), *at));
         Some(Report {
-            place: now.place.clone()?,
-            archived: now.archived,
+            place: status.place.clone()?,
+            archived: status.archived,
             failing: failing.collect(),
-            busy: now.busy,
+            busy: status.busy,
         })
     }
 
     /// The number of failures by step since the start of the process.
     pub fn failures(&self) -> BTreeMap<BackupStep, u64> {
-        self.0.now.lock().failures.clone()
+        self.0.status.lock().failures.clone()
     }
 
-    fn failed(&self, step: BackupStep, why: &str, at: Timestamp) {
-        let mut now = self.0.now.lock();
-        *now.failures.entry(step).or_default() += 1;
-        now.failing.insert(step, (why.to_owned(), at));
+    fn count_failure(&self, step: BackupStep, why: &str, at: Timestamp) {
+        let mut status = self.0.status.lock();
+        *status.failures.entry(step).or_default() += 1;
+        status.failing.insert(step, (why.to_owned(), at));
     }
 
     /// Makes backups of the log in `dir` while this node leads, until shutdown. Starts anew when the cluster's store is set.
@@ -242,14 +242,14 @@ impl Backups {
             Ok(None) => return std::future::pending().await,
             Err(error) => {
                 let store_url = core.state().volumes.cluster_store.as_ref().map(|store| store.url.clone());
-                self.0.now.lock().place = store_url;
-                self.failed(BackupStep::Backup, &error.to_string(), core.now());
+                self.0.status.lock().place = store_url;
+                self.count_failure(BackupStep::Backup, &error.to_string(), core.now());
                 tokio::time::sleep(DECRYPT_RETRY.into()).await;
                 return;
             }
         };
 
-        self.start_at(&worker.place);
+        self.reset_status(&worker.place);
         let stop = CancellationToken::new();
         let _stop_when_dropped = stop.clone().drop_guard();
         let why = match spawn_thread(worker, stop) {
@@ -261,15 +261,15 @@ impl Backups {
         };
 
         tracing::error!(%why, "the backup task has stopped; it restarts shortly");
-        self.failed(BackupStep::Backup, &why, core.now());
+        self.count_failure(BackupStep::Backup, &why, core.now());
         tokio::time::sleep(BACKUP_BACKOFF_MAX.into()).await;
     }
 
     /// Forgets all but the counters.
-    fn start_at(&self, place: &str) {
-        let mut now = self.0.now.lock();
-        let failures = std::mem::take(&mut now.failures);
-        *now = Status { place: Some(place.to_owned()), failures, ..Status::default() };
+    fn reset_status(&self, place: &str) {
+        let mut status = self.0.status.lock();
+        let failures = std::mem::take(&mut status.failures);
+        *status = Status { place: Some(place.to_owned()), failures, ..Status::default() };
     }
 }
 

@@ -23,7 +23,7 @@ struct Retry {
 }
 
 impl Retry {
-    fn after(&mut self, done: bool, now: Timestamp) {
+    fn record_attempt(&mut self, done: bool, now: Timestamp) {
         *self = if done {
             Self::default()
         } else {
@@ -81,21 +81,22 @@ impl Worker {
                 () = tokio::time::sleep(wait.into()) => false,
             };
 
+            // A request, or a backup that is due, leads to the backup below. A drill that is due first runs instead.
             if has_new_request {
                 is_requested = true;
             } else if earlier_drill_at.is_some() {
                 let drill = self.run_step(BackupStep::Drill, self.drill()).await;
-                drill_retry.after(drill.is_ok(), self.core.now());
+                drill_retry.record_attempt(drill.is_ok(), self.core.now());
                 continue;
             }
 
             // If a backup fails verification, the next one uploads everything again instead of reusing objects.
-            let backup = self.run_step(BackupStep::Backup, self.make(reuse)).await;
+            let backup = self.run_step(BackupStep::Backup, self.make_backup(reuse)).await;
             reuse = match &backup {
                 Err(error) if error.damaged => Reuse::Nothing,
                 _ => Reuse::Objects,
             };
-            backup_retry.after(backup.is_ok(), self.core.now());
+            backup_retry.record_attempt(backup.is_ok(), self.core.now());
 
             if backup.is_ok() {
                 is_requested = false;
@@ -111,13 +112,13 @@ impl Worker {
         step: BackupStep,
         work: impl Future<Output = Result<Option<BackupNote>, StepError>>,
     ) -> Result<(), StepError> {
-        self.backups.0.now.lock().busy = Some(step);
+        self.backups.0.status.lock().busy = Some(step);
         let result = work.await;
-        self.backups.0.now.lock().busy = None;
+        self.backups.0.status.lock().busy = None;
 
         match result {
             Ok(Some(note)) => {
-                self.backups.0.now.lock().failing.remove(&step);
+                self.backups.0.status.lock().failing.remove(&step);
                 if self.note(note).await {
                     Ok(())
                 } else {
@@ -137,7 +138,7 @@ impl Worker {
     }
 
     /// Backs up the log, the master keys and the images. Returns the note that records the backup in the log.
-    async fn make(&self, reuse: Reuse) -> Result<Option<BackupNote>, StepError> {
+    async fn make_backup(&self, reuse: Reuse) -> Result<Option<BackupNote>, StepError> {
         let store = self.store()?;
         let newest = holdfast_backup::newest(&store, &self.key, &self.cluster()?).await?;
         let state = self.core.state();
@@ -154,7 +155,7 @@ impl Worker {
             )));
         }
 
-        // No keys count as saved yet, so they are always written.
+        // The keys are written unless they equal `saved_keys`. Starting with none makes every backup write them.
         let mut saved_keys = String::new();
         self.save_master_keys(&mut saved_keys).await?;
         let source = Arc::clone(&self.source);
@@ -169,7 +170,7 @@ impl Worker {
 
         // The images are saved before the backup is recorded, so that a user who waits for the backup gets them too.
         // A failure to save them is reported separately, and does not fail this backup.
-        let _image_lock = self.image_turn.lock().await;
+        let _image_lock = self.image_lock.lock().await;
         self.save_images().await;
         Ok(Some(BackupNote::Made {
             id: backup.id.to_string(),
@@ -257,11 +258,11 @@ mod tests {
     fn failing_step_backs_off() {
         let mut retry = Retry::default();
         let now = Timestamp::from_ms(1000);
-        retry.after(false, now);
+        retry.record_attempt(false, now);
         assert_eq!(retry.until, now.plus(BACKUP_BACKOFF_MIN));
-        retry.after(false, now);
+        retry.record_attempt(false, now);
         assert!(retry.until > now.plus(BACKUP_BACKOFF_MIN));
-        retry.after(true, now);
+        retry.record_attempt(true, now);
         assert_eq!(retry.until, Timestamp::ZERO);
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Worker {
     /// Those on this server.
     pub(super) images: PushedImages,
     /// Held while images are copied or pruned.
-    pub(super) image_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) image_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Why the worker cannot use the cluster's backup store.
@@ -105,7 +105,8 @@ impl Worker {
         }
 
         // The cluster's store has priority over the destination on the command line.
-        let setting = store_setting::decrypt(&core, &state, None).await.map_err(SetupError::Decrypt)?;
+        let org = None;
+        let setting = store_setting::decrypt(&core, &state, org).await.map_err(SetupError::Decrypt)?;
         let (place, key) = match (&setting, backups.0.settings.destination.clone()) {
             (Some(setting), ignored_destination) => {
                 if ignored_destination.is_some() {
@@ -135,7 +136,7 @@ impl Worker {
             key,
             setting,
             images,
-            image_turn: Arc::default(),
+            image_lock: Arc::default(),
         }))
     }
 
@@ -157,7 +158,7 @@ impl Worker {
     }
 
     fn reset_status(&self) {
-        let mut status = self.backups.0.now.lock();
+        let mut status = self.backups.0.status.lock();
         status.archived = None;
         status.busy = None;
         status.failing.clear();
@@ -209,7 +210,7 @@ impl Worker {
             let started_at = self.core.now();
             let wait = match self.archive(&mut archiver, &mut saved_keys).await {
                 Ok(Some(event)) => {
-                    self.backups.0.now.lock().archived = Some((event, started_at));
+                    self.backups.0.status.lock().archived = Some((event, started_at));
                     self.record_success(BackupStep::Archive).await;
                     failures = 0;
                     interval
@@ -249,7 +250,7 @@ impl Worker {
 
     /// Records that a step works again.
     pub(super) async fn record_success(&self, step: BackupStep) {
-        self.backups.0.now.lock().failing.remove(&step);
+        self.backups.0.status.lock().failing.remove(&step);
         if self.core.state().backups.is_failing(step) {
             self.note(BackupNote::Recovered { step }).await;
         }
@@ -263,7 +264,7 @@ impl Worker {
             None => why.to_owned(),
         };
         tracing::error!(step = step.as_str(), %why, "a backup step failed; retrying");
-        self.backups.failed(step, &why, now);
+        self.backups.count_failure(step, &why, now);
         if should_record(self.core.state().backups.failed.get(&step), now) {
             self.note(BackupNote::Failed { step, why }).await;
         }

@@ -248,7 +248,7 @@ impl PushedImages {
     }
 
     /// Copies what this server lacks of an image.
-    async fn complete(&self, repository: &Repository, digest: &Digest) -> Result<(), FetchError> {
+    async fn copy_missing_blobs(&self, repository: &Repository, digest: &Digest) -> Result<(), FetchError> {
         let (_, references) = self.manifest(repository, digest).await?;
         for blob in &references.blobs {
             self.ensure(repository, &blob.digest).await?;
@@ -365,7 +365,7 @@ impl PushedImages {
         }
         self.with_store(repository, digest, Store::keep).await;
 
-        self.complete(repository, digest).await
+        self.copy_missing_blobs(repository, digest).await
     }
 
     /// Copies the images of the log that this server lacks, and deletes those that have expired, until shutdown.
@@ -413,7 +413,7 @@ impl PushedImages {
                     if complete_images.contains(&image) {
                         continue;
                     }
-                    if let Err(error) = self.complete(repository, digest).await {
+                    if let Err(error) = self.copy_missing_blobs(repository, digest).await {
                         tracing::warn!(%repository, %digest, %error, "this server lacks a pushed image");
                         copy_at = Instant::now() + COPY_RETRY;
                     } else {

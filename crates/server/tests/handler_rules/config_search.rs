@@ -8,7 +8,7 @@ fn search_page_can_end_among_deleted_keys() {
     let mut page = PageBuilder::up_to(None);
     let passed =
         (0..limits::CONFIG_LIFETIME_KEYS_MAX * limits::CONFIG_INHERITANCE_DEPTH_MAX).take_while(|_| {
-            page.skip();
+            page.count_scanned();
             !page.is_full()
         });
     assert!((limits::CONFIG_LIFETIME_KEYS_MAX..200_000).contains(&passed.count()));

@@ -124,7 +124,8 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
     }
 
     let fingerprint = server.pin.map(|pin| pin.to_string());
-    let member = Member { cluster: &server.cluster, node: server.node, before: server.before, fingerprint };
+    let before = server.was_initialised_already;
+    let member = Member { cluster: &server.cluster, node: server.node, before, fingerprint };
     print(form, &data_dir, &member);
     output::note("add another:  holdfast cluster join-token");
     if let Some(fingerprint) = &member.fingerprint {
@@ -147,7 +148,8 @@ pub async fn join(args: JoinArgs, form: Form) -> Result<(), Failure> {
     let master_key = args.master_key.source().unwrap_or_else(|| Source::of(&data_dir));
     let joiner = Joiner { settings, votes: !args.read_only, master_key, options_file: None };
     let joined = cluster::join(&data_dir, joiner, &args.address, &invitation).await;
-    let Joined { cluster, node, before } = joined.map_err(|error| join_failure(&error))?;
+    let Joined { cluster, node, was_member_already: before } =
+        joined.map_err(|error| join_failure(&error))?;
 
     let fingerprint = Some(Fingerprint(invitation.authority).to_string());
     if args.master_key.source().is_none() {

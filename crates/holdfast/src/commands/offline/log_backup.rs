@@ -205,7 +205,7 @@ async fn list(store: &Store, form: Form) -> Result<(), Failure> {
 /// Lists the backups with the cluster of each, which the key proves.
 async fn list_with_owners(store: &Store, key: &Key, form: Form) -> Result<(), Failure> {
     let all = holdfast_backup::survey(store, key).await.map_err(|error| object_failure(&error))?;
-    print_list(form, all.iter().map(|row| (row.id, Some(row.of.to_string()))));
+    print_list(form, all.iter().map(|row| (row.id, Some(row.origin.to_string()))));
     let is_shared = match holdfast_backup::plan_repair(store, key, None).await {
         Ok(parting) => !parting.is_done(),
         // Other errors mean another key.
@@ -333,7 +333,7 @@ fn record_time(record: &Record) -> Option<Timestamp> {
 }
 
 fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Restored, fold: &Fold) {
-    let Restored { from, of, head, end, fingerprint, .. } = restored;
+    let Restored { from, source_cluster: of, head, end, fingerprint, .. } = restored;
     let NewIdentity { cluster, node } = identity;
     let json = json!({
         "from": from.to_string(), "of": of, "cluster": cluster, "node": node, "event": head.event,

@@ -104,7 +104,7 @@ fn explain(to: &str, plan: &RepairPlan) -> Explained {
         format!("It assigns {to} to cluster {owner}; now it belongs to {present_owner}."),
     ];
     for group in others {
-        let origin = &group.of;
+        let origin = &group.origin;
         rows.push(fact_row(origin, &group.backups, &group.to));
 
         let count = group.backups.len();

@@ -59,7 +59,7 @@ pub struct Stored {
 /// Appends and commits `entries`, which the database has stored safely, to the member's local copy of the log.
 ///
 /// `done` is called on the writer's thread when the entries are readable.
-pub(super) fn keep_then(
+pub(super) fn store_locally_then(
     log: &Arc<MemberLog>,
     entries: &[ExportedEntry],
     done: impl FnOnce(Result<(), LogStopped>) + Send + 'static,
@@ -94,8 +94,8 @@ pub(super) fn keep_then(
     log.append(raw_entries.collect(), Box::new(commit)).expect("they follow the hash chain");
 }
 
-pub(super) async fn keep(log: &Arc<MemberLog>, entries: &[ExportedEntry]) -> io::Result<()> {
-    done(|on_done| keep_then(log, entries, on_done)).await
+pub(super) async fn store_locally(log: &Arc<MemberLog>, entries: &[ExportedEntry]) -> io::Result<()> {
+    done(|on_done| store_locally_then(log, entries, on_done)).await
 }
 
 /// Creates or updates the tables, and grants `role` the rights that servers need. Returns the version before.
@@ -207,7 +207,7 @@ pub(super) async fn restore_tail(
     let own = log.tail();
     let (session, found) = open(target, own, false).await?;
     found.check_cluster(guard.cluster)?;
-    if !found.has_own {
+    if !found.has_requested_entry {
         push(log, &session, guard, found.end(), own).await?;
     }
     Ok(own)
@@ -254,7 +254,7 @@ pub async fn copy_to(
 
     // A learner copies nothing. It only switches to the database, which must already contain the learner's log.
     if is_learner(log) {
-        if contents.cluster != *cluster || !contents.has_own {
+        if contents.cluster != *cluster || !contents.has_requested_entry {
             return Err(CopyError::Refused(
                 "this server is a learner: copy the logs of the voters first".into(),
             ));
@@ -286,21 +286,24 @@ pub async fn copy_to(
     if contents.cluster != *cluster {
         let continues_stored_log = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
         if contents.is_open || !continues_stored_log {
+            // The ids differ, so this returns the error for a database of another cluster.
             contents.check_cluster(cluster)?;
         }
         session.close(Guard { cluster: &contents.cluster, is_open: false }, cluster).await?;
     }
 
     // Copy the committed entries, unless the database already contains this member's head.
-    if !contents.has_own {
+    if !contents.has_requested_entry {
         if from.is_some() && contents.is_open {
+            // An open log that lacks entries of a member which has used a database has lost them, so this fails.
             contents.check_history(head)?;
         }
         push(log, &session, Guard { cluster, is_open: contents.is_open }, contents.end(), head).await?;
     }
 
-    // The uncommitted entries are kept if another voter has copied them, and are cut otherwise.
-    if tail != head && session.inspect(tail.into()).await?.has_own && !contents.is_open {
+    // The entries after `head` are uncommitted here. If the database has them and its log is not open yet, another
+    // voter has copied them, so they are committed and kept. Otherwise they are cut.
+    if tail != head && session.inspect(tail.into()).await?.has_requested_entry && !contents.is_open {
         log.commit(tail.index);
     }
     cut_uncommitted(log).await?;
@@ -359,7 +362,7 @@ pub async fn copy_from(
     let end = Mark::from(session.inspect(log.head().into()).await?.end());
     session.beat(Guard { cluster, is_open: false }, end, log.head().index).await?;
     while log.head().index < end.index {
-        keep(log, &session.read(log.head(), end).await?).await?;
+        store_locally(log, &session.read(log.head(), end).await?).await?;
     }
     log.note_committed().map_err(io::Error::other)?;
     switch()?;

@@ -1,7 +1,7 @@
 //! The loop of a member: copies proven entries, takes over from a silent leader, and writes while it leads.
 
 use super::{
-    copy::{keep, keep_then},
+    copy::{store_locally, store_locally_then},
     session::{Contents, DatabaseError, Guard, Mark, Session},
     target::Target,
 };
@@ -87,7 +87,7 @@ pub(in crate::cluster) struct SequencerState {
     log: Arc<MemberLog>,
     inbox: Mutex<Inbox>,
     wake: Notify,
-    seen: Mutex<DatabaseHealth>,
+    health: Mutex<DatabaseHealth>,
 }
 
 /// Requests to the loop.
@@ -112,7 +112,7 @@ struct DatabaseHealth {
 
 impl Postgres {
     pub(in crate::cluster) fn read_error(&self) -> Option<DatabaseError> {
-        lock(&self.0.seen).read_error.clone()
+        lock(&self.0.health).read_error.clone()
     }
 
     fn ask(&self, request: impl FnOnce(&mut Inbox)) {
@@ -135,7 +135,7 @@ impl Postgres {
     async fn inspect(&self, session: &Session, own: Head) -> Result<Contents, DatabaseError> {
         let contents = session.inspect(own.into()).await?;
         contents.check_cluster(&self.0.cluster)?;
-        let mut seen = lock(&self.0.seen);
+        let mut seen = lock(&self.0.health);
         seen.standbys = Some(contents.standbys.clone());
         seen.reported = contents.address;
         contents.check_history(own)?;
@@ -152,7 +152,9 @@ impl Postgres {
                 if let Ok(Ok(addresses)) =
                     timeout(self.0.timeout, tokio::net::lookup_host((name.clone(), port))).await
                 {
-                    lock(&self.0.seen).resolved.insert(name, addresses.map(|address| address.ip()).collect());
+                    lock(&self.0.health)
+                        .resolved
+                        .insert(name, addresses.map(|address| address.ip()).collect());
                 }
             }
             sleep(RESOLVE_INTERVAL).await;
@@ -238,7 +240,7 @@ impl ClusterLog {
     pub fn database(&self) -> Option<DatabaseStatus> {
         let Postgres(shared) = self.postgres()?;
         let contact = self.since_leader_contact();
-        let seen = lock(&shared.seen);
+        let seen = lock(&shared.health);
         let write_error =
             seen.write_error.clone().filter(|(at, _)| contact.is_none_or(|ago| ago > at.elapsed()));
         let mut addresses: BTreeSet<IpAddr> = seen.resolved.values().flatten().copied().collect();
@@ -282,7 +284,7 @@ pub(in crate::cluster) async fn run(
         log: Arc::clone(&start.log),
         inbox: Mutex::default(),
         wake: Notify::new(),
-        seen: Mutex::default(),
+        health: Mutex::default(),
     };
     let postgres = Postgres(Arc::new(shared));
     let now = Instant::now();
@@ -294,7 +296,7 @@ pub(in crate::cluster) async fn run(
         connections: 0,
         progress: None,
         progress_at: None,
-        reported: None,
+        furthest_reported: None,
         quiet_since: now,
     };
     sequencer.set_members(start.machine.members());
@@ -302,7 +304,7 @@ pub(in crate::cluster) async fn run(
         Err(error @ DatabaseError::Refused(_)) => return drop(started.send(Err(error.into()))),
         session => session,
     };
-    lock(&postgres.0.seen).read_error = session.as_ref().err().cloned();
+    lock(&postgres.0.health).read_error = session.as_ref().err().cloned();
     if started.send(Ok(Arc::new(postgres.clone()))).is_err() {
         return;
     }
@@ -311,16 +313,16 @@ pub(in crate::cluster) async fn run(
         _stopped_or_gone = stopped => {}
         () = sequencer.run(session) => {}
         () = start.watch_fitness(postgres.metrics()) => {}
-        () = check_others(postgres.metrics(), |it| it.current_leader, Arc::clone(&start.own)) => {}
+        () = check_others(postgres.metrics(), |it| it.current_leader, Arc::clone(&start.weak_inner)) => {}
         () = postgres.resolve() => {}
     }
     sequencer.step_down();
 }
 
 /// A handle of the member, to be held for a short time. Waits while it is being opened or closed.
-async fn member(start: &Start) -> ClusterLog {
+async fn member_handle(start: &Start) -> ClusterLog {
     loop {
-        match start.own.get().and_then(Weak::upgrade) {
+        match start.weak_inner.get().and_then(Weak::upgrade) {
             Some(inner) => return ClusterLog::borrowed(inner),
             None => sleep(crate::cluster::log::POLL_INTERVAL).await,
         }
@@ -342,7 +344,7 @@ struct Sequencer<'a> {
     /// Since when nothing has spoken against taking over.
     quiet_since: Instant,
     /// The last proven entry that another member has reported, and that member. It counts also while that is down.
-    reported: Option<(Index, NodeId)>,
+    furthest_reported: Option<(Index, NodeId)>,
 }
 
 impl Sequencer<'_> {
@@ -376,9 +378,9 @@ impl Sequencer<'_> {
 
     /// A member that has seen the database go back stops all others too, until it sees its entries there again.
     async fn set_read_error(&self, error: Option<&DatabaseError>) {
-        lock(&self.postgres.0.seen).read_error = error.cloned();
+        lock(&self.postgres.0.health).read_error = error.cloned();
         let went_back = matches!(error, Some(DatabaseError::WentBack { .. }));
-        member(self.start).await.note_unfit(Unfit::HISTORY, went_back);
+        member_handle(self.start).await.note_unfit(Unfit::HISTORY, went_back);
     }
 
     /// The time between two heartbeats, and between two checks of them.
@@ -452,22 +454,23 @@ impl Sequencer<'_> {
 
             // Copy the new entries that the leader has announced.
             if let Some((mark, sender)) = announced.filter(|(mark, _)| mark.index > self.tail.index) {
-                self.reported = self.reported.max(Some((mark.index, sender)));
+                self.furthest_reported = self.furthest_reported.max(Some((mark.index, sender)));
                 self.note_progress();
-                self.copy(session, mark).await?;
+                self.copy_up_to(session, mark).await?;
             }
 
             // An operator's request to lead expires together with its reason. By then the operator has been told that
             // the request failed.
             let is_requested =
-                wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
+                wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::is_unexpired);
             if is_requested || check_at <= Instant::now() {
                 check_at = Instant::now() + self.interval();
-                if let Some(contents) = self.check(session, is_requested).await? {
+                if let Some(contents) = self.check_takeover(session, is_requested).await? {
+                    // `take_over` returns only when this member has stopped leading, or could not begin to.
                     let outcome = self.take_over(session, &contents, is_requested).await;
                     lock(&self.postgres.0.inbox).wants_lead = false;
                     if let Err(error) = outcome {
-                        lock(&self.postgres.0.seen).write_error = Some((Instant::now(), error.clone()));
+                        lock(&self.postgres.0.health).write_error = Some((Instant::now(), error.clone()));
                         return Err(error);
                     }
                     self.step_down();
@@ -494,7 +497,7 @@ impl Sequencer<'_> {
     ///
     /// Returns the state of the database if the member should take over now. `is_requested` is true if the member was
     /// asked to lead.
-    async fn check(
+    async fn check_takeover(
         &mut self,
         session: &Session,
         is_requested: bool,
@@ -506,7 +509,7 @@ impl Sequencer<'_> {
             self.note_progress();
         }
         if let Some(proven) = contents.proven {
-            self.copy(session, proven).await?;
+            self.copy_up_to(session, proven).await?;
         }
 
         let last_epoch = *self.start.epochs.borrow();
@@ -514,16 +517,17 @@ impl Sequencer<'_> {
             return Ok(None);
         }
 
-        let member = member(self.start).await;
+        let member = member_handle(self.start).await;
         let options = &self.start.options;
         let was_last_leader = self.led_last(&contents);
 
-        // Each member waits for a different time, so that members do not collide. An unfit member waits longer.
+        // Each member waits for a different time, so that members do not collide. The election pause is the maximum
+        // timeout plus this member's offset; here the offset is added to the minimum. An unfit member waits longer.
         let (election_timeout_min, election_timeout_max) = options.election;
-        let base_pause = self.start.pause() - election_timeout_max + election_timeout_min;
+        let base_pause = self.start.election_pause() - election_timeout_max + election_timeout_min;
         let pause = if member.unfit().is_none() { base_pause } else { base_pause * 4 };
 
-        // The last leader need not wait, unless another process has written since.
+        // The last leader need not wait, unless another process was seen to write since, which sets `progress_at`.
         let may_resume = was_last_leader && self.progress_at.is_none();
         let is_due = self.quiet_since.elapsed() >= pause || may_resume;
         let may_stand = options.failover == Failover::Automatic || was_last_leader;
@@ -544,8 +548,9 @@ impl Sequencer<'_> {
         };
         let positions: Vec<(NodeId, Position)> =
             join_all(others.map(ask_position)).await.into_iter().flatten().collect();
-        self.reported =
-            self.reported.max(positions.iter().map(|(id, position)| (position.committed, *id)).max());
+        self.furthest_reported = self
+            .furthest_reported
+            .max(positions.iter().map(|(id, position)| (position.committed, *id)).max());
 
         // Read the database again. It must now contain every entry that the other members have reported.
         let contents = self.postgres.inspect(session, self.tail).await?;
@@ -558,7 +563,8 @@ impl Sequencer<'_> {
 
         // If a member has entries that the database lacks, the database has lost writes, and no member may
         // lead.
-        let member_ahead = self.reported.filter(|(index, _)| *index > contents.end().index).map(|(_, id)| id);
+        let member_ahead =
+            self.furthest_reported.filter(|(index, _)| *index > contents.end().index).map(|(_, id)| id);
         match member_ahead.or_else(|| self.member_reporting_lost_entries(member)) {
             Some(id) => Err(self.lost_entries_error(id)),
             None => Ok(Some(contents)),
@@ -580,12 +586,12 @@ impl Sequencer<'_> {
         let error = DatabaseError::Refused(format!(
             "it went back, and lacks entries that member {name} has; see `holdfast cluster restore-tail --help`"
         ));
-        lock(&self.postgres.0.seen).write_error = Some((Instant::now(), error.clone()));
+        lock(&self.postgres.0.health).write_error = Some((Instant::now(), error.clone()));
         error
     }
 
     /// Copies the rows up to a proven one.
-    async fn copy(&mut self, session: &Session, until: Mark) -> Result<(), DatabaseError> {
+    async fn copy_up_to(&mut self, session: &Session, until: Mark) -> Result<(), DatabaseError> {
         while self.tail.index < until.index {
             let entries = session.read(self.tail, until).await?;
             self.apply(&entries).await?;
@@ -595,7 +601,9 @@ impl Sequencer<'_> {
 
     /// Adds proven entries to the copy, and acts on epochs and members.
     async fn apply(&mut self, entries: &[ExportedEntry]) -> Result<(), DatabaseError> {
-        keep(&self.start.log, entries).await.map_err(|error| DatabaseError::Refused(error.to_string()))?;
+        store_locally(&self.start.log, entries)
+            .await
+            .map_err(|error| DatabaseError::Refused(error.to_string()))?;
         for ExportedEntry { header, payload } in entries {
             self.tail = header.head();
             match (header.kind, log_id(header.index, header.term, header.leader)) {
@@ -626,10 +634,10 @@ impl Sequencer<'_> {
         // from piling up epoch entries.
         let beats = session.beat(self.postgres.guard(), last, self.tail.index).await?;
         self.progress = Some((beats, last.index));
-        self.copy(session, last).await?;
+        self.copy_up_to(session, last).await?;
 
         Failpoint::EpochOpening.reached();
-        let reason = lock(&self.start.reason).take().filter(EpochReason::holds);
+        let reason = lock(&self.start.reason).take().filter(EpochReason::is_unexpired);
         let has_request_expired = is_requested && reason.is_none();
         if !self.is_voter() || has_request_expired {
             return Ok(());
@@ -655,7 +663,7 @@ impl Sequencer<'_> {
         Failpoint::EpochCommitted.reached();
         self.apply(&epoch).await?;
         self.progress_at = None;
-        lock(&self.postgres.0.seen).write_error = None;
+        lock(&self.postgres.0.health).write_error = None;
         self.set_role(ServerState::Leader, Some(node));
         self.confirm(sent_at);
         let leader = Leader { term: term.get(), node };
@@ -697,7 +705,7 @@ impl Sequencer<'_> {
             if next_inspection_at <= Instant::now() {
                 next_inspection_at = Instant::now() + INSPECT_INTERVAL;
                 postgres.inspect(session, self.tail).await?;
-                if let Some(id) = self.member_reporting_lost_entries(&member(self.start).await) {
+                if let Some(id) = self.member_reporting_lost_entries(&member_handle(self.start).await) {
                     return Err(self.lost_entries_error(id));
                 }
             }
@@ -720,7 +728,8 @@ impl Sequencer<'_> {
             if let Some((proposal, answers)) = next_proposal {
                 self.append(session, proposal.payload, answers).await?;
             } else if let Some((change, reply)) = change {
-                let members = changed(&self.members, change).map(|members| encode_members(&members));
+                let members =
+                    members_after_change(&self.members, change).map(|members| encode_members(&members));
                 let entry = members.map(|members| [self.entry(Kind::Membership, members)]);
                 if let Ok(entry) = &entry {
                     session.append(postgres.guard(), self.tail.into(), entry).await?;
@@ -770,7 +779,8 @@ impl Sequencer<'_> {
         assert!(head.event > before.event, "the queue proposes on the last entry");
         let mut written = session.append(self.postgres.guard(), before.into(), &entry).await;
 
-        // A `Mistake` is a deliberate bug, which only tests turn on. This one trusts a row found after a failure.
+        // A `Mistake` is a deliberate bug, which only tests turn on. This one reconnects after a failed write, and
+        // treats the write as successful if the database then has its row.
         if written.is_err() && self.start.options.wal.mistake == Some(Mistake::RowLookedFor) {
             self.tail = head;
             written =
@@ -789,7 +799,7 @@ impl Sequencer<'_> {
 
         self.tail = head;
         self.progress = self.progress.map(|(beats, _)| (beats, head.index));
-        keep_then(&self.start.log, &entry, move |stored| {
+        store_locally_then(&self.start.log, &entry, move |stored| {
             answers.answer(stored.map(|()| (before.event, head.index)).map_err(|_| AppendError::Unknown));
         });
         Ok(())
@@ -797,7 +807,7 @@ impl Sequencer<'_> {
 }
 
 /// The members after a change.
-fn changed(
+fn members_after_change(
     members: &Membership<NodeId, Member>,
     change: Change,
 ) -> Result<Membership<NodeId, Member>, String> {
@@ -831,7 +841,7 @@ async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
 
             // The member replies with the index up to which it has copied.
             let (retry_delay, _) = start.options.election;
-            let log = member(start).await;
+            let log = member_handle(start).await;
             let timeout = postgres.0.timeout * 2;
             match log.call_within(timeout, *id, other, Message::Proven, &mark).await {
                 Ok(index) => matched = index,

@@ -140,7 +140,7 @@ pub(super) struct Contents {
     /// The last row, proven or not.
     pub last: Option<EntryHeader>,
     /// Whether it has the entry that was asked for.
-    pub has_own: bool,
+    pub has_requested_entry: bool,
     /// The database's `synchronous_standby_names`.
     pub standbys: String,
     pub address: Option<IpAddr>,
@@ -163,7 +163,7 @@ impl Contents {
 
     pub fn check_history(&self, own: Head) -> Result<(), DatabaseError> {
         let went_back = || DatabaseError::WentBack { database: self.end().into(), own: own.into() };
-        if self.has_own { Ok(()) } else { Err(went_back()) }
+        if self.has_requested_entry { Ok(()) } else { Err(went_back()) }
     }
 }
 
@@ -247,7 +247,7 @@ impl Session {
             endpoint.load(target).map_err(|error| DatabaseError::Refused(error.to_string()))?;
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));
         let connected = tokio::time::timeout(wait, config.connect(tls.clone())).await;
-        let (client, mut connection) = connected.map_err(|_| silent(wait))??;
+        let (client, mut connection) = connected.map_err(|_| timeout_error(wait))??;
 
         // This task drives the connection, and keeps the last notice from the server.
         let warning = Arc::new(Mutex::new(None));
@@ -266,7 +266,7 @@ impl Session {
         // The settings are queried, because a connection pooler may report stale values in the startup handshake.
         let sql = "SELECT current_setting('transaction_read_only') = 'on', current_setting('fsync') = 'off', \
             to_regclass('holdfast_cluster') IS NOT NULL";
-        let row = session.one(sql, &[]).await?;
+        let row = session.query_one(sql, &[]).await?;
         let is_read_only: bool = column(&row, 0)?;
         if is_read_only {
             return Err(DatabaseError::Unavailable("it is read-only".into()));
@@ -282,7 +282,7 @@ impl Session {
         if has_schema {
             // Earlier, unreleased builds also wrote version 1. Their table lacks the column `created`.
             let sql = "SELECT version, (to_jsonb(c) -> 'created') IS NULL FROM holdfast_cluster c";
-            let cluster = session.one(sql, &[]).await?;
+            let cluster = session.query_one(sql, &[]).await?;
             let is_prerelease: bool = column(&cluster, 1)?;
             if is_prerelease {
                 let why = "it holds a log from an earlier, unreleased build of Holdfast, which this version cannot read; \
@@ -306,7 +306,7 @@ impl Session {
         bytes: usize,
         answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, DatabaseError> {
-        Ok(self.answer_in_time(bytes, answer).await.map_err(silent)??)
+        Ok(self.answer_in_time(bytes, answer).await.map_err(timeout_error)??)
     }
 
     /// The answer to a statement. Otherwise the statement is cancelled, and the error is the time that has passed.
@@ -321,7 +321,7 @@ impl Session {
         Ok(answer)
     }
 
-    async fn one(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Row, DatabaseError> {
+    async fn query_one(&self, sql: &str, parameters: &Parameters<'_>) -> Result<Row, DatabaseError> {
         let row = self.within(0, self.client.query_typed(sql, parameters)).await?.pop();
         row.ok_or_else(|| DatabaseError::Unavailable("its settings or tables have changed".into()))
     }
@@ -348,7 +348,7 @@ impl Session {
                 let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                     WHERE usename = current_user AND datname = current_database() AND pid IN (SELECT pid FROM pg_locks \
                     WHERE relation = 'holdfast_cluster'::regclass AND mode = 'RowShareLock')";
-                let _tried_again_later = self.one(sql, &[]).await;
+                let _tried_again_later = self.query_one(sql, &[]).await;
                 Err(DatabaseError::NotWritten(format!("an earlier write is still waiting; {STANDBY_HINT}")))
             }
             (Err(timeout), None) => Err(DatabaseError::Unavailable(format!(
@@ -379,7 +379,7 @@ impl Session {
     pub async fn check_rights(&self) -> Result<(), DatabaseError> {
         let sql = "SELECT has_table_privilege('holdfast_log', 'INSERT') AND has_table_privilege('holdfast_heartbeat', \
             'UPDATE') AND has_column_privilege('holdfast_cluster', 'copied', 'UPDATE')";
-        let may_write = column(&self.one(sql, &[]).await?, 0)?;
+        let may_write = column(&self.query_one(sql, &[]).await?, 0)?;
         if may_write {
             Ok(())
         } else {
@@ -416,7 +416,7 @@ impl Session {
             (&SCHEMA_VERSION, Type::INT4),
             (&header_length, Type::INT4),
         ];
-        let row = self.one(sql, parameters).await?;
+        let row = self.query_one(sql, parameters).await?;
 
         let decode_header = |header_bytes: &[u8]| {
             let (fields, chain) = header_bytes.split_at_checked(FIELDS)?;
@@ -435,7 +435,7 @@ impl Session {
             beats: column(&row, 3)?,
             proven,
             last: last.transpose()?,
-            has_own: column(&row, 7)?,
+            has_requested_entry: column(&row, 7)?,
             standbys: column(&row, 8)?,
             address: column(&row, 9)?,
         })
@@ -554,6 +554,6 @@ pub(super) struct Guard<'a> {
 const GRANT_HINT: &str = "as the owner of the database run: holdfast log migrate --log URL --grant ROLE";
 const STANDBY_HINT: &str = "is its synchronous standby running?";
 
-fn silent(timeout: Duration) -> DatabaseError {
+fn timeout_error(timeout: Duration) -> DatabaseError {
     DatabaseError::Unavailable(format!("no answer within {timeout:?}"))
 }

@@ -215,7 +215,7 @@ pub(super) struct Endpoint {
     /// The name and port; none for a Unix socket.
     pub address: Option<(String, u16)>,
     /// The parameters that the driver does not know, decoded.
-    own: BTreeMap<&'static str, String>,
+    local_parameters: BTreeMap<&'static str, String>,
 }
 
 impl Target {
@@ -298,7 +298,7 @@ impl Target {
                 [Host::Unix(_)] => None,
                 _ => return Err(TargetError::Hosts),
             };
-            endpoints.push(Endpoint { config, address, own: tls_parameters.clone() });
+            endpoints.push(Endpoint { config, address, local_parameters: tls_parameters.clone() });
         }
         Ok(endpoints)
     }
@@ -332,7 +332,7 @@ impl Endpoint {
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has them").dangerous().with_custom_certificate_verifier(verifier);
 
-        let mut tls = match (self.own.get("sslcert"), self.own.get("sslkey")) {
+        let mut tls = match (self.local_parameters.get("sslcert"), self.local_parameters.get("sslkey")) {
             (None, None) => builder.with_no_client_auth(),
             (Some(certificate), Some(key)) => {
                 let key = PrivateKeyDer::from_pem_slice(&read(key.as_ref())?);
@@ -350,7 +350,7 @@ impl Endpoint {
 
     /// The password in the first matching line of `host:port:database:user:password`.
     fn passfile(&self) -> Result<Option<String>, TargetError> {
-        let Some(path) = self.own.get("passfile") else { return Ok(None) };
+        let Some(path) = self.local_parameters.get("passfile") else { return Ok(None) };
         let (host, port) = self.address.clone().unwrap_or_else(|| ("localhost".into(), 5432));
         let user = self.config.get_user().unwrap_or_default();
         let wanted = [&*host, &port.to_string(), self.config.get_dbname().unwrap_or(user), user];
@@ -366,9 +366,10 @@ impl Endpoint {
     }
 
     fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<Verifier>, TargetError> {
-        let mode = &self.own["sslmode"];
+        let mode = &self.local_parameters["sslmode"];
         let mut pinned = Vec::new();
-        let authorities: Option<Arc<dyn ServerCertVerifier>> = match self.own.get("sslrootcert") {
+        let authorities: Option<Arc<dyn ServerCertVerifier>> = match self.local_parameters.get("sslrootcert")
+        {
             _ if !mode.starts_with("verify") => None,
             Some(path) if path != "system" => {
                 pinned = certificates(path)?;
@@ -513,7 +514,7 @@ mod tests {
             ("sslrootcert=system", "verify-full"),
         ] {
             let target = Target::parse(&format!("postgres://me@db/log?{query}")).expect(query);
-            assert_eq!(target.endpoints().expect(query)[0].own["sslmode"], mode, "{query}");
+            assert_eq!(target.endpoints().expect(query)[0].local_parameters["sslmode"], mode, "{query}");
             assert!(
                 !target.url().contains("=ca.pem"),
                 "a server starts in another directory: {}",

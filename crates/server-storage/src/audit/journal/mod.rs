@@ -140,7 +140,7 @@ pub struct Tail {
     pub length: u64,
     pub(super) is_broken: bool,
     /// A file problem that is not recorded in a line yet.
-    pub(super) unrecorded: Option<String>,
+    pub(super) unrecorded_problem: Option<String>,
     pub files: Files,
     /// The last lines, cached for readers.
     pub(super) recent: VecDeque<Arc<Entry>>,
@@ -201,23 +201,23 @@ impl Journal {
         let (sealed, content, head) = {
             let mut end = self.end.lock();
             self.repair(&mut end)?;
-            let mut content = segments::in_use(self.disk.as_ref(), &path)?;
+            let mut content = segments::current_content(self.disk.as_ref(), &path)?;
             content.truncate(usize::try_from(end.length).expect("a segment fits the address space"));
             (segments::sealed(self.disk.as_ref(), &self.dir)?, content, end.head())
         };
         let mut walk = ChainReader::default();
         for (nth, segment) in sealed.iter().enumerate() {
-            walk.sealed(self.disk.as_ref(), segment, sealed.get(nth + 1), |_| {})?;
+            walk.read_sealed(self.disk.as_ref(), segment, sealed.get(nth + 1), |_| {})?;
         }
         // These lines were completely written, so none may be torn.
         walk.enter(&head.start);
-        walk.lines(&path, &content, None, |_| {})?;
+        walk.read_lines(&path, &content, None, |_| {})?;
         check_complete(&path, &walk.verified, head.entries, head.chain)?;
         Ok(walk.verified)
     }
 
     /// The complete lines of the current segment.
-    pub fn in_use(&self, end: &Tail) -> Result<Vec<u8>, JournalError> {
+    pub fn current_content(&self, end: &Tail) -> Result<Vec<u8>, JournalError> {
         let mut content = vec![0; usize::try_from(end.length).expect("a segment fits the address space")];
         let read = end.file.read_at(0, &mut content)?;
         content.truncate(read);
@@ -244,7 +244,7 @@ impl Journal {
 
         let (reloaded, verified) = load(self.disk.as_ref(), &self.dir)?;
         check_complete(path, &verified, end.entries, end.chain)?;
-        *end = Tail { unrecorded: end.unrecorded.take(), files: end.files, ..reloaded };
+        *end = Tail { unrecorded_problem: end.unrecorded_problem.take(), files: end.files, ..reloaded };
         Ok(())
     }
 
@@ -275,7 +275,7 @@ impl Journal {
         let mut end = self.end.lock();
         self.append_lines(&mut end, at, position, &[])?;
         if end.files.missing > 0 {
-            end.files.missing = segments::missing(self.disk.as_ref(), &self.dir, &end.start)?;
+            end.files.missing = segments::missing_line_count(self.disk.as_ref(), &self.dir, &end.start)?;
         }
         Ok(end.files)
     }
@@ -291,13 +291,14 @@ impl Journal {
             self.repair(end)?;
 
             // A segment after lost lines is kept short, so that everything before it can be moved away soon.
-            let is_loss_recorded = end.start.lost.is_some() && end.length > 0 && end.unrecorded.is_none();
+            let is_loss_recorded =
+                end.start.first_lost.is_some() && end.length > 0 && end.unrecorded_problem.is_none();
             if end.length >= JOURNAL_SEGMENT || is_loss_recorded {
                 self.seal(end)?;
             }
 
             let mut lines = Vec::new();
-            if let Some(reason) = &end.unrecorded {
+            if let Some(reason) = &end.unrecorded_problem {
                 lines.push((at, position, file_problem(reason.clone())));
             }
             lines.extend_from_slice(notes);
@@ -355,7 +356,7 @@ impl Journal {
 
         end.length = length;
         end.is_broken = false;
-        end.unrecorded = None;
+        end.unrecorded_problem = None;
         end.entries = seq;
         end.chain = chain;
         end.recent.extend(entries);
@@ -364,7 +365,7 @@ impl Journal {
         }
 
         // The lines are durable even without the head file, so a failure to update that file is only logged.
-        if let Err(error) = end.head().note(self.disk.as_ref(), &self.dir) {
+        if let Err(error) = end.head().write_unsynced(self.disk.as_ref(), &self.dir) {
             tracing::debug!(%error, "the head file of the journal was not written");
         }
         Ok(true)
@@ -374,7 +375,7 @@ impl Journal {
     fn seal(&self, end: &mut Tail) -> Result<(), JournalError> {
         let path = self.dir.join(NAME);
         let next = self.dir.join(NEXT);
-        if let Err(error) = self.prepare(&[]) {
+        if let Err(error) = self.write_next_file(&[]) {
             tracing::warn!(%error, "cannot start a new journal segment; continuing with the old one");
             return Ok(());
         }
@@ -386,10 +387,10 @@ impl Journal {
         self.disk.rename(&next, &path)?;
         self.disk.sync_dir(&self.dir)?;
         end.file = self.disk.open(&path)?;
-        end.start = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
+        end.start = Start { first: end.entries + 1, chain_before: Some(end.chain), first_lost: None };
         end.length = 0;
         end.is_broken = false;
-        Ok(end.head().keep(self.disk.as_ref(), &self.dir)?)
+        Ok(end.head().write_durably(self.disk.as_ref(), &self.dir)?)
     }
 
     /// The number of the last line, and the hash chain after it in hexadecimal.
@@ -425,7 +426,7 @@ impl Journal {
             end = self.end.lock();
         }
 
-        let content = self.in_use(&end)?;
+        let content = self.current_content(&end)?;
         drop(end);
         Ok(page(lines_after(&content, seq, &self.dir.join(NAME))?.into_iter()))
     }

@@ -75,7 +75,7 @@ struct State {
     /// Why the last write failed, if it did.
     error: Option<String>,
     /// Attempts that could not be written since.
-    lost: Option<AuditMore>,
+    lost_attempts: Option<AuditMore>,
     /// Actions that were explained and neither confirmed nor refused yet, by the hash of their token.
     explained: BTreeMap<[u8; 32], Explained>,
     /// Metrics: lines by type, attempts that were only counted, lost attempts.
@@ -311,14 +311,14 @@ impl State {
 
     /// Resets the error once everything was written.
     fn clear_error(&mut self) {
-        if self.lost.is_none() && self.error.take().is_some() {
+        if self.lost_attempts.is_none() && self.error.take().is_some() {
             tracing::info!("the audit journal is writable again");
         }
     }
 
     fn count_lost(&mut self, more: AuditMore, why: &str) {
         self.set_error(why);
-        self.lost = Some(self.lost.map_or(more, |lost| merge(lost, more)));
+        self.lost_attempts = Some(self.lost_attempts.map_or(more, |lost| merge(lost, more)));
         self.lost_total += more.count;
     }
 }
@@ -370,7 +370,7 @@ impl Recorder {
         let now = None;
         self.process(Vec::new(), now).await;
 
-        if let Some(AuditMore { count, from, until }) = self.audit.0.state.lock().lost {
+        if let Some(AuditMore { count, from, until }) = self.audit.0.state.lock().lost_attempts {
             let why = self.audit.error().unwrap_or_default();
             tracing::error!(count, %from, %until, why, "attempts could not be written to the audit journal before the shutdown");
         }
@@ -417,54 +417,62 @@ impl Recorder {
         for (source, more) in self.floods.close(now) {
             lines.push((note_time, note_position, flood_note(source, more)));
         }
-        for note in self.abandoned(now) {
+        for note in self.take_abandoned_confirmations(now) {
             lines.push((note_time, note_position, note));
         }
 
         // If earlier attempts could not be written, a note about that gap comes first.
-        let lost = self.audit.0.state.lock().lost.take();
-        if let Some(lost) = lost {
+        let lost_attempts = self.audit.0.state.lock().lost_attempts.take();
+        if let Some(lost_attempts) = lost_attempts {
             let why = self.audit.error().unwrap_or_default();
-            lines.insert(0, (note_time, note_position, lost_note(lost, &why)));
+            lines.insert(0, (note_time, note_position, lost_note(lost_attempts, &why)));
         }
 
         if lines.is_empty() {
             self.check_files(journal, note_time, note_position).await
         } else {
-            self.write(journal, lines, lost).await
+            self.write(journal, lines, lost_attempts).await
         }
         // Dropping the senders tells the callers that their attempts are processed.
         drop(done_senders);
     }
 
+    /// Appends `lines` to the journal. If that fails, their attempts are counted as lost.
+    ///
+    /// `earlier_losses` are the lost attempts that the first line reports, if any.
     async fn write(
         &self,
         journal: Arc<Journal>,
         lines: Vec<(Timestamp, LogPosition, Note)>,
-        lost: Option<AuditMore>,
+        earlier_losses: Option<AuditMore>,
     ) {
-        let kinds: Vec<(AuditType, AuditMore)> =
-            lines.iter().map(|(at, _, note)| (note.ended, note.more.unwrap_or(single(*at)))).collect();
+        // Remember the type of each line and the attempts that it stands for, because the write consumes the lines.
+        let mut summaries: Vec<(AuditType, AuditMore)> = Vec::with_capacity(lines.len());
+        for (at, _, note) in &lines {
+            let kind = note.ended;
+            let attempts = note.more.unwrap_or(single(*at));
+            summaries.push((kind, attempts));
+        }
         let written = blocking(move || journal.append_all(lines)).await;
 
         let mut state = self.audit.0.state.lock();
         match written {
             Ok(_) => {
-                for (kind, _) in kinds {
+                for (kind, _) in summaries {
                     *state.written.entry(kind.as_str()).or_default() += 1;
                 }
                 state.clear_error();
             }
             Err(error) => {
                 // Earlier losses stay pending. The note about them is not counted as a further loss.
-                state.lost = match (lost, state.lost.take()) {
+                state.lost_attempts = match (earlier_losses, state.lost_attempts.take()) {
                     (Some(earlier), Some(later)) => Some(merge(earlier, later)),
                     (earlier, later) => earlier.or(later),
                 };
                 let why = error.to_string();
-                for (kind, more) in kinds {
+                for (kind, attempts) in summaries {
                     if kind != AuditType::Lost {
-                        state.count_lost(more, &why);
+                        state.count_lost(attempts, &why);
                     }
                 }
             }
@@ -472,7 +480,7 @@ impl Recorder {
     }
 
     /// Takes the explained actions whose time is over.
-    fn abandoned(&self, now: Option<Timestamp>) -> Vec<Note> {
+    fn take_abandoned_confirmations(&self, now: Option<Timestamp>) -> Vec<Note> {
         let why = match now {
             Some(_) => format!("explained but not confirmed within {}", CONFIRMATION_TTL),
             None => "explained but not confirmed before the server stopped".to_owned(),

@@ -60,7 +60,7 @@ impl Journal {
             *self.dir_lock.lock() = self.disk.lock(&self.dir.join("lock"), &holder)?;
         }
 
-        let next_start = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
+        let next_start = Start { first: end.entries + 1, chain_before: Some(end.chain), first_lost: None };
         let sealed_path = self.dir.join(end.start.name());
 
         // The file may have been renamed by an interrupted attempt to seal it. Then nothing is lost, and the new
@@ -75,15 +75,15 @@ impl Journal {
         // Move any other file with the segment's name out of the way. Each new file is written as `NEXT` and renamed.
         let set_aside = self.set_aside(&path, &rescued.content, end.entries)?;
         if let Some((start, content)) = &rescued.sealed {
-            self.prepare(content)?;
+            self.write_next_file(content)?;
             self.disk.rename(&self.dir.join(NEXT), &self.dir.join(start.name()))?;
         }
-        self.prepare(&rescued.content)?;
+        self.write_next_file(&rescued.content)?;
 
         // Write the head file before the rename. If lines were lost, only the head file tells the next process at
         // which line number the new segment begins.
         let head = Head { start: rescued.start, ..end.head() };
-        head.keep(self.disk.as_ref(), &self.dir)?;
+        head.write_durably(self.disk.as_ref(), &self.dir)?;
         self.disk.rename(&self.dir.join(NEXT), &path)?;
         self.disk.sync_dir(&self.dir)?;
 
@@ -93,15 +93,15 @@ impl Journal {
         end.is_broken = false;
         if !is_sealed {
             self.record_loss(end, set_aside);
-            end.files.missing = segments::missing(self.disk.as_ref(), &self.dir, &end.start)?;
+            end.files.missing = segments::missing_line_count(self.disk.as_ref(), &self.dir, &end.start)?;
         }
         Ok(())
     }
 
     /// Records that the current file was moved away, and what is missing.
     fn record_loss(&self, end: &mut Tail, other: Option<String>) {
-        let what = match end.start.lost {
-            Some(lost) => describe_missing(&[lost..=end.start.first - 1]),
+        let what = match end.start.first_lost {
+            Some(first_lost) => describe_missing(&[first_lost..=end.start.first - 1]),
             None => "its lines were restored, none is missing".to_owned(),
         };
         let other = other.map(|name| format!("; the file in its place is kept as audit/{name}"));
@@ -111,8 +111,8 @@ impl Journal {
             other.unwrap_or_default()
         );
         tracing::error!("{what}");
-        end.unrecorded =
-            Some(end.unrecorded.take().map_or(what.clone(), |before| format!("{before}; {what}")));
+        end.unrecorded_problem =
+            Some(end.unrecorded_problem.take().map_or(what.clone(), |before| format!("{before}; {what}")));
         end.files.taken += 1;
     }
 
@@ -124,11 +124,11 @@ impl Journal {
         }
 
         // Keep the file's content up to its first damaged line.
-        let mut content = self.in_use(end).unwrap_or_default();
+        let mut content = self.current_content(end).unwrap_or_default();
         let mut reader = ChainReader::default();
         reader.enter(&end.start);
         let until = None;
-        let _damaged = reader.lines(end.file.path(), &content, until, |_| {});
+        let _damaged = reader.read_lines(end.file.path(), &content, until, |_| {});
         let intact_length =
             usize::try_from(reader.verified.length).expect("it is no longer than what was read");
         content.truncate(intact_length);
@@ -142,16 +142,21 @@ impl Journal {
         }
 
         // Otherwise there is a gap. The intact lines become a sealed segment, and the cached lines begin a new segment.
+        // Without intact lines, the gap joins any gap that preceded this segment.
         let mut sealed = None;
         let mut first_lost = last_intact + 1;
         if !content.is_empty() {
             sealed = Some((end.start, content));
-        } else if let Some(earlier_loss) = end.start.lost {
+        } else if let Some(earlier_loss) = end.start.first_lost {
             first_lost = earlier_loss;
         }
         Rescued {
             sealed,
-            start: Start { first: first_cached, before: Some(chain_before), lost: Some(first_lost) },
+            start: Start {
+                first: first_cached,
+                chain_before: Some(chain_before),
+                first_lost: Some(first_lost),
+            },
             content: lines,
         }
     }
@@ -171,7 +176,7 @@ impl Journal {
     }
 
     /// Creates a durable file that only needs to be renamed.
-    pub(super) fn prepare(&self, content: &[u8]) -> Result<(), DiskError> {
+    pub(super) fn write_next_file(&self, content: &[u8]) -> Result<(), DiskError> {
         let next = self.dir.join(NEXT);
         if self.disk.exists(&next)? {
             self.disk.remove(&next)?;
@@ -217,7 +222,7 @@ impl Tail {
     /// The chain before the cached line at this position, if it is known.
     fn chain_before(&self, position: usize) -> Option<[u8; 32]> {
         if self.recent[position].seq == self.start.first {
-            return self.start.before;
+            return self.start.chain_before;
         }
         let previous = &self.recent[position.checked_sub(1)?];
         hex::decode(&previous.chain)
@@ -251,9 +256,9 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     let mut reader = ChainReader::default();
     if let Some(sealed) = segments::sealed(disk, dir)?.last() {
         let next_segment = None;
-        reader.sealed(disk, sealed, next_segment, &mut cache_line)?;
+        reader.read_sealed(disk, sealed, next_segment, &mut cache_line)?;
     }
-    let start = reader.in_use(&path, &disk.read(&path)?, head.as_ref(), &mut cache_line)?;
+    let start = reader.read_current(&path, &disk.read(&path)?, head.as_ref(), &mut cache_line)?;
 
     let file = disk.open(&path)?;
     let Verified { entries: last_on_disk, length, torn, .. } = reader.verified;
@@ -264,8 +269,11 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     // The lines may be only in the page cache if the last process was killed, so they are synced.
     file.sync_data()?;
 
+    // If the head file records more lines than the segments have, this advances the reader past the missing lines.
     reader.finish(head.as_ref());
     let verified = reader.verified;
+    let has_lost_last_lines = verified.entries > last_on_disk;
+
     let mut end = Tail {
         file,
         start,
@@ -273,35 +281,36 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
         chain: verified.chain,
         length,
         is_broken: false,
-        unrecorded: None,
+        unrecorded_problem: None,
         files: Files::default(),
         recent,
     };
     if torn > 0 {
-        end.unrecorded = Some(truncation_message(torn, last_on_disk));
+        end.unrecorded_problem = Some(truncation_message(torn, last_on_disk));
     }
 
-    // If the head file records more lines than the segments have, those lines are lost and are skipped.
-    if verified.entries > last_on_disk {
+    if has_lost_last_lines {
         skip_lost(disk, dir, &mut end, last_on_disk)?;
     }
 
-    // An empty segment after lost lines means that the loss has not been written to the journal yet.
+    // A loss is recorded in the segment that follows it. If that segment is empty, the record is still missing.
     if end.length == 0
-        && let Some(lost) = end.start.lost
+        && let Some(first_lost) = end.start.first_lost
     {
-        let what = describe_missing(&[lost..=end.start.first - 1]);
+        let last_lost = end.start.first - 1;
+        let what = describe_missing(&[first_lost..=last_lost]);
         tracing::error!("the file audit/{NAME} was moved, deleted or truncated: {what}");
-        end.unrecorded = Some(format!("the file audit/{NAME} was moved, deleted or truncated: {what}"));
+        end.unrecorded_problem =
+            Some(format!("the file audit/{NAME} was moved, deleted or truncated: {what}"));
     }
 
-    end.files.missing = segments::missing(disk, dir, &end.start)?;
+    end.files.missing = segments::missing_line_count(disk, dir, &end.start)?;
 
     // After a loss the head file must be durable, because it tells where the current segment begins.
-    if end.start.lost.is_some() {
-        end.head().keep(disk, dir)?;
+    if end.start.first_lost.is_some() {
+        end.head().write_durably(disk, dir)?;
     } else {
-        let _best_effort = end.head().note(disk, dir);
+        let _best_effort = end.head().write_unsynced(disk, dir);
     }
     Ok((end, verified))
 }
@@ -309,7 +318,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
 /// Starts a segment after lost lines and seals what is left before them.
 fn skip_lost(disk: &dyn Disk, dir: &Path, end: &mut Tail, kept: u64) -> Result<(), JournalError> {
     let path = dir.join(NAME);
-    let mut lost = end.start.lost.unwrap_or(kept + 1);
+    let mut lost = end.start.first_lost.unwrap_or(kept + 1);
     if end.length > 0 {
         lost = kept + 1;
         disk.rename(&path, &dir.join(end.start.name()))?;
@@ -318,7 +327,7 @@ fn skip_lost(disk: &dyn Disk, dir: &Path, end: &mut Tail, kept: u64) -> Result<(
         disk.sync_dir(dir)?;
         end.file = disk.open(&path)?;
     }
-    end.start = Start { first: end.entries + 1, before: Some(end.chain), lost: Some(lost) };
+    end.start = Start { first: end.entries + 1, chain_before: Some(end.chain), first_lost: Some(lost) };
     end.length = 0;
     Ok(())
 }

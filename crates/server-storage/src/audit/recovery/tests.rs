@@ -258,7 +258,7 @@ fn fm_m2_journal_opens_and_reports_gaps_after_any_kill() {
 fn ignores_foreign_files_next_to_segments() {
     let (fixture, journal) = JournalFixture::with(3);
     let copy = fixture.disk.read(&fixture.path).expect("there");
-    let sealed = Start { first: 1, before: Some([0; 32]), lost: None }.name();
+    let sealed = Start { first: 1, chain_before: Some([0; 32]), first_lost: None }.name();
     for name in ["journal.1", "journal.1.gz", "journal-20261222", "journal.2", &format!("{sealed}.1")] {
         fixture.put(name, &copy);
     }
