@@ -82,13 +82,15 @@ impl Budget {
     }
 
     fn write(&mut self, size: u64) -> Result<(), PullError> {
-        let before = self.written / ROOM_CHECK_BYTES;
+        let previous_checks = self.written / ROOM_CHECK_BYTES;
         self.written += size;
-        let Some(room) = self.room.as_ref().filter(|_| self.written / ROOM_CHECK_BYTES > before) else {
-            return Ok(());
-        };
-        room.unpack(self.written);
-        room.check()
+
+        let is_check_due = self.written / ROOM_CHECK_BYTES > previous_checks;
+        if is_check_due && let Some(room) = &self.room {
+            room.unpack(self.written);
+            room.check()?;
+        }
+        Ok(())
     }
 
     /// Refuses a file that would exceed the limit, before it is written.
@@ -130,13 +132,12 @@ impl<'a> Stream<'a> {
         let (to_files, pieces) = sync_channel(QUEUE);
         let (to_hash, hashed) = sync_channel(QUEUE);
         let hash = thread::Builder::new().name("layer hash".into()).spawn(move || digest_of(&hashed))?;
-        let unpacks = move || {
+        thread::Builder::new().name("layer unpack".into()).spawn(move || {
             if let Err(error) = decompress(packed, &to_files, &to_hash) {
                 // This fails if the layer was refused already.
                 let _ignored = to_files.send(Err(error));
             }
-        };
-        thread::Builder::new().name("layer unpack".into()).spawn(unpacks)?;
+        })?;
         Ok(Self { pieces, piece: Bytes::new(), hash, budget })
     }
 
@@ -178,37 +179,43 @@ fn digest_of(pieces: &Receiver<Bytes>) -> Digest {
     Digest::from_sha256(hash.finalize().into())
 }
 
-/// Decompresses a layer until it ends or the receivers have stopped.
+/// Decompresses a layer, and sends each piece to both channels. Returns when the layer ends or a receiver is gone.
 fn decompress(
     packed: impl Read,
     to_files: &SyncSender<Result<Bytes, PullError>>,
     to_hash: &SyncSender<Bytes>,
 ) -> Result<(), PullError> {
     let mut packed = BufReader::with_capacity(BUFFER, packed);
-    let start = packed.fill_buf()?;
-    let mut from: Box<dyn Read> = if start.starts_with(&GZIP) {
+    let magic = packed.fill_buf()?;
+    let mut decoder: Box<dyn Read> = if magic.starts_with(&GZIP) {
         Box::new(flate2::bufread::MultiGzDecoder::new(packed))
-    } else if start.starts_with(&ZSTD) {
+    } else if magic.starts_with(&ZSTD) {
         Box::new(zstd::stream::read::Decoder::with_buffer(packed)?)
     } else {
         Box::new(packed)
     };
+
     loop {
         let mut piece = vec![0; BUFFER];
         let mut filled = 0;
         while filled < BUFFER {
-            match from.read(&mut piece[filled..]) {
+            match decoder.read(&mut piece[filled..]) {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Errors of the kernel come from the disk, others from the decompressor.
+                // An OS error comes from the disk. Any other error comes from the decoder.
                 Err(error) if error.raw_os_error().is_some() => return Err(error.into()),
                 Err(error) => return Err(PullError::Image(format!("it cannot be decompressed: {error}"))),
             }
         }
+
+        if filled == 0 {
+            return Ok(());
+        }
+
         piece.truncate(filled);
         let piece = Bytes::from(piece);
-        if filled == 0 || to_hash.send(piece.clone()).is_err() || to_files.send(Ok(piece)).is_err() {
+        if to_hash.send(piece.clone()).is_err() || to_files.send(Ok(piece)).is_err() {
             return Ok(());
         }
     }

@@ -26,34 +26,42 @@ pub(crate) struct ArchivedLog {
     pub ended: Timestamp,
 }
 
-/// The logs to delete: those that are too old or too many, and while the rest is too large, the oldest of the environment with the
-/// largest logs. So an instance that writes a lot does not evict the logs of other environments.
+/// Returns the paths of the archived logs that should be deleted.
+///
+/// The limits on the total size are divided by `share`.
 pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
+    // Each process keeps only its newest logs, and only for the retention time.
     logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
-    let oldest = now.minus(LOG_RETENTION);
+    let cutoff = now.minus(LOG_RETENTION);
     let mut envs = BTreeMap::<String, Vec<ArchivedLog>>::new();
     let mut surplus = Vec::new();
-    let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
+    let mut counts_by_process = BTreeMap::<(String, Option<Name>), usize>::new();
     for log in logs {
-        let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
+        let count = counts_by_process.entry((log.env.clone(), log.process.clone())).or_default();
         *count += 1;
-        if log.ended < oldest || *count > PROCESS_LOGS_KEPT {
+        if log.ended < cutoff || *count > PROCESS_LOGS_KEPT {
             surplus.push(log.path)
         } else {
             envs.entry(log.env.clone()).or_default().push(log)
         }
     }
-    let sum = |logs: &Vec<ArchivedLog>| logs.iter().map(|log| log.size).sum::<u64>();
+
+    // While the remaining logs are too large, the environment that uses the most space loses its oldest log. This
+    // way a noisy instance does not evict the logs of other environments.
+    let host_limit = HOST_LOG_ARCHIVE_BYTES.bytes() / share;
+    let env_limit = ENV_LOG_ARCHIVE_BYTES.bytes() / share;
     loop {
-        let total: u64 = envs.values().map(sum).sum();
-        let Some((size, largest)) =
-            envs.values_mut().map(|env| (sum(env), env)).max_by_key(|(size, _)| *size)
-        else {
-            return surplus;
-        };
-        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOG_ARCHIVE_BYTES.bytes() / share {
+        let host_size: u64 = envs.values().map(|logs| total_size(logs)).sum();
+        let Some(largest_env) = envs.values_mut().max_by_key(|logs| total_size(logs)) else { return surplus };
+        if host_size <= host_limit && total_size(largest_env) <= env_limit {
             return surplus;
         }
-        surplus.extend(largest.pop().map(|log| log.path));
+        if let Some(oldest_log) = largest_env.pop() {
+            surplus.push(oldest_log.path);
+        }
     }
+}
+
+fn total_size(logs: &[ArchivedLog]) -> u64 {
+    logs.iter().map(|log| log.size).sum()
 }

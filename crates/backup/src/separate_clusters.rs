@@ -17,7 +17,7 @@ use crate::{
     manifest::{BACKUP_MANIFEST, Id, MANIFESTS, Manifest, OBJECTS, Surveyed, survey},
     origin::Origin,
     owner::Owner,
-    store::{BACKUP_OBJECT_BYTES, ObjectError, ObjectInfo, Store},
+    store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
     sum::Sum,
     verify,
     verify_error::VerifyError,
@@ -100,96 +100,119 @@ pub async fn plan_repair(store: &Store, key: &Key, owner: Option<&str>) -> Resul
         Err(ObjectError::Missing { .. } | ObjectError::Damaged { .. }) => None,
         Err(error) => return Err(error.into()),
     };
-    let all = survey(store, key).await?;
+
+    let surveyed = survey(store, key).await?;
     let owner = match owner {
         Some(owner) => owner.to_owned(),
-        None => only_cluster(store, key, &all)?,
+        None => only_cluster(store, key, &surveyed)?,
     };
-    let Some(others) = shares(&all, &owner) else {
+
+    let Some(others) = shares(&surveyed, &owner) else {
         return Err(RepairError::NotThere { store: store.to_string(), requested: owner });
     };
-    let backups = all.iter().filter(|one| one.of.is(&owner)).map(|one| one.id).collect();
+    let backups = surveyed.iter().filter(|backup| backup.of.is(&owner)).map(|backup| backup.id).collect();
     Ok(RepairPlan { owner, backups, marked, others })
 }
 
-/// The backups of other clusters; `None` if the owner has none.
-pub(crate) fn shares(all: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
-    // In the order of the log.
-    let first = all.iter().find(|one| one.of.is(owner))?;
-    let mut shares: BTreeMap<&Origin, Vec<Id>> = BTreeMap::new();
-    for one in all {
-        // The owner may have used another key before its first backup under this one. Copying a store changes
-        // the time of all objects.
-        let is_older = one.written <= first.written || one.id.time() <= first.id.time();
-        let former = is_older && one.id.index() <= first.id.index();
-        let is_foreign = match &one.of {
-            Origin::Cluster(of) => of != owner,
-            Origin::Key(_) => !former,
+/// Groups the backups of other clusters by their origin; `None` if the owner has no backup.
+///
+/// `backups` must be in the order of the log.
+pub(crate) fn shares(backups: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
+    let first_own = backups.iter().find(|backup| backup.of.is(owner))?;
+
+    let mut ids_by_origin: BTreeMap<&Origin, Vec<Id>> = BTreeMap::new();
+    for backup in backups {
+        let is_foreign = match &backup.of {
+            Origin::Cluster(cluster) => cluster != owner,
+            // The owner may have used another key before its first backup under this one.
+            Origin::Key(_) => !precedes(backup, first_own),
             Origin::Damaged => false,
         };
         if is_foreign {
-            shares.entry(&one.of).or_default().push(one.id);
+            ids_by_origin.entry(&backup.of).or_default().push(backup.id);
         }
     }
-    let share = |(of, backups): (&Origin, _)| {
-        let name = match of {
+
+    let mut shares = Vec::new();
+    for (origin, ids) in ids_by_origin {
+        let folder = match origin {
             Origin::Cluster(cluster) => cluster.clone(),
             Origin::Key(key) => format!("key-{key}"),
             Origin::Damaged => "damaged".to_owned(),
         };
-        Share { of: of.clone(), backups, to: format!("{OTHERS}/{name}") }
-    };
-    Some(shares.into_iter().map(share).collect())
+        shares.push(Share { of: origin.clone(), backups: ids, to: format!("{OTHERS}/{folder}") });
+    }
+    Some(shares)
 }
 
-/// The only cluster that has backups there.
-fn only_cluster(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairError> {
-    let mut clusters: BTreeMap<&str, Timestamp> = BTreeMap::new();
-    for one in all {
-        if let Origin::Cluster(of) = &one.of {
-            let oldest = clusters.entry(of).or_insert(one.written);
-            *oldest = one.written.min(*oldest);
+/// Whether a backup may be an earlier one of the same log as `other`.
+fn precedes(backup: &Surveyed, other: &Surveyed) -> bool {
+    // Copying a store changes the time of all objects, so the time in the id counts too.
+    let is_older = backup.written <= other.written || backup.id.time() <= other.id.time();
+    is_older && backup.id.index() <= other.id.index()
+}
+
+/// Returns the id of the cluster that made the backups which `key` decrypts. Fails unless there is exactly one.
+fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String, RepairError> {
+    let mut oldest_by_cluster: BTreeMap<&str, Timestamp> = BTreeMap::new();
+    for backup in backups {
+        if let Origin::Cluster(cluster) = &backup.of {
+            let oldest = oldest_by_cluster.entry(cluster).or_insert(backup.written);
+            *oldest = backup.written.min(*oldest);
         }
     }
-    let mut clusters: Vec<_> = clusters.into_iter().collect();
+    let mut clusters: Vec<_> = oldest_by_cluster.into_iter().collect();
     clusters.sort_by_key(|(_, oldest)| *oldest);
-    match (&clusters[..], all.last()) {
-        ([(only, _)], _) => Ok((*only).to_owned()),
-        ([], None) => Err(VerifyError::None { store: store.to_string() }.into()),
-        ([], Some(Surveyed { id, of: Origin::Key(wanted), .. })) => Err(ObjectError::OtherKey {
-            store: store.to_string(),
-            object: id.object(),
-            wanted: *wanted,
-            given: key.id(),
-        }
-        .into()),
-        ([], Some(damaged)) => Err(store.damaged(&damaged.id.object(), 0, "it cannot be decrypted").into()),
-        _ => {
-            let clusters = clusters.into_iter().map(|(of, since)| format!("{of} (since {since})")).collect();
-            Err(RepairError::Several { store: store.to_string(), clusters })
-        }
+
+    if let [(only, _)] = clusters[..] {
+        return Ok(only.to_owned());
     }
+    if clusters.len() > 1 {
+        let clusters =
+            clusters.into_iter().map(|(cluster, since)| format!("{cluster} (since {since})")).collect();
+        return Err(RepairError::Several { store: store.to_string(), clusters });
+    }
+
+    // The key decrypts none of the backups. Report why it fails for the newest backup.
+    let Some(newest) = backups.last() else {
+        return Err(VerifyError::None { store: store.to_string() }.into());
+    };
+    let object = newest.id.object();
+    let error = match newest.of {
+        Origin::Key(wanted) => {
+            ObjectError::OtherKey { store: store.to_string(), object, wanted, given: key.id() }
+        }
+        Origin::Cluster(_) | Origin::Damaged => store.damaged(&object, 0, "it cannot be decrypted"),
+    };
+    Err(error.into())
 }
 
-/// Separates the backups as planned, and returns what was copied. Repeating it continues an interrupted run.
+/// Moves the backups of other clusters out of the store, as `plan` describes. Returns the amount of data copied.
+///
+/// An interrupted repair can be continued by calling this function again.
 ///
 /// # Errors
-/// The newest backup of the owner is not right: then nothing was changed. Or the store failed on the way, or
-/// another cluster still uses the place.
+/// If the owner's newest backup fails verification, nothing is changed. The repair also fails if the store fails, or
+/// if another cluster still writes to the store.
 pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, RepairError> {
+    // Check that the owner has a working backup before anything is changed.
     let newest = *plan.backups.last().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
     let manifest = Manifest::fetch(store, key, &plan.owner, newest).await?;
     verify::objects(store, key, &manifest).await?;
     store.mark(&plan.owner).await?;
+
+    // The data is copied before the manifests, so that a moved manifest never refers to missing data.
     let mut copied = Sum::default();
     for share in &plan.others {
-        for object in objects(store, key, share).await? {
+        for object in object_names(store, key, share).await? {
             copy(store, &store.within(&share.to), &object, &mut copied).await?;
         }
     }
     if !plan.others.is_empty() {
-        parts(store, key, &plan.others, &mut copied).await?;
+        copy_archived_parts(store, key, &plan.others, &mut copied).await?;
     }
+
+    // Move the manifests.
     for share in &plan.others {
         let destination = store.within(&share.to);
         if let Origin::Cluster(cluster) = &share.of {
@@ -200,31 +223,37 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
             store.remove(&id.object()).await?;
         }
     }
+
+    // This fails if another cluster has written to the store during the repair.
     store.is_of(key, &plan.owner).await?;
     Ok(copied)
 }
 
-/// The objects of these backups. If the manifests cannot be read, all objects with the same key.
-async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
+/// Returns the names of the objects that belong to the backups in `share`.
+///
+/// If those backups are encrypted with another key, their manifests cannot be read. Then all objects with that key
+/// are returned.
+async fn object_names(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
     let mut names = BTreeSet::new();
     match &share.of {
         Origin::Cluster(cluster) => {
             for id in &share.backups {
                 match Manifest::fetch(store, key, cluster, *id).await {
                     Ok(manifest) => names.extend(manifest.objects().map(|object| object.name())),
-                    // Moved before this was killed.
+                    // An earlier, interrupted run has moved this manifest.
                     Err(ObjectError::Missing { .. }) => {}
                     Err(error) => return Err(error),
                 }
             }
         }
-        Origin::Key(other) => {
-            let sealed = |found: &ObjectInfo| found.bytes >= encryption::MIN_SEALED_BYTES as u64;
-            for found in store.list(OBJECTS).await?.into_iter().filter(sealed) {
-                if encryption::key_of(&store.start(&found.name, encryption::MIN_SEALED_BYTES).await?)
-                    == Some(*other)
-                {
-                    names.insert(found.name);
+        Origin::Key(other_key) => {
+            for object in store.list(OBJECTS).await? {
+                if object.bytes < encryption::MIN_SEALED_BYTES as u64 {
+                    continue;
+                }
+                let header = store.start(&object.name, encryption::MIN_SEALED_BYTES).await?;
+                if encryption::key_of(&header) == Some(*other_key) {
+                    names.insert(object.name);
                 }
             }
         }
@@ -234,7 +263,12 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
 }
 
 /// Moves what was archived of others.
-async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> Result<(), ObjectError> {
+async fn copy_archived_parts(
+    store: &Store,
+    key: &Key,
+    others: &[Share],
+    copied: &mut Sum,
+) -> Result<(), ObjectError> {
     for found in store.list(LOG).await? {
         let Some(bytes) = if_present(store.get(&found.name, BACKUP_OBJECT_BYTES).await)? else { continue };
         let Some(share) = others.iter().find(|share| is_of(key, &share.of, &found.name, &bytes)) else {

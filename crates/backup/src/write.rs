@@ -90,10 +90,10 @@ pub struct Done {
     pub took: DurationMs,
 }
 
-/// Backs up the log up to its current head. Appends continue meanwhile.
+/// Backs up the log up to its current head. The log keeps accepting appends during the backup.
 ///
 /// # Errors
-/// See [`BackupError`]. Nothing that was there before is changed.
+/// See [`BackupError`]. A failed backup leaves the existing backups unchanged.
 pub async fn backup(
     store: &Store,
     key: &Key,
@@ -106,17 +106,26 @@ pub async fn backup(
     if head.index == Index::ZERO {
         return Err(BackupError::Empty);
     }
+
     let identity = entries.identity().clone();
     store.claim(key, &identity.cluster).await?;
-    let previous = previous(store, key, &identity.cluster).await?;
+
+    // The head that the source has reported may lag behind the previous backup, so the log is read on up to that
+    // backup's head. A log that really is shorter is refused.
+    let previous = previous_manifest(store, key, &identity.cluster).await?;
     if let Some(previous) = &previous {
-        let log = head.index;
-        let known = previous.head.head();
-        (head, entries) = blocking(move || reach(entries, head, known)).await?;
-        if head.index < known.index {
-            return Err(BackupError::Behind { log, backup: known.index, last: previous.id });
+        let reported_index = head.index;
+        let previous_head = previous.head.head();
+        (head, entries) = blocking(move || reach(entries, head, previous_head)).await?;
+        if head.index < previous_head.index {
+            return Err(BackupError::Behind {
+                log: reported_index,
+                backup: previous_head.index,
+                last: previous.id,
+            });
         }
     }
+
     let mut sender = Sender {
         store,
         key,
@@ -127,8 +136,8 @@ pub async fn backup(
     };
     let (log, entries) = sender.log(entries, head, previous).await?;
     let snapshot = sender.snapshot(entries, head.event).await?;
-    let sent = sender.sent;
-    let reused = sender.reused;
+    let Sender { sent, reused, .. } = sender;
+
     let nonce = OsRandom.u128() as u32;
     let manifest = Manifest {
         version: VERSION,
@@ -141,18 +150,20 @@ pub async fn backup(
         log,
         snapshot,
     };
+
+    // Read all objects back, and check that no other cluster has taken over the store. Only then is the manifest
+    // written, which makes the backup visible.
     verify::objects(store, key, &manifest).await?;
-    let name = manifest.id.object();
-    // Another cluster may have taken over the store meanwhile.
     store.is_of(key, &manifest.cluster).await?;
-    store.put_verified(&name, manifest.seal(key)).await?;
+    store.put_verified(&manifest.id.object(), manifest.seal(key)).await?;
+
     let snapshot = manifest.snapshot.as_ref().map(|snapshot| snapshot.event);
     let took = clock.now().since(started);
     Ok(Done { id: manifest.id, head, snapshot, sent, reused, took })
 }
 
 /// The newest backup with this key. Backups with another key cannot be continued.
-async fn previous(store: &Store, key: &Key, cluster: &str) -> Result<Option<Manifest>, ObjectError> {
+async fn previous_manifest(store: &Store, key: &Key, cluster: &str) -> Result<Option<Manifest>, ObjectError> {
     for listed in list(store).await?.into_iter().rev() {
         match Manifest::fetch(store, key, cluster, listed.id).await {
             Ok(manifest) => return Ok(Some(manifest)),
@@ -173,34 +184,44 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends everything after the full parts of the previous backup.
+    /// Uploads the log up to `head` in parts. Returns the list of all parts, and hands the reader `entries` back.
     async fn log(
         &mut self,
         mut entries: Entries,
         head: Head,
         previous: Option<Manifest>,
     ) -> Result<(Vec<Run>, Entries), BackupError> {
-        let known = previous.as_ref().map(|manifest| manifest.head.head());
-        let mut log = previous.map(|manifest| manifest.log).unwrap_or_default();
-        let kept = if self.reuse == Reuse::Objects { log.partition_point(|run| run.full) } else { 0 };
-        log.truncate(kept);
-        log.iter().for_each(|run| self.reused.add(run.object.stored));
-        let from = log.last().map_or(Head::NOTHING, |run| run.end.head());
-        entries = blocking(move || entries.seek(&from).map(|()| entries)).await?;
+        let previous_head = previous.as_ref().map(|manifest| manifest.head.head());
+
+        // The full parts of the previous backup never change, so they need not be uploaded again.
+        let mut runs = previous.map(|manifest| manifest.log).unwrap_or_default();
+        let reusable_count =
+            if self.reuse == Reuse::Objects { runs.partition_point(|run| run.full) } else { 0 };
+        runs.truncate(reusable_count);
+        for run in &runs {
+            self.reused.add(run.object.stored);
+        }
+
+        // Reading the log blocks, so `entries` is moved into a blocking task for each step and returned from it.
+        let start = runs.last().map_or(Head::NOTHING, |run| run.end.head());
+        entries = blocking(move || entries.seek(&start).map(|()| entries)).await?;
+
+        // Cut, encrypt and upload one part at a time.
         loop {
             let key = self.key.clone();
             let cluster = self.cluster.to_owned();
-            let cut = blocking(move || {
-                let part = Part::cut(&mut entries, head.index, |passed| same_history(known, passed))?;
-                let sealed =
+            let sealing = blocking(move || {
+                let part = Part::cut(&mut entries, head.index, |passed| same_history(previous_head, passed))?;
+                let sealed_part =
                     part.map(|part| (Object::seal(&key, &cluster, &part.content), part.end, part.full));
-                Ok((sealed, entries))
+                Ok((sealed_part, entries))
             });
-            let (sealed, back) = cut.await?;
-            entries = back;
-            let Some((sealed, end, full)) = sealed else { return Ok((log, entries)) };
+            let (sealed_part, returned_entries) = sealing.await?;
+            entries = returned_entries;
+
+            let Some((sealed, end, full)) = sealed_part else { return Ok((runs, entries)) };
             let object = self.send(sealed.object, sealed.bytes).await?;
-            log.push(Run { object, end: end.into(), full });
+            runs.push(Run { object, end: end.into(), full });
         }
     }
 
@@ -230,10 +251,10 @@ impl Sender<'_> {
     }
 }
 
-fn same_history(known: Option<Head>, passed: &Head) -> Result<(), EntriesError> {
-    match known {
-        Some(known) if known.index == passed.index && known != *passed => {
-            Err(EntriesError::Diverged { dir: "the log".into(), at: known.index })
+fn same_history(previous_head: Option<Head>, passed: &Head) -> Result<(), EntriesError> {
+    match previous_head {
+        Some(previous_head) if previous_head.index == passed.index && previous_head != *passed => {
+            Err(EntriesError::Diverged { dir: "the log".into(), at: previous_head.index })
         }
         _ => Ok(()),
     }

@@ -51,34 +51,7 @@ fn main() -> ExitCode {
         };
     }
 
-    let keep = has_flag("--keep");
-    let option = |name| std::env::args().find_map(|argument| argument.strip_prefix(name).map(str::to_owned));
-    let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
-    let log = option("--log=").unwrap_or_else(|| "embedded".to_owned());
-    let result = match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
-        (None, "1") if log == "postgres" && runtime == "container" && !keep => {
-            run(keep, Runtime::Container, Log::Postgres)
-        }
-        _ if log == "postgres" => {
-            Err(Failure("LOG=postgres works only without APP, HOSTS, RUNTIME and --keep".into()))
-        }
-        _ if log != "embedded" => Err(Failure(format!("there is no log {log}; try LOG=postgres"))),
-        (None, "1") if runtime == "container" => run(keep, Runtime::Container, Log::Embedded),
-        (None, "1") if runtime == "microvm" => run(keep, Runtime::MicroVm, Log::Embedded),
-        _ if runtime == "microvm" => Err(Failure("RUNTIME=microvm works only without APP and HOSTS".into())),
-        _ if runtime != "container" => {
-            Err(Failure(format!("there is no runtime {runtime}; try RUNTIME=microvm")))
-        }
-        _ if keep => Err(Failure("--keep works only with the plain demo on one host".into())),
-        (None, "3") => run_on_hosts(),
-        (Some("stack"), "1") => run_stack(1),
-        (Some("stack"), "3") => run_stack(3),
-        (None | Some("stack"), other) => {
-            Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}")))
-        }
-        (Some(other), _) => Err(Failure(format!("there is no app {other}; try APP=stack"))),
-    };
-    match result {
+    match run_selected() {
         Ok(violations) if violations.is_empty() => {
             println!("\nthe demo passed");
             let has_full_version = option("--app=").is_none() && option("--hosts=").as_deref() != Some("3");
@@ -100,8 +73,45 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the demo that the arguments select, and returns its failed expectations. Refuses options that do not go
+/// together.
+fn run_selected() -> Outcome<Vec<String>> {
+    let keep = has_flag("--keep");
+    let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
+    let log = option("--log=").unwrap_or_else(|| "embedded".to_owned());
+
+    match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
+        (None, "1") if log == "postgres" && runtime == "container" && !keep => {
+            run(keep, Runtime::Container, Log::Postgres)
+        }
+        _ if log == "postgres" => {
+            Err(Failure("LOG=postgres works only without APP, HOSTS, RUNTIME and --keep".into()))
+        }
+        _ if log != "embedded" => Err(Failure(format!("there is no log {log}; try LOG=postgres"))),
+        (None, "1") if runtime == "container" => run(keep, Runtime::Container, Log::Embedded),
+        (None, "1") if runtime == "microvm" => run(keep, Runtime::MicroVm, Log::Embedded),
+        _ if runtime == "microvm" => Err(Failure("RUNTIME=microvm works only without APP and HOSTS".into())),
+        _ if runtime != "container" => {
+            Err(Failure(format!("there is no runtime {runtime}; try RUNTIME=microvm")))
+        }
+        _ if keep => Err(Failure("--keep works only with the plain demo on one host".into())),
+        (None, "3") => run_on_hosts(),
+        (Some("stack"), "1") => run_stack(1),
+        (Some("stack"), "3") => run_stack(3),
+        (None | Some("stack"), other) => {
+            Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}")))
+        }
+        (Some(other), _) => Err(Failure(format!("there is no app {other}; try APP=stack"))),
+    }
+}
+
 fn has_flag(flag: &str) -> bool {
     std::env::args().skip(1).any(|argument| argument == flag)
+}
+
+/// The value of the first argument that begins with `prefix`.
+fn option(prefix: &str) -> Option<String> {
+    std::env::args().find_map(|argument| argument.strip_prefix(prefix).map(str::to_owned))
 }
 
 fn run(keep: bool, runtime: Runtime, log: Log) -> Outcome<Vec<String>> {

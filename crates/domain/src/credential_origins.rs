@@ -151,11 +151,14 @@ fn gained(before: &Roles, after: &Roles) -> Roles {
     roles
 }
 
-/// The events that end the credentials of a user which must not have the roles `after`.
+/// Returns the events that revoke a user's credentials when the user's roles change to `after`.
+///
+/// A password, provider link or token is revoked if the actor who set it could not have granted the added roles.
+/// Otherwise that actor could use the credential to gain those roles.
 ///
 /// # Errors
-/// A credential would end, and the caller could not set a new one: a grant must not lock out a user of a higher rank.
-pub(crate) fn end_outgrown(
+/// Fails if a credential would be revoked and the caller could not set a new one, which would lock the user out.
+pub(crate) fn revoke_unsafe_credentials(
     state: &State,
     id: PersonId,
     person: &Person,
@@ -163,28 +166,34 @@ pub(crate) fn end_outgrown(
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
     let new_roles = gained(&person.granted.roles, after);
-    let is_outgrown = |origin: &Origin| !origin.allows(state, &new_roles, context.now);
+
     let mut events = Vec::new();
-    if !person.hash.is_empty() && is_outgrown(&person.password_origin) {
+    if !person.hash.is_empty() && !person.password_origin.allows(state, &new_roles, context.now) {
         events.push(Event::UserPasswordChanged { person: id, hash: String::new() });
-        // A thief of the password may have set up the factor too.
+        // Anyone who knew the password may also have set up the second factor.
         if person.second_factor.is_some() {
             events.push(Event::SecondFactor(SecondFactorEvent::Reset { person: id }));
         }
     }
-    if person.link.as_ref().is_some_and(|link| is_outgrown(&link.origin)) {
+
+    if let Some(link) = &person.link
+        && !link.origin.allows(state, &new_roles, context.now)
+    {
         events.push(Event::UserUnlinked { person: id });
     }
+
     let holder = Some(Holder::Person(id));
-    for (token, record) in &state.tokens {
-        if record.holder == holder && record.lives(context.now) && is_outgrown(&record.origin) {
-            events.push(Event::TokenRevoked { token: *token });
+    for (token_id, token) in &state.tokens {
+        let is_valid_token_of_user = token.holder == holder && token.lives(context.now);
+        if is_valid_token_of_user && !token.origin.allows(state, &new_roles, context.now) {
+            events.push(Event::TokenRevoked { token: *token_id });
         }
     }
+
     if !events.is_empty() && !can_manage(state, context, after) {
-        let is = "logging in with a password, link or token that this grant would end, and you could not set a new one \
-                  (ask an admin or owner who could grant all of the user's roles)";
-        return Err(conflict(format!("user {}", person.name), is, "get this role from you"));
+        let situation = "logging in with a password, link or token that this grant would end, and you could not set \
+                         a new one (ask an admin or owner who could grant all of the user's roles)";
+        return Err(conflict(format!("user {}", person.name), situation, "get this role from you"));
     }
     Ok(events)
 }
@@ -215,8 +224,9 @@ pub(crate) fn check_token_grant(
     Err(conflict(format!("token {id}"), is, "get the role"))
 }
 
-/// Says which credentials a grant has ended, and how the user logs in again. `events` are those of one command, and
-/// `state` includes them. There is no warning for other commands, or for a grant that has ended nothing.
+/// Returns a warning for each kind of credential that was revoked because a user was granted a role.
+///
+/// `events` are the events of one command, and are already applied to `state`. Other commands yield no warnings.
 pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
     let user = events.iter().find_map(|event| match event {
         Event::RolesSet { holder: Actor::Person(person), .. } | Event::UserRoleChanged { person, .. } => {
@@ -225,8 +235,10 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
         _ => None,
     });
     let Some(Person { name, .. }) = user else { return Vec::new() };
+
     let why = "was set by someone who could not grant the new role, or was made with such a login";
     let mut warnings = Vec::new();
+    let mut revoked_tokens = Vec::new();
     let mut has_new_password = false;
     for event in events {
         match event {
@@ -236,26 +248,29 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
             )),
             Event::UserPasswordChanged { .. } => has_new_password = true,
             Event::SecondFactor(_) => {
-                warnings.push(format!("The second factor of {name} has ended with that password. Ask {name} to set up a new one."));
+                warnings.push(format!(
+                    "The second factor of {name} has ended with that password. Ask {name} to set up a new one."
+                ));
             }
             Event::UserUnlinked { .. } => warnings.push(format!(
                 "The link of {name} to a login provider and its sessions have ended, because the link {why}. Ask \
                  {name} to log in at the provider: the refusal shows the command that links the right identity."
             )),
+            Event::TokenRevoked { token } => {
+                if let Some(token) = state.tokens.get(token) {
+                    revoked_tokens.push(token.name.as_str());
+                }
+            }
             _ => {}
         }
     }
-    let revoked = events.iter().filter_map(|event| match event {
-        Event::TokenRevoked { token } => Some(state.tokens.get(token)?.name.as_str()),
-        _ => None,
-    });
-    let revoked: Vec<&str> = revoked.collect();
-    // A new password revokes all tokens, whoever made them.
-    if !revoked.is_empty() && !has_new_password {
+
+    // Setting a new password revokes all tokens anyway, so in that case the grant is not the reason.
+    if !revoked_tokens.is_empty() && !has_new_password {
         warnings.push(format!(
             "These tokens of {name} were revoked, because someone who could not grant the new role may have made \
              them: {}. {name} gets a new token with: holdfast login {name} --replace",
-            revoked.join(", ")
+            revoked_tokens.join(", ")
         ));
     }
     warnings

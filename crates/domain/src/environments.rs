@@ -16,8 +16,16 @@ pub(crate) struct Target {
 }
 
 pub(crate) fn find_env(state: &State, id: EnvId) -> Result<&Arc<Environment>, Rejection> {
-    let found = state.envs.get(&id).filter(|_| !state.is_deleted(id));
-    found.ok_or_else(|| missing(format!("environment {id}")))
+    match state.envs.get(&id) {
+        Some(env) if !state.is_deleted(id) => Ok(env),
+        _ => Err(missing(format!("environment {id}"))),
+    }
+}
+
+/// Rejects an environment that does not exist or is deleted.
+pub(crate) fn check_env_exists(state: &State, id: EnvId) -> Result<(), Rejection> {
+    find_env(state, id)?;
+    Ok(())
 }
 
 /// A new environment gets the id `new_env`.
@@ -28,16 +36,23 @@ pub(crate) fn resolve_target(
     new_env: EnvId,
     context: &Context,
 ) -> Result<Target, Rejection> {
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
+
     let mut events = Vec::new();
-    let app_id = state.app_names.get(&(org, app.clone())).copied().unwrap_or_else(|| {
-        let id = AppId::from_parts(context.now, context.random_bits(0));
-        events.push(Event::AppCreated { app: id, org, name: app.clone() });
-        id
-    });
-    let env_id = state.env_names.get(&(app_id, env.clone())).copied().unwrap_or_else(|| {
-        events.push(Event::EnvironmentCreated { env: new_env, app: app_id, name: env.clone() });
-        new_env
-    });
+    let app_id = match state.app_names.get(&(org, app.clone())) {
+        Some(id) => *id,
+        None => {
+            let id = AppId::from_parts(context.now, context.random_bits(0));
+            events.push(Event::AppCreated { app: id, org, name: app.clone() });
+            id
+        }
+    };
+    let env_id = match state.env_names.get(&(app_id, env.clone())) {
+        Some(id) => *id,
+        None => {
+            events.push(Event::EnvironmentCreated { env: new_env, app: app_id, name: env.clone() });
+            new_env
+        }
+    };
     Ok(Target { app: app_id, env: env_id, events })
 }

@@ -10,10 +10,7 @@ use crate::{
     connection_labels::{Outcome, Source},
     state::EdgeState,
 };
-use holdfast_types::{
-    network::IpPrefix,
-    proxy_header::{self, Header, NoHeader},
-};
+use holdfast_types::proxy_header::{self, Header, NoHeader};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -43,7 +40,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Finds the client of a connection that was accepted `from` an address. Consumes the PROXY header of a trusted proxy.
+    /// Identifies the client of a connection. If `from` is a trusted proxy, reads the client from its PROXY header.
     ///
     /// # Errors
     /// The header is late or invalid, or missing at a port that needs one.
@@ -57,24 +54,30 @@ impl Peer {
         let is_proxy = trusts(shared, from.ip());
         let trusted_sender = is_proxy.then_some(from.ip());
         let peer = Self { from, to: None, has_tls: source == Source::Tls, is_proxy, trusted_sender };
-        // On a TCP route the app may speak first, and the client's own bytes may look like a header.
+
+        // On a TCP route we cannot detect a header: the app may speak first, and the client's own bytes may look like
+        // one. So there a header is read only on ports that are configured to require it.
         let is_tcp = matches!(source, Source::Tcp(_));
         let is_required =
             matches!(source, Source::Tcp(port) if shared.config.proxy_protocol_ports.contains(&port));
-        if !peer.is_proxy || (is_tcp && !is_required) {
+        let may_have_header = peer.is_proxy && (is_required || !is_tcp);
+        if !may_have_header {
             return Ok(peer);
         }
-        let read = Box::pin(timeout(shared.config.head_wait, read_header(stream))).await;
-        match read.map_err(|_| Outcome::HelloTooSlow)?? {
+
+        let Ok(header) = Box::pin(timeout(shared.config.head_wait, read_header(stream))).await else {
+            return Err(Outcome::HelloTooSlow);
+        };
+        match header? {
             None if is_required => Err(Outcome::NotTls),
-            Some(Header { addresses: Some((named, to)), has_tls, .. }) => {
-                let named = canonical(named);
+            Some(Header { addresses: Some((client, to)), has_tls, .. }) => {
+                let client = canonical(client);
                 Ok(Self {
-                    from: if may_name(from.ip(), named.ip()) { named } else { from },
+                    from: if may_name(from.ip(), client.ip()) { client } else { from },
                     to: Some(to),
-                    // Most balancers that end TLS say so only by their port.
+                    // Most load balancers do not report that they terminated TLS, so port 443 counts as TLS too.
                     has_tls: peer.has_tls || has_tls || to.port() == 443,
-                    is_proxy: trusts(shared, named.ip()),
+                    is_proxy: trusts(shared, client.ip()),
                     trusted_sender,
                 })
             }
@@ -100,21 +103,29 @@ impl Peer {
 
     /// The addresses for a PROXY header to a backend; `None` if the client has left.
     pub fn addresses(&self, stream: &TcpStream) -> Option<(SocketAddr, SocketAddr)> {
-        Some((self.from, self.to.or_else(|| stream.local_addr().ok())?))
+        let to = match self.to {
+            Some(to) => to,
+            None => stream.local_addr().ok()?,
+        };
+        Some((self.from, to))
     }
 }
 
 /// Whether an address is that of a trusted proxy.
 pub fn trusts(shared: &EdgeState, address: IpAddr) -> bool {
-    let has_it = |network: &IpPrefix| network.contains(address);
-    if !shared.config.trusted_proxies.iter().any(has_it) {
+    if !shared.config.trusted_proxies.iter().any(|network| network.contains(address)) {
         return false;
     }
-    let is_known_as_no_instance = || {
-        let reserved = shared.ports.by_servers.borrow();
-        reserved.instance_sources.as_ref().is_some_and(|sources| !sources.iter().any(has_it))
+    address.is_loopback() || !may_be_instance(shared, address)
+}
+
+/// Whether an instance may connect from this address. Any address may, until a server has listed the sources.
+fn may_be_instance(shared: &EdgeState, address: IpAddr) -> bool {
+    let may_be_remote = match &shared.ports.by_servers.borrow().instance_sources {
+        Some(sources) => sources.iter().any(|network| network.contains(address)),
+        None => true,
     };
-    address.is_loopback() || (is_known_as_no_instance() && !shared.local_instances.may_have(address))
+    may_be_remote || shared.local_instances.may_have(address)
 }
 
 /// Whether a proxy can speak of this client. Its loopback is not the edge's, whose clients get `localhost` routes.

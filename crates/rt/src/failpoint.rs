@@ -160,32 +160,45 @@ mod armed {
         Some((name, times, action.unwrap_or_default()))
     }
 
-    pub(super) fn trigger(at: Failpoint) {
+    /// Injects a fault if a test has armed `failpoint`.
+    ///
+    /// The variable `HOLDFAST_KILL_AT` names a file that holds a failpoint's name, a count and an action. Each call
+    /// for that failpoint counts down. The last call performs the action: it kills, stops, hangs or panics.
+    pub(super) fn trigger(failpoint: Failpoint) {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
         // Serializes the counting of failpoints that are reached concurrently.
         static COUNTING: Mutex<()> = Mutex::new(());
         let Some(file) = FILE.get_or_init(|| std::env::var_os("HOLDFAST_KILL_AT").map(PathBuf::from)) else {
             return;
         };
+
         let counting = COUNTING.lock().unwrap_or_else(PoisonError::into_inner);
         let text = fs::read_to_string(file).unwrap_or_default();
-        let Some((name, times, action)) = parse(&text).filter(|(name, ..)| *name == at.name()) else {
+        let Some((name, remaining, action)) = parse(&text).filter(|(name, ..)| *name == failpoint.name())
+        else {
             return;
         };
-        if times > 1 {
-            fs::write(file, format!("{name} {} {action}", times - 1))
+
+        if remaining > 1 {
+            fs::write(file, format!("{name} {} {action}", remaining - 1))
                 .expect("the failpoint file is writable");
             return;
         }
+
         fs::remove_file(file).expect("the failpoint file is writable");
         if matches!(action, "panic" | "hang") {
             drop(counting);
-            assert!(action == "hang", "a test panics at {name}");
+            if action == "panic" {
+                panic!("a test panics at {name}");
+            }
+
+            // Hang until the test creates the file with the extension `wake`.
             while fs::remove_file(file.with_extension("wake")).is_err() {
                 std::thread::park_timeout(std::time::Duration::from_millis(20));
             }
             return;
         }
+
         let stops = action == "stop";
         tracing::warn!(boundary = name, stops, "a test ends this process here");
         let signal = if stops { Signal::STOP } else { Signal::KILL };

@@ -20,12 +20,13 @@ pub async fn show() -> impl IntoResponse {
     Json(openapi())
 }
 
-/// The OpenAPI 3.1 document.
+/// Builds the OpenAPI 3.1 document that describes all routes of the API.
 pub fn openapi() -> Value {
     let mut settings = SchemaSettings::draft2020_12();
     settings.definitions_path = SCHEMAS_PATH.into();
     let mut types = settings.into_generator();
-    // No operation declares these types, because they travel in streams and in webhooks.
+
+    // These types are sent only in streams and webhooks. No operation refers to them, so they are added by hand.
     types.subschema_for::<LogLine>();
     types.subschema_for::<WebhookMessage>();
 
@@ -33,7 +34,9 @@ pub fn openapi() -> Value {
     for row in routes::ALL {
         paths[row.path][row.method.to_ascii_lowercase()] = operation(row, &mut types);
     }
-    let schemas = types.take_definitions(true);
+
+    let apply_transforms = true;
+    let schemas = types.take_definitions(apply_transforms);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -50,8 +53,9 @@ pub fn openapi() -> Value {
     })
 }
 
+/// Builds the OpenAPI object of one operation. The schemas that it refers to are added to `types`.
 fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
-    let who = match row.access {
+    let audience = match row.access {
         Access::Open => "Open to all.".to_owned(),
         Access::May(permission) => {
             format!("For the roles {}.", permission.holders("and"))
@@ -59,7 +63,8 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
         Access::Node => "For nodes.".to_owned(),
     };
     let mut operation =
-        json!({ "summary": row.summary, "description": who, "operationId": operation_id(row) });
+        json!({ "summary": row.summary, "description": audience, "operationId": operation_id(row) });
+
     let parameters = parameters(row);
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
@@ -71,6 +76,7 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
         };
         operation["requestBody"] = json!({ "content": content, "required": true });
     }
+
     operation["responses"] = success(row.answer, types);
     operation["responses"]["default"] = json!({
         "description": "An error.",
@@ -112,7 +118,7 @@ fn parameter(name: &str, location: &str) -> Value {
     json!({ "name": name, "in": location, "required": location == "path", "schema": { "type": json_type } })
 }
 
-/// The successful response of an operation, under its status code.
+/// Builds the `responses` object of an operation, with only its successful response.
 fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
     let content = match answer {
         Answer::Nothing => return json!({ "204": { "description": "Done." } }),
@@ -122,6 +128,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
         Answer::Distribution => {
             return json!({ "2XX": { "description": "See the OCI distribution specification." } });
         }
+
         Answer::Json(shape) => json_content(shape.schema(types)),
         Answer::Either(done, alternative) => {
             json_content(json!({ "oneOf": [done.schema(types), alternative.schema(types)] }))
@@ -134,13 +141,16 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
                 "rows": { "type": "array", "items": row.schema(types) },
             },
         })),
-        Answer::Stream(page, message, other) => {
-            let mut names = Vec::new();
-            for shape in [message].into_iter().chain(other) {
-                // The description names the type, so the document has to define it.
-                shape.schema(types);
-                names.push(shape.name());
+
+        Answer::Stream(page, message, other_message) => {
+            // The description below names the message types, so `schema` is called to add them to the document.
+            message.schema(types);
+            let mut names = vec![message.name()];
+            if let Some(other_message) = other_message {
+                other_message.schema(types);
+                names.push(other_message.name());
             }
+
             let description = format!("Server-sent events; the data of each is {}.", names.join(" or "));
             let mut content = json_content(page.schema(types));
             content["text/event-stream"] = event_stream(&description);
@@ -153,6 +163,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
         }),
         Answer::Text(media_type) => json!({ (media_type): {} }),
     };
+
     json!({ "200": { "description": "Done.", "content": content } })
 }
 

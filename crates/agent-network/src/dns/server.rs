@@ -99,13 +99,7 @@ impl<T> WatchedFile<T> {
     }
 
     fn read(&mut self) -> Arc<T> {
-        let version = |stat: Stat| FileVersion {
-            inode: stat.st_ino,
-            modified_secs: stat.st_mtime,
-            modified_nanos: stat.st_mtime_nsec,
-            bytes: stat.st_size,
-        };
-        let version = rustix::fs::stat(&self.path).ok().map(version);
+        let version = rustix::fs::stat(&self.path).ok().map(FileVersion::of);
         if version != self.version
             && let Ok(bytes) = std::fs::read(&self.path)
             && let Some(new) = (self.parse)(&String::from_utf8_lossy(&bytes))
@@ -143,12 +137,13 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Uses these sockets and files, and `hosts` beside `resolv_conf`.
+    /// Creates a resolver on these sockets. It reads `table`, `resolv_conf`, and the file `hosts` beside `resolv_conf`.
     pub(super) fn new(udp: OwnedFd, tcp: OwnedFd, table: PathBuf, resolv_conf: PathBuf) -> io::Result<Self> {
         let udp = UdpSocket::from(udp);
         let tcp = TcpListener::from(tcp);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
+
         let files = Files {
             table: WatchedFile::new(table, Table::default(), |text| serde_json::from_str(text).ok()),
             hosts: WatchedFile::new(resolv_conf.with_file_name("hosts"), Hosts::new(), |text| {
@@ -158,8 +153,11 @@ impl Server {
                 Some(ResolvConf::parse(text, &std::fs::read_to_string(HOST_NAME).unwrap_or_default()))
             }),
         };
+
+        // Each forwarded query needs a socket, so the limit on open files also limits the concurrent queries.
         let open_files = holdfast_rt::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
         let slots = open_files.saturating_sub(RESOLVER_OWN_FILES).clamp(1, RESOLVER_QUERIES_MAX);
+
         Ok(Self {
             own: udp.local_addr()?.ip(),
             udp: tokio::net::UdpSocket::from_std(udp)?,
@@ -234,46 +232,58 @@ impl Server {
         None
     }
 
+    /// Answers one query: from the client's environment, from another app, or by asking the host's nameservers.
+    /// Returns `None` if the message is not a query.
     async fn answer(self: &Arc<Self>, from: IpAddr, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let question = match Question::parse(bytes) {
             Ok(question) => question,
-            Err(answer) => return answer,
+            Err(error_response) => return error_response,
         };
-        let (table, conf) = {
+
+        let table;
+        let conf;
+        {
             let mut files = self.files.lock();
-            (files.table.read(), files.resolv_conf.read())
-        };
+            table = files.table.read();
+            conf = files.resolv_conf.read();
+        }
+
+        // Only instances may query names, and only the agent may query the status.
         let Some(client) = table.at(from) else {
-            // Only instances may query names, and only the agent the status.
-            return Some(if from == self.own && question.is_status() {
-                question.answer_text(&self.report(&conf.servers))
-            } else {
-                question.refuse(RCODE::Refused)
-            });
+            if from == self.own && question.is_status() {
+                return Some(question.answer_text(&self.report(&conf.servers)));
+            }
+            return Some(question.refuse(RCODE::Refused));
         };
         self.queries.fetch_add(1, Ordering::Relaxed);
+
         if let Some(answer) = self.own_answer(&table, client, &question) {
             return Some(answer);
         }
-        if let Some(found) = table.find_in_other_app(client, &question.name())
+
+        // Answer with another app's address only if the host's nameservers do not know the name. Otherwise a tenant
+        // could take over a real name by giving it to an app.
+        if let Some(lookup) = table.find_in_other_app(client, &question.name())
             && self.presence_on_host(client, &question, &conf).await == Some(Presence::Absent)
         {
-            return Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed)));
+            return Some(question.answer(lookup, self.rotation.fetch_add(1, Ordering::Relaxed)));
         }
+
+        // Forward the query to the host's nameservers, within the tenant's share of concurrent queries.
         let Some(_slot) = self.admit(&client.tenant()) else {
             return Some(question.refuse(RCODE::ServerFailure));
         };
         let servers = self.nameservers(&conf);
         let upstream = Upstream { servers: &servers, preferred: &self.preferred, protocol };
-        let answer = upstream.lookup(&conf, &question, bytes).await;
-        Some(match answer {
+        let answer = match upstream.lookup(&conf, &question, bytes).await {
             Ok(answer) if protocol == Protocol::Udp => question.fit(answer),
             Ok(answer) => answer,
             Err(NoAnswer) => {
                 self.silent.fetch_add(1, Ordering::Relaxed);
                 question.refuse(RCODE::ServerFailure)
             }
-        })
+        };
+        Some(answer)
     }
 
     /// The nameservers to ask. The host may use this resolver too, which must not query itself.
@@ -281,8 +291,9 @@ impl Server {
         conf.servers.iter().copied().filter(|server| server.ip() != self.own).collect()
     }
 
-    /// Whether the host's nameservers have a name that another app has too; `None` if they were never asked and the
-    /// client has used up its share of queries. Only the first query for a name waits for them in full.
+    /// Finds out whether the host's nameservers know the name in `question`. Results are cached.
+    ///
+    /// Returns `None` if that cannot be determined, for example because the client has used up its share of queries.
     async fn presence_on_host(
         self: &Arc<Self>,
         client: &Entry,
@@ -295,46 +306,60 @@ impl Server {
         if remembered.is_some_and(|remembered| !remembered.is_due) {
             return previous;
         }
+
+        // Ask the nameservers in a separate task, which caches the result even if this query stops waiting for it.
         let queries = conf.presence_queries(question)?;
         let Some(slot) = self.admit(&client.tenant()) else { return previous };
         let servers = self.nameservers(conf);
-        let own = Arc::clone(self);
+        let resolver = Arc::clone(self);
         let check = tokio::spawn(async move {
-            let upstream = Upstream { servers: &servers, preferred: &own.preferred, protocol: Protocol::Udp };
+            let upstream =
+                Upstream { servers: &servers, preferred: &resolver.preferred, protocol: Protocol::Udp };
             let answer = upstream.presence(&queries).await;
             drop(slot);
-            own.host_names.record(name, answer)
+            resolver.host_names.record(name, answer)
         });
+
+        // Without a cached result we must wait. With one, we wait only briefly and then fall back to it.
         if previous.is_none() {
             return check.await.ok();
         }
-        timeout(RECHECK_WAIT, check).await.ok().and_then(Result::ok).or(previous)
+        match timeout(RECHECK_WAIT, check).await {
+            Ok(Ok(presence)) => Some(presence),
+            _ => previous,
+        }
     }
 
     /// The answer from the client's own environment or the `hosts` file; `None` if neither has the name.
     fn own_answer(&self, table: &Table, client: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
         if let Some(address) = question.address() {
             let name = table.name_of(client, address);
-            return (name.is_some() || is_local(address, self.own))
-                .then(|| question.answer_name(name.as_deref()));
+            if name.is_none() && !is_local(address, self.own) {
+                return None;
+            }
+            return Some(question.answer_name(name.as_deref()));
         }
+
         let name = question.name();
         match table.find(client, &name) {
             Lookup::Foreign => {
                 let hosts = self.files.lock().hosts.read();
-                let addresses = hosts.get(&name).filter(|_| question.address_type().is_some())?;
-                Some(question.answer(Lookup::Addresses(addresses.clone()), 0))
+                match hosts.get(&name) {
+                    Some(addresses) if question.address_type().is_some() => {
+                        Some(question.answer(Lookup::Addresses(addresses.clone()), 0))
+                    }
+                    _ => None,
+                }
             }
-            found => Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed))),
+            lookup => Some(question.answer(lookup, self.rotation.fetch_add(1, Ordering::Relaxed))),
         }
     }
 
     pub(super) fn report(&self, servers: &[SocketAddr]) -> String {
-        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let report = Report {
-            queries: count(&self.queries),
-            silent: count(&self.silent),
-            refused: count(&self.refused),
+            queries: self.queries.load(Ordering::Relaxed),
+            silent: self.silent.load(Ordering::Relaxed),
+            refused: self.refused.load(Ordering::Relaxed),
             over_share: self.over_share.lock().take(),
             servers: servers.to_vec(),
         };
@@ -361,4 +386,15 @@ struct FileVersion {
     modified_secs: i64,
     modified_nanos: u64,
     bytes: i64,
+}
+
+impl FileVersion {
+    fn of(stat: Stat) -> Self {
+        Self {
+            inode: stat.st_ino,
+            modified_secs: stat.st_mtime,
+            modified_nanos: stat.st_mtime_nsec,
+            bytes: stat.st_size,
+        }
+    }
 }

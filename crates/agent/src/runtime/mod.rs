@@ -18,7 +18,6 @@ mod bundle;
 mod conmon;
 mod container;
 mod daemon_hints;
-pub(crate) mod database;
 mod disk_and_pid_shares;
 mod exec;
 mod exit_reason;
@@ -38,6 +37,7 @@ pub(crate) mod timed_command;
 pub(crate) mod user;
 mod user_namespaces;
 
+pub(crate) use bundle::DatabaseSetup;
 pub(crate) use container::Containers;
 pub(crate) use exit_reason::{Exit, ExitCode};
 pub(crate) use holdfast_guest::shared::program_check::Unrunnable;
@@ -46,7 +46,7 @@ pub use microvm::MicroVmConfig;
 pub(crate) use microvm::MicroVms;
 pub(crate) use namespace::Namespace;
 pub(crate) use user_namespaces::UserNamespaces;
-pub use user_namespaces::{WithoutUserNamespaces, check_user_namespaces};
+pub use user_namespaces::{UserNamespaceError, WithoutUserNamespaces, check_user_namespaces};
 
 use crate::runtime::secrets_file::SecretsFile;
 use async_trait::async_trait;

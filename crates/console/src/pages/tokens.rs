@@ -41,13 +41,16 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("It stops working immediately, and open streams end. Deploys from Git that depend on it wait."),
 ];
 
+// The positions of actions in `ACTIONS`.
+pub(super) const REVOKE: usize = 1;
+
 /// `GET /tokens`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = page.list(&routes::TOKENS, &[]).await.map(|tokens| {
         let forms = Forms::default().choices("role", page.grantable_roles());
         html! {
             (head("Tokens", &forms.folded(&page, &ACTIONS[..1])))
-            (tokens_table(&page, "tokens", "Tokens", &tokens.rows, &ACTIONS[1]))
+            (tokens_table(&page, "tokens", "Tokens", &tokens.rows, &ACTIONS[REVOKE]))
             (next_page(&page, tokens.next.as_deref()))
         }
     });
@@ -64,10 +67,7 @@ pub(super) fn tokens_table(
 ) -> Markup {
     let may_revoke = may(&page.user.roles, &revoke.operation);
     let row = page.url.param(ROW);
-    let link = |token: &TokenRow| {
-        html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
-    };
-    let actions: Column<'_, TokenRow> = ("Actions", &link);
+    let actions: Column<'_, TokenRow> = ("Actions", &|token| revoke_link(page, token));
     let chosen = rows.iter().find(|token| may_revoke && !token.revoked && token.id.to_string() == row);
     html! {
         @if let Some(token) = chosen {
@@ -77,4 +77,8 @@ pub(super) fn tokens_table(
         }
         (list_with(id, caption, rows, page.now, may_revoke.then_some(actions)))
     }
+}
+
+fn revoke_link(page: &PageContext, token: &TokenRow) -> Markup {
+    html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
 }

@@ -91,49 +91,67 @@ pub(crate) static ACTIONS: &[Action] = &[
         .arguments(|form| [repeated("--scope", form.get("scopes")), scope_flags(form)].concat()),
 ];
 
+// The positions of actions in `ACTIONS`.
+const REVOKE_OWN_TOKEN: usize = 2;
+
 /// `GET /members`
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = render(&page).await;
     page.render("Users", Refresh::OnEvents, content)
 }
 
+/// Renders the page of users: the users and service accounts that the viewer may list, and the viewer's own account.
 async fn render(page: &PageContext) -> ApiResult<Markup> {
-    let users = if page.may(&routes::MEMBERS) { Some(page.list(&routes::MEMBERS, &[]).await?) } else { None };
-    let mut services =
-        if page.may(&routes::TOKENS) { Some(page.all(&routes::TOKENS, &[], "").await?) } else { None };
-    let own = match page.user.member {
-        Some(_) => page.all(&routes::OWN_TOKENS, &[], "").await?,
-        None => Vec::new(),
-    };
-    if let Some(all) = &mut services {
-        all.retain(|token| token.scopes.is_some());
+    let mut users = None;
+    if page.may(&routes::MEMBERS) {
+        users = Some(page.list(&routes::MEMBERS, &[]).await?);
     }
+
+    // A service account is a token that is limited to scopes.
+    let mut services = None;
+    if page.may(&routes::TOKENS) {
+        let mut tokens = page.all(&routes::TOKENS, &[], "").await?;
+        tokens.retain(|token| token.scopes.is_some());
+        services = Some(tokens);
+    }
+
+    // A viewer who logged in with a token may not be a user, and then has no personal tokens.
+    let mut own_tokens = None;
     let mut forms = Forms::default().choices("role", page.grantable_roles());
     if let Some(name) = &page.user.member {
+        own_tokens = Some(page.all(&routes::OWN_TOKENS, &[], "").await?);
         forms = forms.hidden("member", name);
     }
     let second_factor = second_factor::render(page).await?;
+
+    let is_user = page.user.member.is_some();
     let has_session = page.user.token.is_none();
     let actions = ACTIONS.iter().filter(|action| match action.key {
-        "own-password" => page.user.member.is_some(),
-        "own-token" => page.user.member.is_some() && has_session,
+        "own-password" => is_user,
+        "own-token" => is_user && has_session,
         key => matches!(key, "add-member" | "service"),
     });
-    let (main, rare): (Vec<&Action>, Vec<&Action>) =
+
+    // The common actions are at the top of the page, and the rare ones at the bottom.
+    let (common_actions, rare_actions): (Vec<&Action>, Vec<&Action>) =
         actions.partition(|action| matches!(action.key, "own-token" | "add-member"));
+
     Ok(html! {
-        (head("Users", &forms.folded(page, main)))
+        (head("Users", &forms.folded(page, common_actions)))
         @match &users {
             Some(users) => { (users_table(page, &users.rows)) (next_page(page, users.next.as_deref())) }
             None => p .quiet { "Your role cannot list other users." },
         }
         @if let Some(services) = &services {
-            (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[1]))
+            (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[tokens::REVOKE]))
         }
+
         (card("account", "Your account", &account(page)))
         (second_factor)
-        @if page.user.member.is_some() { (tokens_table(page, "own", "Your tokens", &own, &ACTIONS[2])) }
-        (forms.show(page, rare))
+        @if let Some(own_tokens) = &own_tokens {
+            (tokens_table(page, "own", "Your tokens", own_tokens, &ACTIONS[REVOKE_OWN_TOKEN]))
+        }
+        (forms.show(page, rare_actions))
     })
 }
 
@@ -141,21 +159,31 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
 fn users_table(page: &PageContext, rows: &[PersonRow]) -> Markup {
     let may_manage = page.may(&routes::MEMBER_SET);
     let row = page.url.param(ROW);
-    let links = |user: &PersonRow| {
-        html! {
-            @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {
-                (row_link(page, user.name.as_str(), open, label))
-            }
+    let actions: Column<'_, PersonRow> = ("Actions", &|user| user_links(page, user));
+    let chosen = rows.iter().find(|user| may_manage && user.name.as_str() == row);
+    html! {
+        @if let Some(user) = chosen { (user_forms(page, user)) }
+        (list_with("members", "Users", rows, page.now, may_manage.then_some(actions)))
+    }
+}
+
+fn user_links(page: &PageContext, user: &PersonRow) -> Markup {
+    html! {
+        @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {
+            (row_link(page, user.name.as_str(), open, label))
         }
-    };
-    let actions: Column<'_, PersonRow> = ("Actions", &links);
-    let chosen = rows.iter().find(|user| may_manage && user.name.as_str() == row).map(|user| {
-        let forms = Forms::default().hidden("name", &user.name).choices("role", page.grantable_roles());
-        let of_user = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
-        let forms = forms.value("role", user.role).folded(page, of_user);
-        card("row", &format!("User {}", user.name), &html! { div .acts { (forms) } })
-    });
-    html! { (chosen.unwrap_or_default()) (list_with("members", "Users", rows, page.now, may_manage.then_some(actions))) }
+    }
+}
+
+/// Renders the forms of all actions whose path names a user.
+fn user_forms(page: &PageContext, user: &PersonRow) -> Markup {
+    let forms = Forms::default()
+        .hidden("name", &user.name)
+        .choices("role", page.grantable_roles())
+        .value("role", user.role);
+    let actions = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
+    let content = html! { div .acts { (forms.folded(page, actions)) } };
+    card("row", &format!("User {}", user.name), &content)
 }
 
 fn account(page: &PageContext) -> Markup {

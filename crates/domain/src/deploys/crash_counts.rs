@@ -11,9 +11,8 @@ use std::sync::Arc;
 const DEPLOY_CRASH_REPORT_WINDOW: DurationMs = DurationMs::from_secs(600);
 
 impl State {
-    /// A failing instance counts against its deploy until the deploy has succeeded, even if it was stable; otherwise a
-    /// release that dies after a while would replace all serving instances. A new one also increases the backoff. A
-    /// crash soon after the success is part of the deploy's result.
+    /// Counts the failure of an instance against its deploy. If the instance was never ready, this also lengthens the
+    /// delay before its environment starts another one.
     pub(crate) fn count_failure(
         &mut self,
         envelope: &Envelope,
@@ -22,27 +21,37 @@ impl State {
         detail: &str,
     ) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
-        let lost = instance.reason.as_ref().is_some_and(|(reason, _)| *reason == Reason::HealthLost);
-        // The instance was already counted when it stopped responding.
-        let counted = instance.state == InstanceState::Booting && lost && reason == Reason::HealthLost;
+        let had_lost_health = matches!(instance.reason, Some((Reason::HealthLost, _)));
+        // An instance that is still unhealthy was already counted when it first stopped responding.
+        let is_already_counted =
+            instance.state == InstanceState::Booting && had_lost_health && reason == Reason::HealthLost;
+
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);
-            let watched = deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
-            let count = match deploy.state {
-                DeployState::Succeeded if watched => Some(&mut deploy.crashes),
+            let has_just_ended =
+                deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
+
+            // Failures during a deploy can make it fail. Failures shortly after its success are only reported.
+            let counter = match deploy.state {
+                DeployState::Succeeded if has_just_ended => Some(&mut deploy.crashes),
                 DeployState::Succeeded | DeployState::Failed => None,
                 _ => Some(&mut deploy.failures),
             };
-            if let Some(count) = count.filter(|_| !counted) {
-                *count = count.saturating_add(1);
+            if !is_already_counted && let Some(counter) = counter {
+                *counter = counter.saturating_add(1);
                 let process = instance.process.clone();
                 deploy.last_failure =
                     Some(Failure { instance: id, process, reason, detail: detail.to_owned() });
             }
         }
-        let target = self.envs.get(&instance.env).and_then(|env| env.target());
-        let serving = self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
-        if !instance.was_ready && instance.is_live() && [target, serving].contains(&Some(instance.deploy)) {
+
+        // Back off only if the environment would start another instance of the same deploy.
+        let target_deploy = self.envs.get(&instance.env).and_then(|env| env.target());
+        let serving_deploy =
+            self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
+        let is_wanted = target_deploy == Some(instance.deploy) || serving_deploy == Some(instance.deploy);
+        let is_starting = instance.is_live() && !instance.was_ready;
+        if is_wanted && is_starting {
             self.with_env(instance.env, envelope, |env| {
                 env.failed_in_a_row = env.failed_in_a_row.saturating_add(1);
                 env.last_failed = envelope.at;

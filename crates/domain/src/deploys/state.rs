@@ -175,11 +175,12 @@ impl Environment {
 }
 
 impl State {
+    /// Applies an event that creates, changes or deletes the environment `id`.
     pub(crate) fn apply_environment(&mut self, envelope: &Envelope, id: EnvId) {
         match envelope.event.clone() {
             Event::EnvironmentCreated { app, name, .. } => {
                 self.env_names.insert((app, name.clone()), id);
-                let made = Environment {
+                let env = Environment {
                     app,
                     name,
                     parent: None,
@@ -203,7 +204,7 @@ impl State {
                     changed: envelope.id,
                     sequence: envelope.sequence,
                 };
-                self.envs.insert(id, Arc::new(made));
+                self.envs.insert(id, Arc::new(env));
             }
             Event::ScaleSet { process, replicas, .. } => {
                 let mut rolling = None;
@@ -212,6 +213,8 @@ impl State {
                     env.sequence = envelope.sequence;
                     rolling = env.rolling;
                 });
+
+                // Update a deploy in progress too. Its scale overwrites the environment's when it cuts over.
                 if let Some(deploy) = rolling.and_then(|id| self.deploys.get_mut(&id)) {
                     Arc::make_mut(deploy).scale.insert(process, replicas);
                 }

@@ -24,6 +24,12 @@ pub struct Shortage {
     pub kind: ShortageKind,
 }
 
+impl Shortage {
+    fn of_slot(state: &State, slot: ReplicaSlot<'_>, kind: ShortageKind) -> Self {
+        Self { process: slot.process.clone(), memory: memory(state, slot), kind }
+    }
+}
+
 /// What a [`Shortage`] prevents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortageKind {
@@ -38,35 +44,54 @@ pub fn shortage(state: &State, env: EnvId) -> Option<Shortage> {
     shortage_if_replacing(Room::without_builds_of(state, env), env, |_| true)
 }
 
-/// The [`shortage`] if only some processes need the extra instance of a rolling deploy.
+/// Simulates replacing all instances of an environment, and returns the first replica that would not fit in memory.
+///
+/// For each process selected by `is_replaced`, there must also be room for the extra instance of a rolling deploy.
 fn shortage_if_replacing(
     mut room: Room<'_>,
     env: EnvId,
     is_replaced: impl Fn(&Name) -> bool,
 ) -> Option<Shortage> {
     let state = room.state;
-    let demand = state.demands(env).pop()?;
-    state.instances_of(env).for_each(|(id, _)| room.give_back(id));
+    let demand = state.newest_demand(env)?;
+
+    // Start from the memory that would be free without this environment.
+    for (id, _) in state.instances_of(env) {
+        room.give_back(id);
+    }
+
+    // List the wanted replicas, each with the node that it runs on now.
     let mut slots = Vec::new();
     for (process, count) in &demand.counts {
-        let mut homes = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);
+        let mut running =
+            state.replicas_of(env).filter(|(_, instance)| instance.is_live() && instance.process == *process);
         for replica in 0..*count {
             let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
-            slots.push((slot, homes.next().map(|(_, it)| it.node)));
+            let current_node = running.next().map(|(_, instance)| instance.node);
+            slots.push((slot, current_node));
         }
     }
-    slots.sort_by_cached_key(|(slot, home)| (home.is_none(), Reverse(memory(state, *slot))));
-    let short = |slot: ReplicaSlot<'_>, kind| Shortage {
-        process: slot.process.clone(),
-        memory: memory(state, slot),
-        kind,
-    };
-    if let Some((slot, _)) = slots.iter().find(|(slot, home)| !room.take(*slot, *home)) {
-        return Some(short(*slot, ShortageKind::Replica));
+
+    // Place running replicas before new ones, and within each group the largest first.
+    slots.sort_by_cached_key(|(slot, current_node)| {
+        let is_new = current_node.is_none();
+        (is_new, Reverse(memory(state, *slot)))
+    });
+    for &(slot, current_node) in &slots {
+        if !room.take(slot, current_node) {
+            return Some(Shortage::of_slot(state, slot, ShortageKind::Replica));
+        }
     }
-    let mut rolling = slots.iter().map(|(slot, _)| *slot).filter(|slot| slot.replica == 0 && rolls(*slot));
-    let slot = rolling.find(|slot| is_replaced(slot.process) && !room.clone().take(*slot, None))?;
-    Some(short(slot, ShortageKind::RollingDeploy))
+
+    // A rolling deploy runs only one extra instance at a time. So try each process once, using its first replica, on
+    // a fresh copy of the free memory.
+    for &(slot, _) in &slots {
+        let needs_extra_instance = slot.replica == 0 && rolls(slot) && is_replaced(slot.process);
+        if needs_extra_instance && !room.clone().take_anywhere(slot) {
+            return Some(Shortage::of_slot(state, slot, ShortageKind::RollingDeploy));
+        }
+    }
+    None
 }
 
 /// The [`shortage`] of an environment after these events.
@@ -77,13 +102,17 @@ pub fn shortage_after(state: &State, env: EnvId, events: &[Event], context: &Con
 /// The instance that an environment lacks now for want of memory.
 pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
     let env = state.envs.get(&id)?;
-    let live = || state.replicas_of(id).map(|(_, it)| it).filter(|it| it.is_live());
-    let mut outdated = live().find(|it| state.has_outdated_cap(it)).map(|it| it.process.clone());
-    if let Some(process) = outdated.take_if(|name| !can_replace_outdated(state, id, name)) {
+    let outdated =
+        state.replicas_of(id).find(|(_, instance)| instance.is_live() && state.has_outdated_cap(instance));
+    if let Some((_, instance)) = outdated
+        && !can_replace_outdated(state, id, &instance.process)
+    {
+        let process = instance.process.clone();
         let declared = state.release_of(env.target())?.manifest.processes.get(&process)?;
         let memory = state.replica_memory(id, &process, declared);
         return Some(Shortage { process, memory, kind: ShortageKind::RollingDeploy });
     }
+
     if !lacks_instances(state, id) {
         return None;
     }
@@ -93,7 +122,7 @@ pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
 /// Whether an environment is being deployed, or has fewer instances than it wants.
 pub(crate) fn lacks_instances(state: &State, id: EnvId) -> bool {
     let env = &state.envs[&id];
-    let live = state.replicas_of(id).filter(|(_, it)| it.is_live()).count();
+    let live = state.replicas_of(id).filter(|(_, instance)| instance.is_live()).count();
     env.rolling.is_some() || live < state.wanted(env).values().sum::<u32>() as usize
 }
 
@@ -106,8 +135,10 @@ fn next_shortage(room: Room<'_>, id: EnvId) -> Option<Shortage> {
     if let Some(deploy) = env.rolling
         && state.strategy(env) == Strategy::Rolling
     {
-        let old = state.replicas_of(id).filter(|(_, it)| it.is_live() && !state.is_as_of(it, deploy));
-        replaced.extend(old.map(|(_, it)| &it.process));
+        let old = state
+            .replicas_of(id)
+            .filter(|(_, instance)| instance.is_live() && !state.is_as_of(instance, deploy));
+        replaced.extend(old.map(|(_, instance)| &instance.process));
     }
     shortage_if_replacing(room, id, |process| replaced.contains(process))
 }
@@ -141,31 +172,48 @@ pub fn run_waiting_for_room(state: &State, env: EnvId) -> Option<Shortage> {
     })
 }
 
-/// Whether there is room to replace, one by one, the instances of a process that lack its cap.
+/// Returns whether there is enough memory to replace, one by one, a process's instances that have an outdated cap.
 pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) -> bool {
-    let Some(demand) = state.demands(env).pop() else { return true };
-    let live = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);
-    let (outdated, current): (Vec<_>, Vec<_>) = live.partition(|(_, it)| state.has_outdated_cap(it));
+    let Some(demand) = state.newest_demand(env) else { return true };
+    let live =
+        state.replicas_of(env).filter(|(_, instance)| instance.is_live() && instance.process == *process);
+    let (outdated, current): (Vec<_>, Vec<_>) =
+        live.partition(|(_, instance)| state.has_outdated_cap(instance));
+
+    // If more instances are live than wanted, the extra ones are replacements that have already been placed.
     let wanted = demand.counts.get(process).copied().unwrap_or(0) as usize;
-    // The replacements of these are placed already.
-    let mut replaced = (outdated.len() + current.len()).saturating_sub(wanted);
+    let placed_replacements = (outdated.len() + current.len()).saturating_sub(wanted);
+
     let mut room = Room::of(state);
-    // Instances that are stopping, as in a hand-over, make way by themselves.
-    for (id, _) in state.replicas_of(env).filter(|(_, it)| !it.is_live() && it.process == *process) {
-        room.give_back(id);
+    // Instances that are already stopping will free their memory.
+    for (id, instance) in state.replicas_of(env) {
+        if !instance.is_live() && instance.process == *process {
+            room.give_back(id);
+        }
     }
-    for (id, _) in outdated {
+
+    for (index, (id, _)) in outdated.into_iter().enumerate() {
+        // This instance already has a replacement, so it only frees memory.
+        if index < placed_replacements {
+            room.give_back(id);
+            continue;
+        }
+
         let replica = state.replica_of(id).unwrap_or(0);
         let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
-        let starts_first = replaced == 0 && rolls(slot);
-        if starts_first && !room.take(slot, None) {
+
+        // A rolling replacement starts before the old instance stops. Any other replacement starts afterwards.
+        let fits;
+        if rolls(slot) {
+            fits = room.take_anywhere(slot);
+            room.give_back(id);
+        } else {
+            room.give_back(id);
+            fits = room.take_anywhere(slot);
+        }
+        if !fits {
             return false;
         }
-        room.give_back(id);
-        if replaced == 0 && !starts_first && !room.take(slot, None) {
-            return false;
-        }
-        replaced = replaced.saturating_sub(1);
     }
     true
 }
@@ -220,12 +268,18 @@ impl<'a> Room<'a> {
         *self.free.entry(instance.node).or_default() += freed.bytes();
     }
 
+    /// Takes the memory of a replica on whichever node has the most left.
+    fn take_anywhere(&mut self, slot: ReplicaSlot<'_>) -> bool {
+        self.take(slot, None)
+    }
+
     /// Takes the memory of a replica, at its `home` if it fits there. Returns false if it lacks nothing but memory.
     fn take(&mut self, slot: ReplicaSlot<'_>, home: Option<NodeId>) -> bool {
         let state = self.state;
         let wanted = memory(state, slot);
         let source = slot.memory_source();
         let bound = slot.affinity(state).ok().and_then(|affinity| affinity.node);
+
         let allowed = state.nodes.iter().filter(|(id, node)| match bound {
             Some(bound) => bound == **id,
             None => node.takes_instances() && slot.rules().allows(&node.labels),
@@ -238,6 +292,7 @@ impl<'a> Room<'a> {
             (*id, self.free[id].checked_sub(cost.bytes()))
         });
         let best = choices.max_by_key(|(id, left)| (left.is_some() && home == Some(*id), *left));
+
         let Some((node, left)) = best else { return true };
         if source != MemorySource::Node {
             self.pool(node).take(state, slot.env, wanted, source);

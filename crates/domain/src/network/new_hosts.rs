@@ -15,33 +15,48 @@ use std::{
     sync::Arc,
 };
 
-/// The agents without instances that have a privileged address which an edge on another machine has not confirmed.
-/// Silent edges do not count, so that a lost machine does not hold up its replacement.
+/// Lists the agents that must not get their first instance until the edge proxies have learned their addresses.
+///
+/// An edge that does not know an agent's address could mistake its instances for a trusted proxy, or admit them to a
+/// restricted route. Edges that have stopped reporting are ignored, so that a lost machine blocks nothing.
 pub(crate) fn unknown_to_edges(state: &State, observed: &Observed, now: Timestamp) -> BTreeSet<NodeId> {
     let edges = state.nodes.keys().filter_map(|id| observed.edge(*id)).filter(|edge| fresh(Some(edge), now));
-    // At rest all edges share one list, so each address is looked up once.
-    let mut by_list = BTreeMap::<_, Vec<&RoleStatus>>::new();
+
+    // Most edges share the same list of known addresses. Group them by that list, so that it is searched only once.
+    let mut edges_by_list = BTreeMap::<_, Vec<&RoleStatus>>::new();
     for edge in edges {
-        by_list.entry(edge.instance_sources.as_ref().map(Arc::as_ptr)).or_default().push(edge);
+        let list_pointer = edge.instance_sources.as_ref().map(Arc::as_ptr);
+        edges_by_list.entry(list_pointer).or_default().push(edge);
     }
+
     let mut unknown = BTreeSet::new();
     for (id, node) in &state.nodes {
-        if observed.agent(*id).is_none() || state.instances_on(*id).next().is_some() {
+        let has_instances = state.instances_on(*id).next().is_some();
+        if observed.agent(*id).is_none() || has_instances {
             continue;
         }
         let host = hosts::of_node(state, observed, *id, node, hosts::Host::default());
-        let is_remote = |edge: &&RoleStatus| !hosts::routable(&edge.ports.addresses).is_subset(&host.own);
+
         for address in host.instance_sources() {
-            let unaware = by_list.values().filter(|edges| !knows(edges[0], address));
-            let mut unaware = unaware.flatten().copied().filter(is_remote).peekable();
-            if unaware.peek().is_some()
-                && (unaware.any(|edge| trusts(edge, address)) || opens_route(state, address))
-            {
+            let mut unaware_edges: Vec<&RoleStatus> = Vec::new();
+            for group in edges_by_list.values().filter(|group| !knows(group[0], address)) {
+                unaware_edges.extend(group.iter().copied().filter(|edge| !is_on_host(edge, &host)));
+            }
+            if unaware_edges.is_empty() {
+                continue;
+            }
+
+            let is_trusted_as_proxy = unaware_edges.iter().any(|edge| trusts(edge, address));
+            if is_trusted_as_proxy || opens_route(state, address) {
                 unknown.insert(*id);
             }
         }
     }
     unknown
+}
+
+fn is_on_host(edge: &RoleStatus, host: &hosts::Host) -> bool {
+    hosts::routable(&edge.ports.addresses).is_subset(&host.own)
 }
 
 fn knows(edge: &RoleStatus, address: IpAddr) -> bool {

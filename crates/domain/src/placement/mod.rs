@@ -168,8 +168,10 @@ impl Slot {
             Some(Obstacle::Labels)
         } else if ask.rules.one_per_host && kept > 0 {
             Some(Obstacle::OnePerHost)
+        } else if self.free < ask.memory.bytes() {
+            Some(Obstacle::Memory)
         } else {
-            (self.free < ask.memory.bytes()).then_some(Obstacle::Memory)
+            None
         }
     }
 
@@ -228,10 +230,21 @@ struct Zone {
     nodes: BinaryHeap<Reverse<Rank>>,
 }
 
+/// The best remaining node of a zone. Offers compare field by field, and the least is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    /// Preferred labels that the node lacks.
+    misses: u32,
+    /// Instances of the asking process that stay in the node's zone.
+    kept_in_zone: u32,
+    rank: Rank,
+}
+
 impl Zone {
-    /// Removes its best node, in the order among zones.
-    fn offer(&mut self) -> Option<Reverse<(u32, u32, Rank)>> {
-        self.nodes.pop().map(|Reverse(rank)| Reverse((rank.misses, self.kept, rank)))
+    /// Removes the zone's best node, and returns it in a form that can be compared with the offers of other zones.
+    fn offer(&mut self) -> Option<Reverse<Offer>> {
+        let Reverse(rank) = self.nodes.pop()?;
+        Some(Reverse(Offer { misses: rank.misses, kept_in_zone: self.kept, rank }))
     }
 }
 
@@ -251,34 +264,42 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// The nodes as the log and the leases have them.
+    /// Collects the agents that can take new instances now, and records why each of the others cannot.
     pub fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let mut fleet = Self::default();
-        let unknown = unknown_to_edges(state, observed, now);
+        let unknown_nodes = unknown_to_edges(state, observed, now);
+
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
             let agent = observed.agent(*id);
-            let refusal = match agent.and_then(|seen| seen.pressure) {
-                _ if node.health == NodeHealth::Offline => "takes no instances (offline)".to_owned(),
-                _ if !node.takes_instances() => {
-                    format!("takes no instances ({:?})", node.state).to_lowercase()
-                }
-                _ if !fresh(agent, now) => "has not reported recently".to_owned(),
-                _ if unknown.contains(id) => "is waiting for the edges to learn its address".to_owned(),
-                Some(pressure) => format!("is short of resources ({pressure})"),
-                None => {
-                    let slot = fleet.add(*id, node);
-                    slot.set_agent(agent);
-                    slot.set(node.free().bytes(), u64::from(node.cpu_used.get()));
-                    continue;
-                }
+            let has_reported = fresh(agent, now);
+            let is_known_to_edges = !unknown_nodes.contains(id);
+
+            let refusal = if node.health == NodeHealth::Offline {
+                Some("takes no instances (offline)".to_owned())
+            } else if !node.takes_instances() {
+                Some(format!("takes no instances ({:?})", node.state).to_lowercase())
+            } else if !has_reported {
+                Some("has not reported recently".to_owned())
+            } else if !is_known_to_edges {
+                Some("is waiting for the edges to learn its address".to_owned())
+            } else {
+                let pressure = agent.and_then(|agent| agent.pressure);
+                pressure.map(|pressure| format!("is short of resources ({pressure})"))
+            };
+            let Some(refusal) = refusal else {
+                let slot = fleet.add(*id, node);
+                slot.set_agent(agent);
+                slot.set(node.free().bytes(), u64::from(node.cpu_used.get()));
+                continue;
             };
             fleet.refusals.insert(*id, refusal);
-            if node.health == NodeHealth::Reachable
-                && node.state != NodeState::Disabled
-                && fresh(agent, now)
-                && !unknown.contains(id)
-            {
-                let mut slot = Slot::new(*id, node, 0);
+
+            // A node that is draining or short of resources still takes instances whose volumes are on it.
+            let is_running = node.health == NodeHealth::Reachable && node.state != NodeState::Disabled;
+            if is_running && has_reported && is_known_to_edges {
+                // Such a node is never compared with others, so its zone does not matter.
+                let any_zone = 0;
+                let mut slot = Slot::new(*id, node, any_zone);
                 slot.set_agent(agent);
                 slot.free = node.free().bytes();
                 fleet.bound_only.insert(*id, slot);
@@ -322,32 +343,37 @@ impl Fleet {
         slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
     }
 
-    /// Places what is asked for beside what the environment has already.
+    /// Chooses a node for each of the `ask.count` new instances, and reserves their resources.
     pub fn place(&mut self, state: &State, ask: &Ask) -> Assignment {
         let mut nodes = Vec::with_capacity(ask.count as usize);
         if ask.count == 0 {
             return Assignment { nodes, unplaced: None };
         }
+
         let mut tallies = self.tallies(state, ask);
         let mut zones = self.candidates(state, ask, &tallies);
-        // A placement changes the order of its own node and zone only.
+
+        // The heap holds the best node of each zone. Take the best of them for each instance.
         let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
         while nodes.len() < ask.count as usize
-            && let Some(Reverse((_, _, Rank { index, .. }))) = offers.pop()
+            && let Some(Reverse(best)) = offers.pop()
         {
+            let index = best.rank.index;
             let Tally { kept, process, env } = tallies[index];
             tallies[index] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
             self.slots[index].take(ask);
             nodes.push(self.slots[index].id);
+
+            // Only the chosen node and its zone have changed, so rank the node again and renew that zone's offer.
             let zone = &mut zones[self.slots[index].zone];
             zone.kept += 1;
             zone.nodes.extend(self.rank(index, ask, tallies[index]));
             offers.extend(zone.offer());
         }
-        Assignment {
-            unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)),
-            nodes,
-        }
+
+        let is_complete = nodes.len() == ask.count as usize;
+        let unplaced = if is_complete { None } else { Some(self.unplaced(ask, &tallies)) };
+        Assignment { nodes, unplaced }
     }
 
     /// Places instances that can run on one node only, whatever their rules say, also if it drains or is under pressure.
@@ -362,36 +388,38 @@ impl Fleet {
         (nodes, why.map(|why| format!("{} {why}", state.node_name(node))))
     }
 
-    /// The same, with a reason that does not name the node.
+    /// Places as many of the requested instances on `node` as fit.
+    ///
+    /// Returns a list with one entry for each placed instance, and the reason why any remaining instances do not fit.
     fn fill(&mut self, state: &State, ask: &Ask, node: NodeId) -> (Vec<NodeId>, Option<String>) {
         let Some(slot) = self.any_slot(node) else {
             let why = self.refusals.get(&node).map_or("has no agent", String::as_str);
             return (Vec::new(), Some(why.to_owned()));
         };
-        if ask.source != MemorySource::Node
-            && let Some(why) = state.sleepers_obstacle(node, ask.env, ask.count as usize)
-        {
+        let uses_sleep_pool = ask.source != MemorySource::Node;
+        if uses_sleep_pool && let Some(why) = state.sleepers_obstacle(node, ask.env, ask.count as usize) {
             return (Vec::new(), Some(why));
         }
+
         let mut nodes = Vec::new();
-        let mut taken = 0;
+        let mut taken_bytes = 0;
         for count in 1..=u64::from(ask.count) {
-            let cost = state.memory_cost(
-                node,
-                ask.env,
-                ByteSize::from_bytes(ask.memory.bytes() * count),
-                ask.source,
-            );
-            let one = Ask {
+            // Instances that can sleep share a memory pool, so their costs do not simply add up. Charge this instance
+            // the difference between the new total and the previous one.
+            let total_memory = ByteSize::from_bytes(ask.memory.bytes() * count);
+            let total_cost = state.memory_cost(node, ask.env, total_memory, ask.source);
+            let next_instance = Ask {
                 rules: Placement::default(),
-                memory: ByteSize::from_bytes(cost.bytes() - taken),
+                memory: ByteSize::from_bytes(total_cost.bytes() - taken_bytes),
                 ..ask.clone()
             };
-            if let Some(why) = slot.obstacle_text(&one, 0) {
+            let kept_on_node = 0;
+            if let Some(why) = slot.obstacle_text(&next_instance, kept_on_node) {
                 return (nodes, Some(why));
             }
-            slot.take(&one);
-            taken = cost.bytes();
+
+            slot.take(&next_instance);
+            taken_bytes = total_cost.bytes();
             nodes.push(node);
         }
         (nodes, None)
@@ -400,10 +428,11 @@ impl Fleet {
     /// None if a hard rule excludes the node.
     fn rank(&self, index: usize, ask: &Ask, tally: Tally) -> Option<Reverse<Rank>> {
         let slot = &self.slots[index];
-        slot.obstacle(ask, tally.kept).is_none().then(|| {
-            let misses = ask.rules.missing_preferred(&slot.node.labels).count() as u32;
-            Reverse(Rank { misses, tally, share: Reverse(slot.share), index })
-        })
+        if slot.obstacle(ask, tally.kept).is_some() {
+            return None;
+        }
+        let misses = ask.rules.missing_preferred(&slot.node.labels).count() as u32;
+        Some(Reverse(Rank { misses, tally, share: Reverse(slot.share), index }))
     }
 
     fn candidates(&self, state: &State, ask: &Ask, tallies: &[Tally]) -> Vec<Zone> {
@@ -428,7 +457,9 @@ impl Fleet {
             tallies[index].env += 1;
             tallies[index].process += u32::from(instance.process == ask.process);
         }
-        ask.kept.iter().filter_map(|node| self.find(*node)).for_each(|index| tallies[index].kept += 1);
+        for index in ask.kept.iter().filter_map(|node| self.find(*node)) {
+            tallies[index].kept += 1;
+        }
         tallies
     }
 
@@ -438,15 +469,25 @@ impl Fleet {
         let tallies = self.tallies(state, ask);
         let mut offers = Vec::new();
         for mut zone in self.candidates(state, ask, &tallies) {
-            offers.extend(std::iter::from_fn(|| zone.offer()).map(|Reverse(offer)| offer));
+            while let Some(Reverse(offer)) = zone.offer() {
+                offers.push(offer);
+            }
         }
         offers.sort_unstable();
-        let open = offers.into_iter().map(|(_, _, rank)| (self.slots[rank.index].id, None));
-        let slots = self.slots.iter().zip(&tallies);
-        let full =
-            slots.filter_map(|(slot, tally)| Some((slot.id, slot.obstacle_with_figures(ask, tally.kept)?)));
-        let closed = self.refusals.iter().map(|(id, why)| (*id, why.clone()));
-        open.chain(full.chain(closed).map(|(id, why)| (id, Some(why)))).collect()
+
+        let mut verdicts = Vec::new();
+        for Offer { rank, .. } in offers {
+            verdicts.push((self.slots[rank.index].id, None));
+        }
+        for (slot, tally) in self.slots.iter().zip(&tallies) {
+            if let Some(why) = slot.obstacle_with_figures(ask, tally.kept) {
+                verdicts.push((slot.id, Some(why)));
+            }
+        }
+        for (id, why) in &self.refusals {
+            verdicts.push((*id, Some(why.clone())));
+        }
+        verdicts
     }
 
     fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {

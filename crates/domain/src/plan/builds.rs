@@ -44,7 +44,16 @@ impl std::fmt::Display for BuildWait {
     }
 }
 
-/// The host with the most memory for a pending build and, of equal ones, the host that has the environment's cache.
+/// A host that could start a build now.
+struct BuildHost {
+    node: NodeId,
+    limits: BuildLimits,
+    has_cache: bool,
+}
+
+/// Chooses the host for a pending build, and the limits that it gets there.
+///
+/// Hosts are ranked by how much memory they can give the build, and then by whether they have the environment's cache.
 pub(super) fn choose_host(
     state: &State,
     observed: &Observed,
@@ -56,50 +65,65 @@ pub(super) fn choose_host(
     let workload = state.workload_of(run).expect("a build has a workload");
     let memory = workload.host_memory(state.required_microvm(env));
     let ask = Ask { memory, ..Ask::new(state, env, &run.of.name, &workload, 1) };
-    let cached = state.runs.of(env).rev().find_map(|(_, it)| it.of.build.and(it.node));
-    let yields = state.is_preview(env) && has_pending_lasting_build(state);
+
+    // The cache is on the node of the environment's last build.
+    let earlier_builds = state.runs.of(env).filter(|(_, other)| other.of.build.is_some());
+    let cache_node = earlier_builds.rev().find_map(|(_, other)| other.node);
+
+    // The build of a preview must leave room for a pending build of an environment that is not a preview.
+    let must_yield = state.is_preview(env) && has_pending_lasting_build(state);
     let is_deploying = has_deploy_ahead(state, run, now);
+
     let mut candidates = Vec::new();
-    let mut has_turn = false;
+    let mut has_busy_host = false;
     let mut why = NO_BUILDER.to_owned();
-    for id in observed.nodes.keys().copied() {
-        let Some(limits) = observed.agent(id).and_then(|agent| agent.builds) else { continue };
-        let Some(slot) = fleet.find(id).map(|index| &fleet.slots[index]) else {
+    for node in observed.nodes.keys().copied() {
+        let Some(limits) = observed.agent(node).and_then(|agent| agent.builds) else { continue };
+        let Some(slot) = fleet.find(node).map(|index| &fleet.slots[index]) else {
             why = "the host that builds has only just joined, or is offline, drained or short of disk space"
                 .to_owned();
             continue;
         };
-        let has_others = state.envs_building_on(id).next().is_some();
-        // A build would rather wait for the memory of another build than fail for lack of it.
-        let is_crowded =
-            (is_deploying || has_others) && slot.free < limits.memory.bytes().max(memory.bytes());
-        let takes_turn_of_other = yields && slot.free < 2 * limits.memory.bytes();
-        match slot.obstacle(&ask, 0) {
-            Some(Obstacle::Runtime(obstacle)) => why = format!("the host that builds {obstacle}"),
-            _ if is_crowded || takes_turn_of_other || state.is_building_for(id, env) => has_turn = true,
-            Some(_) => {
-                why = format!(
-                    "no host has {} of memory left for a build; make room with: holdfast memory fit",
-                    build::MEMORY_MIN
-                );
-            }
-            None => match harmless_cap(state, env, id, limits.memory) {
-                Some(memory) => {
-                    candidates.push((memory, cached == Some(id), id, BuildLimits { memory, ..limits }))
-                }
-                None => has_turn = true,
-            },
+
+        // If a deploy or another build holds memory for now, it is better to wait than to run with a lower limit.
+        let has_other_builds = state.envs_building_on(node).next().is_some();
+        let full_memory = limits.memory.bytes().max(memory.bytes());
+        let is_crowded = (is_deploying || has_other_builds) && slot.free < full_memory;
+        let lacks_room_for_two = must_yield && slot.free < 2 * limits.memory.bytes();
+        let is_busy = is_crowded || lacks_room_for_two || state.is_building_for(node, env);
+
+        let sibling_instances = 0;
+        let obstacle = slot.obstacle(&ask, sibling_instances);
+        if let Some(Obstacle::Runtime(obstacle)) = obstacle {
+            why = format!("the host that builds {obstacle}");
+        } else if is_busy {
+            has_busy_host = true;
+        } else if obstacle.is_some() {
+            why = format!(
+                "no host has {} of memory left for a build; make room with: holdfast memory fit",
+                build::MEMORY_MIN
+            );
+        } else if let Some(cap) = harmless_cap(state, env, node, limits.memory) {
+            let limits = BuildLimits { memory: cap, ..limits };
+            candidates.push(BuildHost { node, limits, has_cache: cache_node == Some(node) });
+        } else {
+            // Even the smallest build would take memory that a deploy or a task needs.
+            has_busy_host = true;
         }
     }
-    match candidates.into_iter().max_by_key(|(memory, has_cache, id, _)| (*memory, *has_cache, *id)) {
-        Some(_) if next_in_line(state, run) != Some(build) => Err(BuildWait::Turn),
-        Some((_, _, id, limits)) => Ok((id, limits)),
-        None if has_turn => Err(BuildWait::Turn),
-        None => Err(BuildWait::NoHost(why)),
+
+    let best_host = candidates.into_iter().max_by_key(|host| (host.limits.memory, host.has_cache, host.node));
+    let Some(host) = best_host else {
+        return Err(if has_busy_host { BuildWait::Turn } else { BuildWait::NoHost(why) });
+    };
+    if next_in_line(state, run) != Some(build) {
+        return Err(BuildWait::Turn);
     }
+    Ok((host.node, host.limits))
 }
 
-/// Whether a deploy has a head start on a build. Later deploys have none, or a series of them would hold it up for good.
+/// Whether a deploy has a head start on a build. Later deploys have none, or a series of them would hold it up for
+/// good.
 fn has_deploy_ahead(state: &State, build: &Run, now: Timestamp) -> bool {
     for deploy in state.deploys.values() {
         let is_new = deploy.ended.is_none() && now.since(deploy.started) < DEPLOY_HEAD_START;
@@ -125,15 +149,17 @@ fn next_in_line(state: &State, run: &Run) -> Option<InstanceId> {
         {
             continue;
         }
-        for (id, build) in state.runs.of(*env).filter(|(_, it)| it.of.build.is_some()) {
-            let last = last_turns.entry(record.app).or_default();
-            *last = build.started.max(*last);
+        for (id, build) in state.runs.of(*env).filter(|(_, run)| run.of.build.is_some()) {
+            let last_turn = last_turns.entry(record.app).or_default();
+            *last_turn = build.started.max(*last_turn);
             if build.is_pending() {
                 pending.push((record.app, id));
             }
         }
     }
-    pending.into_iter().map(|(app, id)| (last_turns[&app], id)).min().map(|(_, id)| id)
+
+    let (_, next_build) = pending.into_iter().min_by_key(|(app, id)| (last_turns[app], *id))?;
+    Some(next_build)
 }
 
 /// The pending builds of all environments that are no previews.
@@ -165,8 +191,8 @@ fn rivals(state: &State, builder: EnvId) -> Vec<EnvId> {
     rivals
 }
 
-/// The pending runs of a rival that go before a build for `builder`. Only a preview makes way for all tasks, because a frequent
-/// schedule could keep a long build from ever ending.
+/// The pending runs of a rival that go before a build for `builder`. Only a preview makes way for all tasks, because a
+/// frequent schedule could keep a long build from ever ending.
 fn urgent_runs(state: &State, rival: EnvId, builder: EnvId) -> Vec<InstanceId> {
     let mut urgent = Vec::new();
     for (id, run) in state.runs.of(rival) {
@@ -189,8 +215,8 @@ fn is_held_up(state: &State, rival: EnvId, builder: EnvId, node: NodeId, free: B
         || is_short_with(state, rival, node, free)
 }
 
-/// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if even
-/// the least cap would hold one up.
+/// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if
+/// even the least cap would hold one up.
 fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Option<ByteSize> {
     let free = state.nodes[&node].free();
     let mut rivals = rivals(state, env);
@@ -206,7 +232,7 @@ fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Op
     None
 }
 
-/// Why a build that runs has to stop, because something that goes before it waits for its memory.
+/// Returns the reason to stop a running build, if a deploy, a task or a more urgent build needs its memory.
 pub(super) fn displacement(
     state: &State,
     observed: &Observed,
@@ -218,32 +244,44 @@ pub(super) fn displacement(
     let node = build.node;
     let free = state.nodes.get(&node)?.free();
 
-    let builds = state.instances_on(node).filter(|(id, it)| it.holds_memory() && state.build(*id).is_some());
-    let of_builds: u64 = builds.map(|(_, instance)| instance.memory.bytes()).sum();
-    let freed = ByteSize::from_bytes(free.bytes() + of_builds);
+    let mut build_bytes = 0;
+    for (instance_id, instance) in state.instances_on(node) {
+        if instance.holds_memory() && state.build(instance_id).is_some() {
+            build_bytes += instance.memory.bytes();
+        }
+    }
+    let free_without_builds = ByteSize::from_bytes(free.bytes() + build_bytes);
 
+    // Rivals are the environments that compete with the build for memory. A deploy that has just begun stops no build.
     for rival in rivals(state, build.env) {
         let rolling = state.envs[&rival].rolling.and_then(|deploy| state.deploys.get(&deploy));
-        let is_new = rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE);
-        if !is_new
-            && is_held_up(state, rival, build.env, node, free)
-            && !is_held_up(state, rival, build.env, node, freed)
-        {
+        if rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE) {
+            continue;
+        }
+
+        // Stopping helps only if the rival lacks room now, and would have room without the node's builds.
+        let lacks_room = is_held_up(state, rival, build.env, node, free);
+        if lacks_room && !is_held_up(state, rival, build.env, node, free_without_builds) {
             let is_deploy = lacks_instances(state, rival);
             return Some(if is_deploy { "a deploy needed its memory" } else { "a task needed its memory" });
         }
     }
 
-    // A build that waits for another one of its own kind gains nothing from the end of a preview's build.
-    if !state.envs_building_on(node).all(|env| state.is_preview(env)) {
+    // The build of a preview also makes way for the builds of other environments. That helps only on a node that builds
+    // nothing but previews.
+    let builds_only_previews = state.envs_building_on(node).all(|env| state.is_preview(env));
+    if !builds_only_previews {
         return None;
     }
+
     let limits = observed.agent(node)?.builds?;
-    for (waiting, run) in pending_lasting_builds(state) {
-        let has_turn = next_in_line(state, run) == Some(waiting) && free < limits.memory;
-        if has_turn
-            && matches!(choose_host(state, observed, fleet, now, (waiting, run)), Err(BuildWait::Turn))
-        {
+    let lacks_room_for_build = free < limits.memory;
+    for (pending, run) in pending_lasting_builds(state) {
+        let is_next = next_in_line(state, run) == Some(pending);
+        if !is_next || !lacks_room_for_build {
+            continue;
+        }
+        if let Err(BuildWait::Turn) = choose_host(state, observed, fleet, now, (pending, run)) {
             return Some("the build of an environment that is no preview needed its memory");
         }
     }

@@ -1,4 +1,4 @@
-//! Explains what is wrong with a volume, each with the way on.
+//! Explains what is wrong with a volume, and what the user can do about it.
 
 use super::{
     Difference,
@@ -21,13 +21,16 @@ const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
 
 /// Why instances of a process stay on a draining node.
 pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
-    let mut here = group.keep.iter().chain(&group.old).filter(|it| it.instance.node == node);
     let state = inventory.state;
-    let stays = here.find(|it| {
-        state.is_pinned(it.id, it.instance) || (group.shares_volumes && state.has_volumes(it.id))
+    let mut on_node = group.keep.iter().chain(&group.old).filter(|replica| replica.instance.node == node);
+    let staying = on_node.find(|replica| {
+        state.is_pinned(replica.id, replica.instance)
+            || (group.shares_volumes && state.has_volumes(replica.id))
     })?;
-    let name = state.volumes.of_instance(stays.id).next()?.1.short_name();
-    let process = if group.shares_volumes { None } else { Some(stays.instance.process.as_str()) };
+
+    let (_, volume) = state.volumes.of_instance(staying.id).next()?;
+    let name = volume.short_name();
+    let process = if group.shares_volumes { None } else { Some(staying.instance.process.as_str()) };
     let steps = Advice::in_order(&Advice::move_volume(&name, process, ANY_NODE));
     Some(format!("it stays, because volume {name} is on this node; to move it, run {steps}"))
 }
@@ -35,49 +38,75 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
 /// The snapshots from before a deploy's release got its volumes.
 pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
     let number = state.releases.get(&deploy.release)?.number;
-    let own = state.volumes.of_env(deploy.env).filter(|(_, volume)| volume.is_current());
-    let commands = own.filter_map(|(_, volume)| {
-        let taken = volume.report.snapshots.iter().filter(|it| it.at.plus(CLOCK_SKEW) >= deploy.started);
-        let snapshot = taken.rev().find(|it| it.before_release == Some(number))?;
-        let from = VolumeSource::Snapshot(snapshot.number);
-        Some(Advice::RestoreVolume { volume: volume.short_name(), from, to: None }.to_string())
-    });
-    let commands: Vec<String> = commands.take(ALERT_LISTED_NODES_MAX).collect();
-    (!commands.is_empty())
-        .then(|| format!("to undo what release {number} wrote: {}", commands.join(", and ")))
+
+    let mut commands = Vec::new();
+    for (_, volume) in state.volumes.of_env(deploy.env).filter(|(_, volume)| volume.is_current()) {
+        let newest_snapshot = volume.report.snapshots.iter().rfind(|snapshot| {
+            snapshot.at.plus(CLOCK_SKEW) >= deploy.started && snapshot.before_release == Some(number)
+        });
+        if let Some(snapshot) = newest_snapshot {
+            let from = VolumeSource::Snapshot(snapshot.number);
+            commands.push(Advice::RestoreVolume { volume: volume.short_name(), from, to: None }.to_string());
+        }
+    }
+    if commands.is_empty() {
+        return None;
+    }
+
+    commands.truncate(ALERT_LISTED_NODES_MAX);
+    Some(format!("to undo what release {number} wrote: {}", commands.join(", and ")))
 }
 
-/// The volumes of wanted replicas that cannot be used, or do not have their size.
+/// Reports each volume of an environment that is missing, cannot be used, or is smaller than its declared size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
-    let unplaced = inventory.unplaced_shared_volume().map(|(name, why)| {
-        let state = VolumeFault::NotCreated;
-        let fault = EnvFault::Volume { name: name.to_string(), volume: None, state, detail: why.to_string() };
-        inventory.line(EnvHealth::Degraded, fault)
-    });
-    let mut lines = Vec::from_iter(unplaced);
-    for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
+    let mut lines = Vec::new();
+    if let Some((name, detail)) = inventory.unplaced_shared_volume() {
+        let fault =
+            EnvFault::Volume { name: name.to_string(), volume: None, state: VolumeFault::NotCreated, detail };
+        lines.push(inventory.line(EnvHealth::Degraded, fault));
+    }
+
+    let Some(release) = inventory.release else { return lines };
+    for declared in &release.manifest.volumes {
         let Some((process, _)) = declared.users().next() else { continue };
-        for replica in 0..declared.count(&inventory.state.wanted(inventory.env)) {
+        let replica_counts = inventory.state.wanted(inventory.env);
+        for replica in 0..declared.count(&replica_counts) {
             let Some((id, volume)) = inventory.state.volumes.named(inventory.env_id, &declared.name, replica)
             else {
                 continue;
             };
-            let size = declared.size.max(volume.size);
-            let trouble = unusable(inventory, id, volume, process);
-            let too_small = VolumeFault::TooSmall { desired: size, actual: volume.report.size };
-            let small = || Some((too_small, small(inventory, volume, size)?));
+
+            let Some((kind, detail)) = volume_fault(inventory, id, volume, process, declared.size) else {
+                continue;
+            };
+
             let is_new = volume.report.condition == Condition::Creating;
             let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
-            lines.extend(trouble.or_else(small).map(|(state, detail)| {
-                let name = volume.short_name();
-                inventory.line(health, EnvFault::Volume { name, volume: Some(id), state, detail })
-            }));
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
+            lines.push(inventory.line(health, fault));
         }
     }
     lines
 }
 
-/// Why a process cannot have its volume, with the way on; `None` if it can.
+/// Returns what is wrong with a volume, and a text that explains it. Being unusable outweighs being too small.
+fn volume_fault(
+    inventory: &Inventory<'_>,
+    id: VolumeId,
+    volume: &Volume,
+    process: &Name,
+    declared_size: ByteSize,
+) -> Option<(VolumeFault, String)> {
+    if let Some(fault) = unusable(inventory, id, volume, process) {
+        return Some(fault);
+    }
+
+    let desired = declared_size.max(volume.size);
+    let why = growth_obstacle(inventory, volume, desired)?;
+    Some((VolumeFault::TooSmall { desired, actual: volume.report.size }, why))
+}
+
+/// Says why a process cannot use its volume, and what the user can do about it. Returns `None` for a usable volume.
 fn unusable(
     inventory: &Inventory<'_>,
     id: VolumeId,
@@ -90,19 +119,20 @@ fn unusable(
     if !state.is_reachable(volume.node) {
         let is_lost = state.scheduler.is_lost(volume.node);
         let fault = if is_lost { VolumeFault::OnLostNode } else { VolumeFault::OnOfflineNode };
-        let way_back = way_back(inventory, id, volume);
+        let recovery_advice = recovery_advice(inventory, id, volume);
         let detail = format!(
-            "{process} is not started elsewhere, and resumes when {node} returns; if that host is gone, {way_back}"
+            "{process} is not started elsewhere, and resumes when {node} returns; if that host is gone, {recovery_advice}"
         );
         return Some((fault, detail));
     }
 
     Some(match &volume.report.condition {
-        Condition::Damaged(why) => {
-            (VolumeFault::Damaged, format!("{why}; it is kept as it is; {}", way_back(inventory, id, volume)))
-        }
+        Condition::Damaged(why) => (
+            VolumeFault::Damaged,
+            format!("{why}; it is kept as it is; {}", recovery_advice(inventory, id, volume)),
+        ),
         Condition::Failed(why) if !volume.report.damage.is_empty() => {
-            (VolumeFault::NotCreated, format!("{why}; {}", way_back(inventory, id, volume)))
+            (VolumeFault::NotCreated, format!("{why}; {}", recovery_advice(inventory, id, volume)))
         }
         Condition::Failed(why) => {
             (VolumeFault::NotCreated, format!("{why}; the agent of {node} tries again"))
@@ -112,14 +142,14 @@ fn unusable(
         }
         Condition::Deleted => (
             VolumeFault::Gone,
-            format!("nothing of it is left on {node}; {}", way_back(inventory, id, volume)),
+            format!("nothing of it is left on {node}; {}", recovery_advice(inventory, id, volume)),
         ),
         Condition::Ready => return None,
     })
 }
 
 /// How far the restore of a lost or damaged volume has got, or how to start one.
-fn way_back(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String {
+fn recovery_advice(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String {
     let state = inventory.state;
     let advice = state.recovery_advice(id, volume, &Rooms::of(inventory.observed));
     let Some((_, new)) = state.volumes.replacement(id) else { return advice.to_string() };
@@ -137,10 +167,11 @@ fn way_back(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String 
 }
 
 /// Why a volume has not grown to this size.
-fn small(inventory: &Inventory<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
+fn growth_obstacle(inventory: &Inventory<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
     if size == volume.size {
         return volume.report.grow_error.clone();
     }
     let more = ByteSize::from_bytes(size.bytes() - volume.size.bytes());
-    Some(Rooms::of(inventory.observed).fits(inventory.state, volume.node, more).err()?.to_string())
+    let rejection = Rooms::of(inventory.observed).fits(inventory.state, volume.node, more).err()?;
+    Some(rejection.to_string())
 }

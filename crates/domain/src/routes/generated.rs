@@ -65,6 +65,12 @@ impl<'a> KnownRoute<'a> {
         Some(Self { host, path, process: process? })
     }
 
+    /// Whether a manifest names its host and path. Such a host, as shop.example.com, may only look like a generated
+    /// one.
+    fn is_written_in(&self, manifest: &Manifest) -> bool {
+        manifest.routes.iter().any(|route| route.host.as_ref() == Some(&self.host) && route.path == self.path)
+    }
+
     /// The domain is not compared, because a process keeps its label when the domain changes.
     fn has_label(&self, label: &str) -> bool {
         self.host.as_str().split('.').next() == Some(label)
@@ -75,7 +81,8 @@ impl<'a> Names<'a> {
     pub(crate) fn of(state: &'a State, org: OrgId, app: &'a Name, env: &'a Name) -> Self {
         let app_id = state.app_names.get(&(org, app.clone()));
         let id = app_id.and_then(|id| state.env_names.get(&(*id, env.clone()))).copied();
-        let org = state.orgs.get(&org).filter(|_| state.first_org != Some(org)).map(|org| &org.name);
+        let is_first_org = state.first_org == Some(org);
+        let org = if is_first_org { None } else { state.orgs.get(&org).map(|org| &org.name) };
         Self { state, org, app, env, id }
     }
 
@@ -89,11 +96,13 @@ impl<'a> Names<'a> {
         }
         let port = port.map(|port| format!("---{port}")).unwrap_or_default();
         let plain = parts.join("--") + &port;
+
         // Hyphens as the third and fourth character are reserved (RFC 5890, 2.3.1), and CAs refuse them.
         let is_valid = plain.len() <= LABEL_BYTES && plain.get(2..4) != Some("--");
         if is_valid && !parts.iter().any(|part| part.contains("--")) {
             return plain;
         }
+
         let hash = Sha256::digest(format!("{}:{port}", parts.join("/")));
         let end = format!("----{}", hex::encode(&hash[..HASH_BYTES]));
         let mut words = plain.split('-').filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
@@ -129,51 +138,76 @@ impl<'a> Names<'a> {
         routes.filter_map(|route| KnownRoute::new(route.key()?, route.process.as_ref())).collect()
     }
 
-    /// The process that has the short name: the process that had it, for as long as the manifest has that process.
-    /// Otherwise it is `web` or the first process that needs a name, but never a process that has its long name.
+    /// Chooses the process that gets the app's short host name, which does not include a process name.
+    ///
+    /// The process that had the short name before keeps it. Otherwise it goes to `web`, or else to the first process
+    /// that needs a host name. A process that already has a long host name is never chosen.
     fn first_process(&self, manifest: &Manifest) -> Option<String> {
+        // `org` is set if host names must include the org's name. Such orgs have no short names.
         if self.org.is_some() {
             return None;
         }
-        let label = self.label(None, None);
-        let short = self.host(&label);
-        if manifest.routes.iter().any(|route| route.host.as_ref() == Some(&short) && route.path.is_root()) {
+
+        let short_label = self.label(None, None);
+        let short_host = self.host(&short_label);
+        let is_taken_by_manifest = manifest
+            .routes
+            .iter()
+            .any(|route| route.host.as_ref() == Some(&short_host) && route.path.is_root());
+        if is_taken_by_manifest {
             return None;
         }
-        // A host that the user wrote, such as shop.example.com, may only look like a generated one.
-        let is_generated = |known: &&KnownRoute<'_>| {
-            manifest.routes.iter().all(|it| it.host.as_ref() != Some(&known.host) || it.path != known.path)
-        };
-        let current = self.current_routes();
-        let has_long_name = |process: &str| {
-            let long = self.label(Some(process), None);
-            current
-                .iter()
-                .filter(is_generated)
-                .any(|it| it.process.as_str() == process && it.has_label(&long))
-        };
-        // Paths such as `/api` follow a site, so they count only if there is no site.
-        let hostless = || manifest.routes.iter().filter(|route| route.needs_host());
-        let has_site = hostless().any(|route| route.path.is_root());
-        let earlier = self.earlier_routes();
-        let holders = current.iter().chain(&earlier).filter(is_generated);
-        let holder = holders
-            .filter(|it| it.has_label(&label) && (it.path.is_root() || !has_site))
-            .filter(|it| manifest.processes.contains_key(it.process) && !has_long_name(it.process.as_str()))
-            .min_by_key(|it| (it.host != short, !it.path.is_root()));
-        if let Some(holder) = holder {
+
+        // Collect the generated routes of this environment, leaving out those that the manifest names explicitly.
+        let mut current = self.current_routes();
+        let mut earlier = self.earlier_routes();
+        current.retain(|route| !route.is_written_in(manifest));
+        earlier.retain(|route| !route.is_written_in(manifest));
+
+        // A site is a route for a whole host. Routes for paths such as `/api` count only if there is no site.
+        let has_site = hostless_routes(manifest).any(|route| route.path.is_root());
+
+        // Look for the previous holder. Prefer a route under the current domain, and then a route for a whole host.
+        let previous_holder = current
+            .iter()
+            .chain(&earlier)
+            .filter(|route| route.has_label(&short_label) && (route.path.is_root() || !has_site))
+            .filter(|route| manifest.processes.contains_key(route.process))
+            .filter(|route| !self.has_long_name(route.process.as_str(), &current))
+            .min_by_key(|route| {
+                let has_other_domain = route.host != short_host;
+                let has_path = !route.path.is_root();
+                (has_other_domain, has_path)
+            });
+        if let Some(holder) = previous_holder {
             return Some(holder.process.to_string());
         }
-        let candidates = hostless().filter(|route| route.path.is_root() || !has_site).map(process_name);
-        let candidates = candidates.filter(|process| !has_long_name(process));
-        candidates.min_by_key(|process| *process != MAIN_PROCESS).map(str::to_owned)
+
+        // There is no previous holder, so take the main process if it qualifies, or else the first one that does.
+        hostless_routes(manifest)
+            .filter(|route| route.path.is_root() || !has_site)
+            .map(process_name)
+            .filter(|process| !self.has_long_name(process, &current))
+            .min_by_key(|process| *process != MAIN_PROCESS)
+            .map(str::to_owned)
+    }
+
+    /// Whether one of these routes leads to a process under its long name.
+    fn has_long_name(&self, process: &str, routes: &[KnownRoute<'_>]) -> bool {
+        let long_label = self.label(Some(process), None);
+        routes.iter().any(|route| route.process.as_str() == process && route.has_label(&long_label))
     }
 
     /// Warns if a generated address leads to another process now than it will after the deploy.
     fn handover_warning(&self, route: &Route) -> Option<String> {
-        let current = self.state.routes.get(self.state.route_keys.get(&route.key()?)?)?;
-        let old = current.process.as_ref().filter(|_| Some(current.env) == self.id)?;
-        let new = route.process.as_ref().filter(|new| *new != old)?;
+        let id = self.state.route_keys.get(&route.key()?)?;
+        let current = self.state.routes.get(id)?;
+        let old = current.process.as_ref()?;
+        let new = route.process.as_ref()?;
+        if Some(current.env) != self.id || new == old {
+            return None;
+        }
+
         let path = if route.path.is_root() { "" } else { route.path.as_str() };
         Some(format!("{}{path} will lead to the process {new} instead of {old}", route.host.as_ref()?))
     }
@@ -185,12 +219,16 @@ impl<'a> Names<'a> {
         images: &Pins,
         ports: EdgePorts,
     ) -> Result<Vec<String>, Rejection> {
-        let is_process = |name: &Name| manifest.processes.contains_key(name);
-        let has_references = manifest.route_references().any(|(_, name)| is_process(&name));
-        let warning = manifest.route_references().find(|(_, name)| !is_process(name)).map(|(path, name)| {
-            format!("{path}: there is no process {name}, so ${{routes.{name}.…}} stays as it is")
-        });
-        let mut warnings = Vec::from_iter(warning);
+        let mut warnings = Vec::new();
+        let unknown_reference =
+            manifest.route_references().find(|(_, name)| !manifest.processes.contains_key(name));
+        if let Some((path, name)) = unknown_reference {
+            warnings
+                .push(format!("{path}: there is no process {name}, so ${{routes.{name}.…}} stays as it is"));
+        }
+
+        let has_references =
+            manifest.route_references().any(|(_, name)| manifest.processes.contains_key(&name));
         if has_references || manifest.routes.iter().any(Route::needs_host) {
             warnings.extend(self.fill_hosts(manifest, images)?);
             manifest.fill_route_references(|host| ports.url(host));
@@ -199,41 +237,60 @@ impl<'a> Names<'a> {
         Ok(warnings)
     }
 
-    /// Of the routes to one path of a process, those to another port than the first get a name with that port. Those that
-    /// repeat an earlier one are left out. A process with only paths, such as `/api`, gets them beside the first site.
-    /// Returns a warning for each address that passes to another process.
+    /// Generates a host name for each route that has none.
+    ///
+    /// Returns a warning for each address that will lead to a different process than before.
     fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<Vec<String>, Rejection> {
         let completed = manifest.with_image_defaults(images)?;
         let first_process = self.first_process(&completed);
         let first_process = first_process.as_deref();
+
+        // A site is a route for a whole host. Collect the paths that are already taken on each site's host.
+        let sites: Vec<&Route> = hostless_routes(&completed).filter(|route| route.path.is_root()).collect();
+        let mut site_paths = BTreeSet::new();
+        for route in hostless_routes(&completed).filter(|route| has_site(route, &sites)) {
+            site_paths.insert((&route.process, &route.path));
+        }
+
         let mut warnings = Vec::new();
         let mut first_ports = BTreeMap::new();
         let mut keys = BTreeSet::new();
-        let mut paths = BTreeSet::new();
-        let hostless = || completed.routes.iter().filter(|route| route.needs_host());
-        let sites: Vec<&Route> = hostless().filter(|route| route.path.is_root()).collect();
-        let has_site = |route: &Route| sites.iter().any(|site| site.process == route.process);
-        paths.extend(hostless().filter(|route| has_site(route)).map(|route| (&route.process, &route.path)));
-        for (mut route, with_port) in std::mem::take(&mut manifest.routes).into_iter().zip(&completed.routes)
-        {
-            if route.needs_host() {
-                let port = port_number(&completed, with_port);
-                let first = *first_ports.entry((&with_port.process, &with_port.path)).or_insert(port);
-                let own = self.host_of(&route, first_process, port.filter(|_| port != first));
-                let site = sites.first().filter(|_| !has_site(&route)).copied();
-                let site = site.filter(|site| paths.insert((&site.process, &with_port.path)));
-                route.host = Some(site.map_or(own, |site| self.host_of(site, first_process, None)));
-                if !keys.insert(route.key()) {
-                    // In a preview, routes of several hosts become one. It must not be open if one of them had a password.
-                    let key = route.key();
-                    if let Some(kept) = manifest.routes.iter_mut().find(|kept| kept.key() == key) {
-                        kept.basic_auth = kept.basic_auth.take().or(route.basic_auth);
-                    }
-                    continue;
-                }
-                warnings.extend(self.handover_warning(&route));
+        let declared_routes = std::mem::take(&mut manifest.routes);
+        for (mut route, completed_route) in declared_routes.into_iter().zip(&completed.routes) {
+            if !route.needs_host() {
+                manifest.routes.push(route);
+                continue;
             }
-            manifest.routes.push(route);
+
+            // Routes with the same process and path need different hosts if they lead to different ports. All ports
+            // but the first are therefore included in the host name.
+            let port = port_number(&completed, completed_route);
+            let first_port =
+                *first_ports.entry((&completed_route.process, &completed_route.path)).or_insert(port);
+            let port_in_name = if port == first_port { None } else { port };
+            route.host = Some(self.host_of(&route, first_process, port_in_name));
+
+            // If the process only has paths such as `/api`, serve them on the first site's host where possible.
+            if !has_site(&route, &sites)
+                && let Some(site) = sites.first()
+            {
+                let is_path_free = site_paths.insert((&site.process, &completed_route.path));
+                if is_path_free {
+                    route.host = Some(self.host_of(site, first_process, None));
+                }
+            }
+
+            let key = route.key();
+            let is_new_key = keys.insert(key.clone());
+            if is_new_key {
+                warnings.extend(self.handover_warning(&route));
+                manifest.routes.push(route);
+            } else if let Some(first) = manifest.routes.iter_mut().find(|first| first.key() == key) {
+                // Drop the duplicate route, but keep its password so that the merged route stays protected.
+                if first.basic_auth.is_none() {
+                    first.basic_auth = route.basic_auth;
+                }
+            }
         }
         Ok(warnings)
     }
@@ -242,15 +299,20 @@ impl<'a> Names<'a> {
     pub(crate) fn check(&self, env: EnvId, manifest: &Manifest, route: &Route) -> Result<(), NameRefusal> {
         let Some(host) = &route.host else { return Ok(()) };
         let Some(label) = self.state.reserved_label(host) else { return Ok(()) };
-        let mut processes = manifest.processes.keys().map(|name| Some(name.as_str())).chain([None]);
+
         let port = port_number(manifest, route);
-        let is_own = processes.any(|process| self.label(process, None) == label)
-            || self.label(Some(process_name(route)), port) == label
-            || self.label(None, port) == label;
+        let is_own =
+            manifest.processes.keys().any(|process| self.label(Some(process.as_str()), None) == label)
+                || self.label(None, None) == label
+                || self.label(Some(process_name(route)), port) == label
+                || self.label(None, port) == label;
+
         // A name may have been routed or granted before it was reserved.
         let names = &self.state.host_names;
-        let is_kept = |owner: EnvId| owner == env || names.grants_of(owner).any(|grant| grant.host == *host);
-        if is_own || names.owner(host).is_some_and(is_kept) {
+        let is_older = names
+            .owner(host)
+            .is_some_and(|owner| owner == env || names.grants_of(owner).any(|grant| grant.host == *host));
+        if is_own || is_older {
             return Ok(());
         }
         Err(NameRefusal::Reserved { host: host.clone(), own: self.suggested_host(manifest, route) })
@@ -263,6 +325,15 @@ impl<'a> Names<'a> {
         manifest.routes.push(Route { host: None, mode: Some(RouteMode::Http), ..route.clone() });
         self.host_of(route, self.first_process(&manifest).as_deref(), None)
     }
+}
+
+fn hostless_routes(manifest: &Manifest) -> impl Iterator<Item = &Route> {
+    manifest.routes.iter().filter(|route| route.needs_host())
+}
+
+/// Whether the process of a route is that of one of the sites, which are the routes for a whole host.
+fn has_site(route: &Route, sites: &[&Route]) -> bool {
+    sites.iter().any(|site| site.process == route.process)
 }
 
 /// A redirect has no name of its own.
@@ -302,12 +373,18 @@ pub(crate) fn decide(state: &State, domain: &HostName) -> Result<Decision, Rejec
 pub fn taken_warning(state: &State) -> Option<String> {
     let routes = state.routes.values().filter_map(|route| Some((route.matches.host()?, route.env)));
     let taken: BTreeMap<_, _> = routes.filter(|(host, _)| state.reserved_label(host).is_some()).collect();
-    let listed =
-        taken.iter().take(LISTED_NAMES).map(|(host, env)| format!("{host} ({})", state.env_label(*env)));
-    let listed = listed.collect::<Vec<_>>().join(", ");
+    if taken.is_empty() {
+        return None;
+    }
+
+    let names: Vec<String> = taken
+        .iter()
+        .take(LISTED_NAMES)
+        .map(|(host, env)| format!("{host} ({})", state.env_label(*env)))
+        .collect();
+    let listed = names.join(", ");
     let more = if taken.len() > LISTED_NAMES { ", …" } else { "" };
-    (!taken.is_empty())
-        .then(|| format!("these names below the domain stay with their environments: {listed}{more}"))
+    Some(format!("these names below the domain stay with their environments: {listed}{more}"))
 }
 
 impl State {

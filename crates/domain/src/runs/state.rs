@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
     sync::Arc,
 };
 
@@ -66,11 +67,10 @@ impl Run {
 
     /// Whether both are of one name, and have the same kind of cause.
     pub(super) fn is_like(&self, other: &NewRun) -> bool {
-        let kind = |run: &NewRun| std::mem::discriminant(&run.cause);
-        self.of.name == other.name && kind(&self.of) == kind(other)
+        self.of.name == other.name && discriminant(&self.of.cause) == discriminant(&other.cause)
     }
 
-    /// Turns the specification of its workload into its own. It serves nothing.
+    /// Adapts the instance specification of a task or process for this one-off run.
     pub(crate) fn specify(&self, spec: &mut InstanceSpec) {
         spec.run = Some(RunSpec {
             timeout: self.of.timeout,
@@ -78,16 +78,32 @@ impl Run {
             attached: self.of.attached,
             builds_for: self.of.build.map(|_| self.of.env),
         });
-        (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
-        if !self.of.command.is_empty() {
-            let mut words = self.of.command.clone();
-            // A user's command is literal.
-            if !spec.secret_names.is_empty() {
-                words.iter_mut().for_each(|word| *word = holdfast_types::secret_reference::escape(word));
+
+        // A run serves no traffic, so it has no ports and no health check.
+        spec.ports.clear();
+        spec.routed.clear();
+        spec.health = None;
+        spec.stable = None;
+
+        if self.of.command.is_empty() {
+            return;
+        }
+
+        // Escape the user's command, so that no part of it is expanded as a reference to a secret.
+        let mut words = self.of.command.clone();
+        if !spec.secret_names.is_empty() {
+            for word in &mut words {
+                *word = holdfast_types::secret_reference::escape(word);
             }
-            // Behind the image's entry point, unless the workload has replaced that.
-            (spec.command, spec.args) =
-                if spec.command.is_empty() { (Vec::new(), words) } else { (words, Vec::new()) };
+        }
+
+        // Pass the words as arguments to the image's entry point. If the manifest overrides the entry point, replace
+        // that override instead.
+        if spec.command.is_empty() {
+            spec.args = words;
+        } else {
+            spec.command = words;
+            spec.args = Vec::new();
         }
     }
 }
@@ -185,8 +201,10 @@ impl State {
 
     /// The task of a run; none if it runs another command.
     pub(crate) fn task_of(&self, run: &Run) -> Option<&Task> {
-        let release = self.releases.get(&run.of.release).filter(|_| run.of.command.is_empty())?;
-        release.manifest.tasks.get(&run.of.name)
+        if !run.of.command.is_empty() {
+            return None;
+        }
+        self.releases.get(&run.of.release)?.manifest.tasks.get(&run.of.name)
     }
 
     /// Whether a run is of a task with `when = "deploy"`, whatever its cause.
@@ -208,12 +226,18 @@ impl State {
             && self.task_of(run).is_some_and(|task| run.of.attempt <= task.retries)
     }
 
+    /// Applies an event about a one-off run, or about the alert of a scheduled task.
     pub(crate) fn apply_run(&mut self, envelope: &Envelope, event: &RunEvent) {
         match event {
             RunEvent::Created { run, new } => {
+                // The new run supersedes earlier runs of the same kind, so those are no longer retried.
                 self.runs.replace(new.env, |earlier| earlier.is_like(new));
                 self.add_run(envelope, *run, new);
-                if let (Cause::Schedule(instant), 1) = (new.cause, new.attempt) {
+
+                // Move the task's schedule past this time, unless the run is only a retry.
+                if let Cause::Schedule(instant) = new.cause
+                    && new.attempt == 1
+                {
                     self.runs.advance(new.env, &new.name, instant);
                 }
             }
@@ -230,12 +254,14 @@ impl State {
                 }
                 self.touch_run(envelope, *id);
             }
-            RunEvent::Limited { run, limits } => {
-                let value_authors = self.authors_for_build(*run);
-                let Some(run) = self.runs.edit(*run) else { return };
+            RunEvent::Limited { run: id, limits } => {
+                let value_authors = self.authors_for_build(*id);
+                let Some(run) = self.runs.edit(*id) else { return };
                 run.value_authors = value_authors;
                 run.of.timeout = limits.timeout;
-                run.of.build.iter_mut().for_each(|build| build.memory = limits.memory);
+                if let Some(build) = &mut run.of.build {
+                    build.memory = limits.memory;
+                }
             }
             RunEvent::Judged { run, end } => self.end_run(envelope, *run, end.clone()),
             RunEvent::AlertRaised { env, task, alert, .. } => {
@@ -260,11 +286,11 @@ impl State {
                 run.of.release = release;
             }
         }
+
         match envelope.event {
             Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
-                let has_failed =
-                    |run: &Run| run.of.cause == Cause::Deploy && run.outcome() == Some(Outcome::Failed);
-                self.runs.replace(env, has_failed);
+                // An apply lets the failed tasks of earlier deploys run again.
+                self.runs.replace(env, |run| run.is_of_deploy() && run.outcome() == Some(Outcome::Failed));
             }
             Event::DeploySucceeded { deploy } => self.take_schedules(deploy, envelope.at),
             Event::ClockCorrected { to, .. } => self.correct_runs(to),
@@ -273,16 +299,24 @@ impl State {
         }
     }
 
-    /// Applies a report about a run. Returns whether it also counts as one about any instance: a run is never ready.
+    /// Applies an agent's report to a run. Returns whether the report is also to be applied to the run's instance.
     pub(crate) fn apply_run_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
+        // Once the instance has stopped, ignore all reports except the one that it has been cleaned up.
+        let is_collected = *change == Change::Collected;
         let has_stopped = self.instances.get(&id).is_none_or(|instance| !instance.holds_memory());
-        let Some(run) = self.runs.edit(id).filter(|_| !has_stopped) else {
-            return *change == Change::Collected;
-        };
+        if has_stopped {
+            return is_collected;
+        }
+        let Some(run) = self.runs.edit(id) else { return is_collected };
+
         let end = match change {
             Change::Preparing | Change::Waiting { .. } => return true,
-            Change::Ready | Change::Unready { .. } | Change::Crashed { .. } => return false,
-            Change::Restarting | Change::Finished => return false,
+            // A run never becomes ready, and is never restarted.
+            Change::Ready
+            | Change::Unready { .. }
+            | Change::Crashed { .. }
+            | Change::Restarting
+            | Change::Finished => return false,
             Change::Booting => {
                 run.started.get_or_insert(envelope.at);
                 self.touch_run(envelope, id);
@@ -300,9 +334,10 @@ impl State {
                 RunEnd::new(Outcome::Failed, format!("not started: {why}"))
             }
         };
+
         self.end_run(envelope, id, end);
         self.stop_instance(envelope, id);
-        *change == Change::Collected
+        is_collected
     }
 
     /// Notes that the instance of a run is forgotten. If its node was removed, nothing will tell how it ended.
@@ -332,35 +367,49 @@ impl State {
         self.touch_env(new.env, envelope);
     }
 
-    /// Gives a run its verdict. One that is unknown replaces none that is known.
+    /// Records how a run has ended. An unknown outcome never replaces a known one.
     fn end_run(&mut self, envelope: &Envelope, id: InstanceId, end: RunEnd) {
         let Some(before) = self.runs.all.get(&id).cloned() else { return };
-        let was_known = before.outcome().is_some_and(|it| it != Outcome::Unknown);
+        let was_known = before.outcome().is_some_and(|outcome| outcome != Outcome::Unknown);
         if end.outcome == Outcome::Unknown && was_known {
             return;
         }
+
         let NewRun { env, name, release, cause, .. } = &before.of;
-        if (*cause, end.outcome) == (Cause::Deploy, Outcome::Succeeded) {
+        if *cause == Cause::Deploy && end.outcome == Outcome::Succeeded {
             self.runs.history(*env).migrated.insert((*release, name.clone()));
         }
-        // A migration has its own timeout, so its time does not count against the deadline of a deploy.
-        if let Some(started) = before.started.filter(|_| !was_known && self.is_migration(&before))
-            && let Some(deploy) = self.envs.get(env).and_then(|env| self.deploys.get_mut(&env.rolling?))
-        {
-            let deploy = Arc::make_mut(deploy);
-            let counted = before.ended.map_or(started, |(at, _)| at.max(started)).max(deploy.started);
-            deploy.deadline = deploy.deadline.plus(envelope.at.since(counted));
+
+        if !was_known && self.is_migration(&before) {
+            self.extend_deadline_by_run(&before, envelope.at);
         }
+
         let run = self.runs.edit(id).expect("it was just found");
         run.end = Some(end);
         run.ended = Some((envelope.at, envelope.id));
         self.touch_run(envelope, id);
     }
 
+    /// Gives the deploy under way the time back that a migration has taken. A migration has its own timeout.
+    fn extend_deadline_by_run(&mut self, run: &Run, now: Timestamp) {
+        let Some(started) = run.started else { return };
+        let Some(rolling) = self.envs.get(&run.of.env).and_then(|env| env.rolling) else { return };
+        let Some(deploy) = self.deploys.get_mut(&rolling).map(Arc::make_mut) else { return };
+
+        // If the run has ended once with an unknown outcome, the time until then was given back already.
+        let mut since = started.max(deploy.started);
+        if let Some((earlier_end, _)) = run.ended {
+            since = since.max(earlier_end);
+        }
+        deploy.deadline = deploy.deadline.plus(now.since(since));
+    }
+
     fn touch_run(&mut self, envelope: &Envelope, id: InstanceId) {
         let Some((env, node)) = self.runs.get(id).map(|run| (run.of.env, run.node)) else { return };
         self.touch_env(env, envelope);
-        if let Some(node) = node.filter(|_| self.instances.contains_key(&id)) {
+        if let Some(node) = node
+            && self.instances.contains_key(&id)
+        {
             self.touch_node(envelope, node);
         }
     }

@@ -27,6 +27,7 @@ pub(super) struct Options<'a> {
     pub(super) ports: &'a Ports,
 }
 
+/// Undeletes environments or volumes in order. Each step sees the state that results from the steps before it.
 pub(super) fn decide(
     state: &State,
     ids: &[KeptId],
@@ -39,33 +40,37 @@ pub(super) fn decide(
     }
 
     let mut current = state.clone();
-    let mut whole = Decision::default();
+    let mut combined = Decision::default();
     let mut summaries = Vec::new();
     for (index, id) in (0..).zip(ids) {
+        // Give each step its own range of random numbers, so that the steps do not generate the same ids.
         let context = Context { random: context.random_bits(index * RANDOM_BITS_PER_ENV), ..*context };
         let Some(kept) = current.kept.get(id) else { return Err(missing(format!("the deleted {id}"))) };
         let part = match (id, &kept.env) {
-            (KeptId::Env(env), Some(kept)) => environment(&current, *env, kept, options, &context)?,
-            (KeptId::Volume(id), _) => volume(&current, *id, options.name)?,
+            (KeptId::Env(env), Some(kept_env)) => {
+                bring_back_env(&current, *env, kept_env, options, &context)?
+            }
+            (KeptId::Volume(id), _) => bring_back_volume(&current, *id, options.name)?,
             (KeptId::Env(env), None) => return Err(missing(format!("the deleted {env}"))),
         };
 
         current = applied(&current, &part.events, &context);
-        whole.events.extend(part.events);
+        combined.events.extend(part.events);
         summaries.push(part.done.summary.clone());
         if index == 0 {
-            whole.done = part.done;
+            combined.done = part.done;
         }
     }
 
-    if ids.len() > 1 && whole.events.len() > limits::COMMAND_EVENTS {
+    if ids.len() > 1 && combined.events.len() > limits::COMMAND_EVENTS {
         return Err(UndeleteRefusal::TooLarge.into());
     }
-    whole.done.summary = summaries.join("; ");
-    Ok(whole)
+    combined.done.summary = summaries.join("; ");
+    Ok(combined)
 }
 
-fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decision, Rejection> {
+/// Undeletes a volume, under its old name or under `new_name`.
+fn bring_back_volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decision, Rejection> {
     let volume = state.volumes.get(id).ok_or_else(|| missing(format!("volume {id}")))?;
     let label = volume.label.clone();
     if state.is_deleted(volume.env) {
@@ -78,6 +83,7 @@ fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decisi
 
     let env_label = state.env_label(volume.env);
     let mut name = volume.name.clone();
+    // A fenced volume was replaced by a restore. It comes back as an old copy, so its name need not be free.
     let summary = if volume.planned() == DesiredVolume::Fenced {
         format!("brought back {id}, the old copy of {label} that a restore replaced")
     } else {
@@ -94,7 +100,8 @@ fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decisi
     Ok(done(vec![event], summary).with_env(state.envs[&volume.env].app, volume.env))
 }
 
-fn environment(
+/// Undeletes an environment, under its old name or a new one, and restarts its last release.
+fn bring_back_env(
     state: &State,
     id: EnvId,
     kept: &KeptEnv,
@@ -109,7 +116,8 @@ fn environment(
     check_isolation(state, id, old_app, name)?;
 
     let mut events = Vec::new();
-    if !state.app_names.contains_key(&(old_app.org, old_app.name.clone())) {
+    let is_app_deleted = !state.app_names.contains_key(&(old_app.org, old_app.name.clone()));
+    if is_app_deleted {
         events.push(Event::Undelete(UndeleteEvent::AppUndeleted { app }));
     }
     events.push(Event::Undelete(UndeleteEvent::EnvUndeleted { env: id, app, name: name.clone() }));
@@ -119,10 +127,13 @@ fn environment(
     }
 
     let mut notes = Vec::new();
+    // An environment that has lost volumes comes back stopped.
     if let Some(note) = lost_volumes_note(state, kept, &old_app.name, name) {
         events.push(Event::Stop(StopEvent::Stopped { env: id, processes: BTreeSet::new() }));
         notes.push(note);
     }
+
+    // Under a new name the environment is only a copy, so pause its scheduled tasks and its deploys from Git.
     let is_renamed = *name != env.name;
     if is_renamed {
         pause_copy(state, id, kept, &mut events, &mut notes);
@@ -130,7 +141,7 @@ fn environment(
 
     let mut decision = Decision::default();
     if let Some(release) = kept.release {
-        requirements::config(state, old_app.org, &state.releases[&release].manifest, context.actor)?;
+        requirements::check_config(state, old_app.org, &state.releases[&release].manifest, context.actor)?;
         decision = restart_release(&applied(state, &events, context), id, release, options.ports, context)?;
     }
 

@@ -88,37 +88,50 @@ impl ActivityIndex {
     /// Records an event.
     pub(crate) fn apply(&mut self, envelope: &Envelope) {
         self.follow_names(envelope);
-        if self.list(envelope).is_some()
-            && let Subject::Token(token) = envelope.event.subject()
-        {
+        let is_listed = self.list(envelope);
+        if is_listed && let Subject::Token(token) = envelope.event.subject() {
             self.follow_token(envelope, token);
         }
         self.follow_deletions(envelope);
     }
 
-    /// Adds the entry of an event, if it gets one.
-    fn list(&mut self, envelope: &Envelope) -> Option<()> {
+    /// Adds an event to the feed of its topic, if it is worth listing. Returns whether it was added.
+    fn list(&mut self, envelope: &Envelope) -> bool {
         let Envelope { id, event, request, .. } = envelope;
         let class = event.class();
         let is_listed = match (envelope.actor, event) {
             (Actor::Token(_) | Actor::Person(_), _) => class.rank != Rank::Step,
-            // Other runs are reported by their deploy, or by an alert.
+            // List a change of an instance only for a run that a user started. Only those runs are in `names`.
             (_, Event::InstanceChanged { .. }) => {
                 class.is_notable && self.names.contains_key(&event.subject())
             }
             _ => class.is_notable,
         };
-        let topic = is_listed.then(|| topic(envelope))??;
-        let first = self.request.filter(|(open, _)| Some(*open) == *request).map_or(*id, |(_, first)| first);
-        self.request = request.map(|request| (request, first));
+        if !is_listed {
+            return false;
+        }
+        let Some(topic) = topic(envelope) else { return false };
+
+        // The events of a request are consecutive, so remember where the current request began.
+        let first_of_request = match self.request {
+            Some((last_request, first)) if Some(last_request) == *request => first,
+            _ => *id,
+        };
+        self.request = request.map(|request| (request, first_of_request));
+
+        // List only one event per request and topic. The first one wins, but a major event replaces a minor one.
         let events = &mut Arc::make_mut(self.topics.entry(topic).or_default()).events;
         let is_minor = class.rank == Rank::Minor;
-        if let Some(earlier) = events.get_max().copied().filter(|earlier| *earlier >= first) {
-            if earlier != self.minor || is_minor {
-                return None;
+        if let Some(earlier) = events.get_max().copied()
+            && earlier >= first_of_request
+        {
+            let replaces_minor_event = earlier == self.minor && !is_minor;
+            if !replaces_minor_event {
+                return false;
             }
             events.remove(&earlier);
         }
+
         events.insert(*id);
         if events.len() > ACTIVITY_KEPT {
             events.remove_min();
@@ -126,7 +139,7 @@ impl ActivityIndex {
         if is_minor {
             self.minor = *id;
         }
-        Some(())
+        true
     }
 
     /// Remembers the name of what an event creates, and lets the name of what it removes expire.

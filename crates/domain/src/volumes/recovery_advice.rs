@@ -147,8 +147,10 @@ impl State {
         }
     }
 
-    /// What a restore of `chosen` on the node `to` leaves out, newest first: the newest point of all, the newest one that is
-    /// not damaged, and the newest one that can be restored there.
+    /// Lists the recovery points that are newer than `chosen`, newest first, so that the user can pick one instead.
+    ///
+    /// The list stops at the first point that is intact and readable. It includes at most one damaged point and one
+    /// point on a lost node. `to` is the node to name in the suggested restore commands.
     pub(super) fn passed_over(
         &self,
         volume: &Volume,
@@ -156,7 +158,8 @@ impl State {
         chosen: &RecoveryPoint<'_>,
         to: Option<NodeId>,
     ) -> Vec<PassedOver> {
-        // A restore to a time has a point of its own, which lies before the end of its base backup's WAL.
+        // Find `chosen` in the history. A point-in-time restore is not listed there itself, so match it to the
+        // write-ahead log (WAL) that starts from the same base backup.
         let position = history.present.iter().position(|point| match (point.copy, chosen.copy) {
             (DataCopy::Wal { base, .. }, DataCopy::Wal { base: chosen_base, .. }) => {
                 base.id == chosen_base.id
@@ -164,31 +167,36 @@ impl State {
             _ => point.owner_id == chosen.owner_id && point.copy == chosen.copy,
         });
         let first_candidate = match (position, chosen.copy) {
+            // That WAL may continue past the chosen time, so include it.
             (Some(index), DataCopy::Wal { .. }) => index,
             (Some(index), _) => index + 1,
-            // An abandoned copy is newer than all that its volume has in the present history.
+            // `chosen` was discarded by an earlier restore. It is newer than all listed points of its own volume.
             (None, _) => {
-                let shared = history.present.iter().rposition(|point| point.owner_id == chosen.owner_id);
-                shared.map_or(0, |index| index + 1)
+                let last_of_owner =
+                    history.present.iter().rposition(|point| point.owner_id == chosen.owner_id);
+                last_of_owner.map_or(0, |index| index + 1)
             }
         };
 
         let to_name = to.map(|node| self.node_name(node));
         let mut passed = Vec::new();
-        let mut has_damaged = false;
-        let mut has_unreadable = false;
+        let mut has_listed_damaged = false;
+        let mut has_listed_unreadable = false;
         for point in history.present[first_candidate..].iter().rev() {
             if !point.adds_to(chosen) {
                 break;
             }
 
             let is_damaged = point.integrity == Integrity::Damaged;
-            let is_readable = self.can_read(point, None);
-            if (is_damaged && has_damaged) || (!is_readable && has_unreadable) {
+            let on_any_node = None;
+            let is_readable = self.can_read(point, on_any_node);
+            let repeats_damaged = is_damaged && has_listed_damaged;
+            let repeats_unreadable = !is_readable && has_listed_unreadable;
+            if repeats_damaged || repeats_unreadable {
                 continue;
             }
-            has_damaged |= is_damaged;
-            has_unreadable |= !is_readable;
+            has_listed_damaged |= is_damaged;
+            has_listed_unreadable |= !is_readable;
 
             passed.push(PassedOver {
                 copy: point.describe_beyond(chosen),

@@ -290,13 +290,14 @@ impl State {
         branch.points(&self.known_damage(branch.id, branch.volume), rooms)
     }
 
-    /// What the proofs of a volume have found, and what restores of its copies have.
+    /// Collects the damage that verifications and restores have found in a volume's backups and snapshots.
     fn known_damage<'a>(&'a self, id: VolumeId, volume: &'a Volume) -> KnownDamage<'a> {
         let mut damage = KnownDamage::default();
         damage.backups.extend(volume.report.damage.backups.iter().map(String::as_str));
         damage.breaks.extend(&volume.report.damage.wal);
 
-        // Until an upgrade is finalised, the log cannot tell damage from a proof that could not be run.
+        // Version 1.0 records only that a verification failed. Assume that the newest backup at that time is damaged,
+        // unless it has been verified.
         if !self.supports(crate::Feature::V1_1)
             && let Some(failure) = &volume.report.verify_failure
             && let Some(backup) = volume.report.backups.iter().rfind(|backup| backup.at <= failure.at)
@@ -305,17 +306,19 @@ impl State {
             damage.backups.insert(&backup.id);
         }
 
+        // Add the damage that was found by volumes restored from this volume's backups.
         let replacement = volume.replaced_by.or(self.volumes.replacement(id).map(|(new, _)| new));
-        for reader in volume.heirs.iter().copied().chain(replacement) {
-            if let Some(reader) = self.volumes.get(reader) {
-                damage.add_findings_of(reader);
+        for restored_id in volume.heirs.iter().copied().chain(replacement) {
+            if let Some(restored) = self.volumes.get(restored_id) {
+                damage.add_findings_of(restored);
             }
         }
 
-        for (_, reader) in self.volumes.of_env(volume.env) {
-            if let Origin::Snapshot { volume: owner, number } = reader.origin
+        // A snapshot is damaged if a volume that was restored from it was damaged from the start.
+        for (_, restored) in self.volumes.of_env(volume.env) {
+            if let Origin::Snapshot { volume: owner, number } = restored.origin
                 && owner == id
-                && reader.was_born_damaged
+                && restored.was_born_damaged
             {
                 damage.snapshots.insert(number);
             }
@@ -366,33 +369,37 @@ impl<'a> Branch<'a> {
         Self { id, volume, backups: &volume.report.backups, last_snapshot: u32::MAX, fork: None }
     }
 
-    /// The copies of `parent` that hold nothing which the restore of `child` has left out.
+    /// Returns the backups and snapshots of `parent` up to the fork, which is the point that `child` was restored from.
     fn up_to_fork(id: VolumeId, parent: &'a Volume, child: &Volume, rooms: &Rooms) -> Self {
         let mut branch = Self::whole(id, parent);
         let backups = branch.backups;
 
-        let mut count = match &child.origin {
+        let mut backups_before_fork = match &child.origin {
             Origin::Snapshot { number, .. } => {
                 backups.iter().take_while(|backup| parent.snapshot_before(backup) < *number).count()
             }
-            Origin::Backup { id, .. } => match backups.iter().position(|backup| backup.id == *id) {
-                Some(index) => index + 1,
-                None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
-            },
+            Origin::Backup { id: backup_id, .. } => {
+                match backups.iter().position(|backup| backup.id == *backup_id) {
+                    Some(index) => index + 1,
+                    None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
+                }
+            }
             Origin::Empty | Origin::Copy { .. } | Origin::Upgrade { .. } => return branch,
         };
 
-        if let Some(start) = backups[..count].last().and_then(|backup| backup.wal) {
+        // For a database, the restore may have replayed the write-ahead log (WAL) beyond the last of those backups.
+        if let Some(start) = backups[..backups_before_fork].last().and_then(|backup| backup.wal) {
             let replay = branch.replay_to_fork_of(child, start.series, rooms);
             branch.fork = Some((start.series, replay));
 
-            // A backup that was restored without WAL is itself the fork.
-            if !matches!(child.origin, Origin::Backup { replay: None, .. }) {
-                count += backups_passed(&backups[count..], start, replay);
+            // Any backups that the replay went past are also before the fork.
+            let has_replayed_wal = !matches!(child.origin, Origin::Backup { replay: None, .. });
+            if has_replayed_wal {
+                backups_before_fork += backups_passed(&backups[backups_before_fork..], start, replay);
             }
         }
 
-        branch.backups = &backups[..count];
+        branch.backups = &backups[..backups_before_fork];
         branch.last_snapshot = match &child.origin {
             Origin::Snapshot { number, .. } => *number,
             _ => branch.backups.last().map_or(0, |backup| parent.snapshot_before(backup)),
@@ -455,7 +462,8 @@ impl<'a> Branch<'a> {
         RecoveryPoint { owner_id: self.id, owner: self.volume, copy, at, integrity }
     }
 
-    /// The backup with this index, and all the WAL that can be replayed after it.
+    /// Returns the recovery point reached by restoring the backup at `index` and replaying the write-ahead log (WAL)
+    /// as far as possible. Also returns the position by which that point is sorted among the others.
     fn wal_point(
         &self,
         index: usize,
@@ -464,34 +472,41 @@ impl<'a> Branch<'a> {
     ) -> Option<(Position, RecoveryPoint<'a>)> {
         let base = &self.backups[index];
         let start = base.wal?;
+
+        // Nothing can be replayed if the volume has already pruned the WAL that follows this backup.
         let is_own = self.volume.report.backups.get(index).is_some_and(|own| own.id == base.id);
-        if is_own && Some(base.at) < self.volume.report.archive.kept_from {
+        let is_wal_pruned = self.volume.report.archive.kept_from.is_some_and(|kept_from| base.at < kept_from);
+        if is_own && is_wal_pruned {
             return None;
         }
 
         let replay = self.longest_replay(start, damage, rooms)?;
         let end_time = end_time(replay).unwrap_or_default();
 
-        // A backup that was made while the archive was behind has commits that the archive may never have got.
+        // Count the backups that this point is at least as new as: all up to the base backup, and each later one that
+        // the replay passes completely.
         let mut backups_reached = index + 1;
-        for later in &self.backups[index + 1..] {
-            let Some(later) = later.wal.filter(|later| later.series == start.series) else { break };
+        for backup in &self.backups[index + 1..] {
+            let Some(later) = backup.wal.filter(|wal| wal.series == start.series) else { break };
             let has_clock_gone_back = later.finished < start.finished;
-            let ends_at_its_start =
+            let stops_before_its_start =
                 replay.stops_at_known && replay.known.is_some_and(|end| end.lsn <= later.lsn);
-            if has_clock_gone_back || ends_at_its_start || end_time < later.finished {
+            let stops_before_its_end = end_time < later.finished;
+            if has_clock_gone_back || stops_before_its_start || stops_before_its_end {
                 break;
             }
             backups_reached += 1;
         }
 
+        // A replay without a fixed end sorts after all others.
         let reach = match replay.known {
             Some(end) if replay.stops_at_known => end.lsn,
             _ => Lsn(u64::MAX),
         };
         let integrity = damage.integrity_of(base);
         let position = Position { backups_reached, stage: Stage::Wal, reach: reach.0, integrity };
-        Some((position, self.point(DataCopy::Wal { base, start, replay }, end_time.max(base.at), integrity)))
+        let point = self.point(DataCopy::Wal { base, start, replay }, end_time.max(base.at), integrity);
+        Some((position, point))
     }
 
     /// The replay from a base backup to a break, to the fork, or else to the end; `None` if no WAL can be replayed.

@@ -102,19 +102,23 @@ pub struct Restoration {
 }
 
 impl Restore {
-    /// What this restore would do. It changes nothing.
+    /// Works out what this restore would do, without changing anything.
     ///
     /// # Errors
-    /// The rule that forbids it.
+    /// Fails with the reason why the restore is not possible.
     pub fn plan(&self, state: &State, rooms: &Rooms) -> Result<Restoration, Rejection> {
         may_create(state, self.env, limits::VOLUME_MIN)?;
         check_replica(self.replica)?;
 
         let named = state.volumes.named(self.env, &self.name, self.replica);
         let replaces = named.map(|(id, _)| id);
-        let old = named.map(|(_, old)| &**old);
+        let old = named.map(|(_, old)| old.as_ref());
+
+        // Refuse if an earlier restore of this volume is still running. If that restore has failed, or its node was
+        // revoked, this one replaces it.
         let pending = replaces.and_then(|id| state.volumes.replacement(id));
-        if let (Some(old), Some((id, other))) = (old, pending)
+        if let Some(old) = old
+            && let Some((id, other)) = pending
             && other.report.condition == Condition::Creating
             && !state.is_revoked(other.node)
         {
@@ -132,13 +136,15 @@ impl Restore {
         let node = self.choose_node(state, rooms, resolved.node, old, size)?;
         let must_declare_off = old.is_some_and(|old| old.offline.is_some());
 
+        // These are the facts that the user is shown and has to confirm.
         let mut content = Content::default();
         content.add("volume", replaces.map_or_else(|| "none".to_owned(), |id| id.to_string()));
         content.add("its node", if must_declare_off { "offline" } else { "not offline" });
         content.add("new node", state.node_name(node));
         content.add("source", self.source_text(state, &resolved)?);
 
-        // The end of an archive that is still written would change the explanation each moment.
+        // Work out the time after which data is lost. Use the recovery point's own time only if the old node is
+        // offline. Otherwise that time keeps advancing, and the text that the user confirms would keep changing.
         let as_of = resolved.as_of();
         let kept_until = if must_declare_off { resolved.point.map(|point| point.at) } else { as_of };
 
@@ -242,6 +248,7 @@ impl Restore {
         Ok(resolved.as_of().map_or_else(|| "a repository".to_owned(), |at| at.to_string()))
     }
 
+    /// Starts this restore, if its plan is still the one that the user was shown and has confirmed.
     pub(super) fn decide(
         &self,
         state: &State,
@@ -253,17 +260,33 @@ impl Restore {
         confirmed.check()?;
         let Restoration { new, must_declare_off, abandons, content, .. } = self.plan(state, rooms)?;
         content.unchanged_since(shown)?;
+
         let name = replica_name(&self.name, self.replica);
-        if must_declare_off && !confirmed.acknowledged.iter().any(|it| it == PARTIAL_VIEW_REMOVES_NOTHING) {
+
+        // An offline node may still be writing to the old volume, so the user must confirm that it is switched off.
+        let is_declared_off =
+            confirmed.acknowledged.iter().any(|invariant| invariant == PARTIAL_VIEW_REMOVES_NOTHING);
+        if must_declare_off && !is_declared_off {
             let cannot = "be replaced until you confirm that the node is off";
             return Err(conflict(format!("volume {name}"), "on an offline node", cannot));
         }
+
         let node = new.node;
         let volume = VolumeId::from_parts(context.now, context.random_bits(0));
-        let deleted = |volume| VolumeEvent::Deleted { volume, forced: false, confirmed: confirmed.clone() };
-        let started =
-            VolumeEvent::RestoreStarted { volume, restore: Box::new(new), confirmed: confirmed.clone() };
-        let events = abandons.map(deleted).into_iter().chain([started]).collect();
+        let mut events = Vec::new();
+        if let Some(abandoned) = abandons {
+            events.push(VolumeEvent::Deleted {
+                volume: abandoned,
+                forced: false,
+                confirmed: confirmed.clone(),
+            });
+        }
+        events.push(VolumeEvent::RestoreStarted {
+            volume,
+            restore: Box::new(new),
+            confirmed: confirmed.clone(),
+        });
+
         let verb = if matches!(self.from, Source::Upgrade(_)) { "upgrading" } else { "restoring" };
         let summary = format!("{verb} volume {name} on {} as {volume}", state.node_name(node));
         Ok(decided(state, self.env, events, summary).with_node(node))
@@ -290,6 +313,7 @@ impl Restore {
             (None, None, Some(old)) => old.node,
             (None, None, None) => rooms.choose(state, self.env, self.replica, size)?,
         };
-        rooms.takes(state, node, size).map(|_| node)
+        rooms.takes(state, node, size)?;
+        Ok(node)
     }
 }

@@ -125,23 +125,27 @@ struct Uploading {
 impl Upload {
     /// A body of at most `limit` bytes.
     pub fn new(body: Source, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
-        Self((!body.is_end_stream()).then(|| {
-            let since = Instant::now();
-            let buffer = Buffer::default();
-            let progress = Progress { since, waits_for_client: false, failure: None, sender: None, buffer };
-            let client = Arc::clone(client);
-            let progress = Arc::new(Mutex::new(progress));
-            let is_coming = head.version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
-            Box::new(Uploading {
-                body,
-                client,
-                buffered: 0,
-                is_received: false,
-                is_coming,
-                room: limit,
-                progress,
-            })
-        }))
+        if body.is_end_stream() {
+            return Self(None);
+        }
+
+        let progress = Progress {
+            since: Instant::now(),
+            waits_for_client: false,
+            failure: None,
+            sender: None,
+            buffer: Buffer::default(),
+        };
+        let is_coming = head.version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
+        Self(Some(Box::new(Uploading {
+            body,
+            client: Arc::clone(client),
+            buffered: 0,
+            is_received: false,
+            is_coming,
+            room: limit,
+            progress: Arc::new(Mutex::new(progress)),
+        })))
     }
 
     /// The body's handle; `None` if the body is empty.
@@ -176,12 +180,12 @@ impl Drop for Upload {
     /// Discards the rest of a body that was refused, or answered early. Closing instead would reset the connection or
     /// stream, and many clients then report that and not the response (RFC 9112, 9.6).
     fn drop(&mut self) {
-        let Some(mut upload) =
-            self.0.take().filter(|upload| upload.is_coming && !upload.body.is_end_stream())
-        else {
+        let Some(mut upload) = self.0.take() else { return };
+        if !upload.is_coming || upload.body.is_end_stream() {
             return;
-        };
-        // There is none while the process ends.
+        }
+
+        // There is no runtime while the process ends.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let request = upload.client.begin_request();
         runtime.spawn(timeout(HTTP_LINGER.into(), async move {
@@ -218,17 +222,23 @@ impl Uploading {
         })))
     }
 
-    /// Reads to the end. If the room ends first, the rest of a body with a length is streamed. One without is refused:
-    /// many apps would take it for empty.
+    /// Reads the whole request body into a buffer.
+    ///
+    /// If the buffer runs out of space, the rest of a body of known length is streamed. A body of unknown length is
+    /// refused instead, because many apps would treat it as empty.
     async fn fill_buffer(&mut self, exchange: &Exchange, holders: Holders) -> Result<(), Refusal> {
         let room = &exchange.request.client.shared.bodies;
-        let pause = Duration::from(exchange.options.client_timeout);
+        let client_timeout = Duration::from(exchange.options.client_timeout);
         let mut buffer = Buffer::default();
-        let mut deadline = Instant::now() + pause;
+        let mut deadline = Instant::now() + client_timeout;
+
         loop {
-            let next = timeout_at(deadline, poll_fn(|context| self.poll(context))).await;
-            let Some(frame) = next.map_err(|_| Refusal::SlowClient)? else { break };
+            let Ok(next) = timeout_at(deadline, poll_fn(|context| self.poll(context))).await else {
+                return Err(Refusal::SlowClient);
+            };
+            let Some(frame) = next else { break };
             let Ok(data) = frame?.into_data() else { continue };
+
             match timeout(HTTP_DISK_WAIT.into(), buffer.push(&data, room, holders)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) if self.body.left().is_some() => {
@@ -244,8 +254,12 @@ impl Uploading {
                     return Err(Refusal::NoRoom);
                 }
             }
-            deadline = (deadline + HTTP_TIME_PER_BYTE * data.len() as u32).min(Instant::now() + pause);
+
+            // Each byte earns the client more time, up to one full timeout from now.
+            let earned = HTTP_TIME_PER_BYTE * data.len() as u32;
+            deadline = (deadline + earned).min(Instant::now() + client_timeout);
         }
+
         self.buffered = buffer.size();
         self.progress.lock().buffer = buffer;
         Ok(())
@@ -260,11 +274,14 @@ impl Body for Upload {
         let Some(upload) = &mut self.0 else { return Poll::Ready(None) };
         let is_buffered = upload.buffered > 0;
         let polled = if is_buffered { upload.poll_buffer(context) } else { upload.poll(context) };
+
         let mut progress = upload.progress.lock();
         if let Some(failure) = progress.failure {
             return Poll::Ready(Some(Err(failure)));
         }
-        progress.sender = polled.is_pending().then(|| context.waker().clone());
+
+        // The exchange reads this progress to decide whose timeout applies.
+        progress.sender = if polled.is_pending() { Some(context.waker().clone()) } else { None };
         if polled.is_ready() || !progress.waits_for_client {
             progress.since = Instant::now();
         }
@@ -276,15 +293,17 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|upload| upload.buffered == 0 && (upload.is_received || upload.body.is_end_stream()))
+        let Some(upload) = &self.0 else { return true };
+        upload.buffered == 0 && (upload.is_received || upload.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
         let Some(upload) = &self.0 else { return SizeHint::with_exact(0) };
         let left = if upload.is_received { Some(0) } else { upload.body.left() };
-        left.map_or_else(SizeHint::default, |left| SizeHint::with_exact(upload.buffered + left))
+        match left {
+            Some(left) => SizeHint::with_exact(upload.buffered + left),
+            None => SizeHint::default(),
+        }
     }
 }
 
@@ -312,17 +331,20 @@ pub struct Downloading {
 }
 
 impl Download {
-    /// Passes a body on, and gives its connection back after it.
+    /// Streams an instance's response body to the client. The connection returns to the pool when the body ends.
     pub fn stream(body: Incoming, mut connection: Borrowed, exchange: Box<Exchange>) -> Self {
         let version =
             if connection.version() == HttpVersion::Http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         if body.is_end_stream() {
             connection.give_back();
         }
-        let lengths = READ_AHEAD_MIN_BYTES..=exchange.options.max_body.bytes();
-        let length =
-            body.size_hint().exact().filter(|it| version == Version::HTTP_11 && lengths.contains(it));
-        let ahead = length.zip(exchange.buffer_holders);
+
+        // A large HTTP/1 response is read into a buffer ahead of the client, if its route buffers bodies.
+        let large_lengths = READ_AHEAD_MIN_BYTES..=exchange.options.max_body.bytes();
+        let length = body.size_hint().exact();
+        let is_large = length.is_some_and(|length| large_lengths.contains(&length));
+        let buffer_holders = exchange.buffer_holders;
+
         let app = Box::new(Downloading {
             body,
             connection,
@@ -332,9 +354,11 @@ impl Download {
             timer: None,
             lost: None,
         });
-        match ahead {
-            Some((length, holders)) => Self::Ahead(ReadAhead::start(app, Some(length), holders)),
-            None => Self::Stream(app),
+        match buffer_holders {
+            Some(holders) if is_large && version == Version::HTTP_11 => {
+                Self::Ahead(ReadAhead::start(app, length, holders))
+            }
+            _ => Self::Stream(app),
         }
     }
 
@@ -353,37 +377,53 @@ impl Download {
 }
 
 impl Downloading {
-    /// The next frame from the instance.
+    /// Polls the instance for the next frame of the response body.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            // No frame is ready. Give up if the instance's host is lost, or if the response is idle for too long.
             let Borrowed { target, chosen, .. } = &self.connection;
-            if Pin::new(self.lost.get_or_insert_with(|| target.host.lost(*chosen))).poll(context).is_ready() {
+            let lost = self.lost.get_or_insert_with(|| target.host.lost(*chosen));
+            if Pin::new(lost).poll(context).is_ready() {
                 self.lost = None;
                 self.exchange.report(&"the host of the instance does not answer; the response is cut off");
                 return Poll::Ready(Some(Err(Refusal::BadGateway)));
             }
+
             ready!(self.poll_idle(context));
             self.exchange.report(&"the response was idle for too long and is cut off");
             return Poll::Ready(Some(Err(Refusal::Timeout)));
         };
         self.waiting_since = None;
-        // An error page without a length ends with its connection, and the kernel resets one whose upload was not read.
-        let may_reset = || self.exchange.is_refused_upload() && self.body.size_hint().exact().is_none();
-        let frame =
-            frame.filter(|frame| !frame.as_ref().is_err_and(|error| proxy::is_reset(error) && may_reset()));
-        let frame = frame.transpose().map_err(|error| {
-            self.exchange.cut_off(&error);
-            Refusal::BadGateway
-        })?;
+
+        let frame = match frame {
+            Some(Ok(frame)) => Some(frame),
+            // Some responses end with a reset, which then counts as the end of the body.
+            Some(Err(error)) if proxy::is_reset(&error) && self.may_end_with_reset() => None,
+            Some(Err(error)) => {
+                self.exchange.cut_off(&error);
+                return Poll::Ready(Some(Err(Refusal::BadGateway)));
+            }
+            None => None,
+        };
         if frame.is_none() && !is_complete(&self.body, self.version) {
             self.exchange.report(&"the instance has reset the stream before the end of the response");
             return Poll::Ready(Some(Err(Refusal::BadGateway)));
         }
-        self.exchange.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
-        if frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream() {
+
+        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
+            self.exchange.bytes += data.len() as u64;
+        }
+        let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream();
+        if is_last {
             self.connection.give_back();
         }
         Poll::Ready(frame.map(Ok))
+    }
+
+    /// Whether a reset is a regular end of this response. An error page without a length ends with its connection, and
+    /// the kernel resets a connection whose upload was not read.
+    fn may_end_with_reset(&self) -> bool {
+        self.exchange.is_refused_upload() && self.body.size_hint().exact().is_none()
     }
 
     /// Ready when nothing has come in either direction for the idle timeout.

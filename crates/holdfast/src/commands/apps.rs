@@ -1,10 +1,10 @@
 //! `apps`
 
 use super::{
-    confirm::{self, Action, Resolve},
+    confirm::{self, Action},
     delete::{DeleteArgs, PurgeArgs},
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::routes;
 use holdfast_types::Name;
@@ -12,8 +12,10 @@ use holdfast_types::Name;
 #[derive(Debug, Subcommand)]
 pub enum AppsVerb {
     /// List the apps of the org
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Show an app
+    #[command(add = Uses::READ | Uses::ORG)]
     Show {
         /// The app
         name: Name,
@@ -21,6 +23,7 @@ pub enum AppsVerb {
     /// Delete an app with its environments, instances, routes and volumes
     ///
     /// For 48 hours, `holdfast undelete` can bring it back. Backups stay.
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Delete {
         #[command(flatten)]
         args: DeleteArgs,
@@ -42,7 +45,7 @@ pub async fn run(context: &Context, verb: Option<AppsVerb>) -> Result<(), Failur
         AppsVerb::Delete { args: DeleteArgs { name, why }, purge } => {
             let command = format!("apps delete {name}{} --org {org}", purge.flag());
             let path = routes::APP_DELETE.filled(&[org, &name]);
-            let action = Action::new(&command, path, Resolve::Request, None, &why.reason).named(&name);
+            let action = Action::for_request(&command, path, &why.reason).named(&name);
             confirm::run(context, purge.add_to(action), why.confirm).await
         }
     }

@@ -1,7 +1,10 @@
 //! `consent`, and the question that `apply` and `init` ask before a project gets anything from outside its folder.
 
 use crate::{
-    args::Global,
+    args::{
+        Global,
+        declarations::{GlobalFlag, Uses},
+    },
     consent::{Consent, Grants, Store, Thing},
     context::{Context, saved::saved_path},
     failure::Failure,
@@ -35,8 +38,10 @@ impl AllowArgs {
 #[derive(Debug, Subcommand)]
 pub enum ConsentVerb {
     /// List what each project may read outside its folder
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
     List,
     /// Let a project read these things from now on
+    #[command(add = Uses::LOCAL)]
     Give {
         /// A variable as NAME, a file or folder as ../PATH, an image as local:NAME, or .git for builds
         #[arg(required = true, value_name = "THING")]
@@ -46,6 +51,7 @@ pub enum ConsentVerb {
         folder: PathBuf,
     },
     /// Withdraw consent from a project, which then has to ask again
+    #[command(add = Uses::LOCAL)]
     Withdraw {
         /// The things, as they are listed [default: all]
         #[arg(value_name = "THING")]
@@ -63,45 +69,53 @@ struct Row {
     allowed: String,
 }
 
-/// Runs one verb. Contacts no server.
+/// Runs a subcommand of `consent`, and then lists what each project may read. This needs no server.
 pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
     let store = store().ok_or_else(|| {
         Failure::usage("there is no place to save consent in", "name a file with HOLDFAST_CONFIG")
     })?;
-    let saved = match verb.unwrap_or(ConsentVerb::List) {
-        ConsentVerb::List => Ok(()),
+
+    match verb.unwrap_or(ConsentVerb::List) {
+        ConsentVerb::List => {}
         ConsentVerb::Give { things, folder } => {
             let folder = real_folder(&folder)?;
-            let mut all = store.load(&folder);
-            all.extend(things.iter().map(|text| Thing::parse(text, &folder)));
-            store.save(&folder, all)
+            let mut allowed = store.load(&folder);
+            allowed.extend(things.iter().map(|text| Thing::parse(text, &folder)));
+            store.save(&folder, allowed).map_err(not_saved)?;
         }
         ConsentVerb::Withdraw { things, folder } => {
             let folder = real_folder(&folder)?;
-            let mut all = store.load(&folder);
+            let mut allowed = store.load(&folder);
+
+            // Without arguments, all consent for the project is withdrawn.
             if things.is_empty() {
-                all.clear();
+                allowed.clear();
             }
             for text in &things {
-                if !all.remove(&Thing::parse(text, &folder)) {
+                let was_allowed = allowed.remove(&Thing::parse(text, &folder));
+                if !was_allowed {
                     let what = format!("the project in {} has no consent for {text}", folder.display());
                     return Err(Failure::usage(what, "holdfast consent list"));
                 }
             }
-            store.save(&folder, all)
+            store.save(&folder, allowed).map_err(not_saved)?;
         }
-    };
-    saved.map_err(|error| Failure::local(format!("the consent cannot be saved: {error}")))?;
+    }
+
     let mut rows = Vec::new();
     for (folder, things) in store.all() {
         let project = folder.display().to_string();
         rows.extend(things.iter().map(|thing| Row { project: project.clone(), allowed: thing.to_string() }));
     }
-    let none = "No project may read anything outside its folder.";
-    output::list(global.form(), &rows, &["PROJECT", "MAY READ"], none, |row| {
+    let empty_message = "No project may read anything outside its folder.";
+    output::list(global.form(), &rows, &["PROJECT", "MAY READ"], empty_message, |row| {
         vec![row.project.clone(), row.allowed.clone()]
     });
     Ok(())
+}
+
+fn not_saved(error: std::io::Error) -> Failure {
+    Failure::local(format!("the consent cannot be saved: {error}"))
 }
 
 fn store() -> Option<Store> {
@@ -124,24 +138,26 @@ pub async fn settle_loaded(
     consent: &Consent,
     loaded: Result<Loaded, Failure>,
 ) -> Result<Loaded, Failure> {
-    let found = match loaded {
+    let result = match loaded {
         Ok(loaded) => Sources::find(context, &loaded).await.map(|_| loaded),
-        failed => failed,
+        Err(failure) => Err(failure),
     };
     settle(consent)?;
-    found
+    result
 }
 
-/// Returns when the project has consent for all that it has asked for so far.
+/// Asks the user to allow everything that the project has tried to read without consent.
 ///
 /// # Errors
-/// `confirmation_required`, with the flags that give the consent: the user has declined, or there is no terminal.
+/// Fails with `confirmation_required` if the user declines or there is no terminal. The hint names the flags that give
+/// the consent.
 pub fn settle(consent: &Consent) -> Result<(), Failure> {
     loop {
         let missing = consent.missing();
         if missing.is_empty() {
             return Ok(());
         }
+
         let folder = consent.checkout().display();
         if !has_terminal() {
             let things: Vec<String> = missing.iter().map(Thing::description).collect();
@@ -151,19 +167,21 @@ pub fn settle(consent: &Consent) -> Result<(), Failure> {
             );
             return Err(not_confirmed(&what, &with_flags(&missing)));
         }
+
+        // Keep the question short. The next round of the loop asks about the remaining items.
         let shown = &missing[..missing.len().min(QUESTION_THINGS_MAX)];
         output::note(&output::plain(&format!("The project in {folder} wants to read:")));
         for thing in shown {
             output::note(&output::plain(&format!("  {}", thing.description())));
         }
         output::note("Its builds and its app can send what they read anywhere.");
+
         let answer = ask("Allow this, and remember it for this project? [y/N] ")?;
         if !matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes") {
-            return Err(not_confirmed(
-                "consent was not given; nothing was built or sent",
-                &with_flags(&missing),
-            ));
+            let what = "consent was not given; nothing was built or sent";
+            return Err(not_confirmed(what, &with_flags(&missing)));
         }
+
         match consent.give(shown) {
             Ok(()) => output::note("To see or withdraw your consent: holdfast consent"),
             Err(error) => output::note(&format!("warning: your consent cannot be remembered: {error}")),

@@ -63,53 +63,69 @@ impl Table {
     pub fn lines(&self, deploy: &DeployRow, waited: &str) -> Vec<String> {
         let mut states = self.states(deploy);
         states.sort_by_key(|(_, state)| *state == Activity::Done);
+
         // The heading gives the reason only if no other line shows what the deploy waits for.
-        let reason =
-            deploy.reason.as_deref().filter(|_| states.iter().all(|(_, state)| *state == Activity::Done));
-        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-        [format!("{}{reason}", heading(deploy, waited))].into_iter().chain(aligned(&states)).collect()
+        let mut first_line = heading(deploy, waited);
+        let is_all_done = states.iter().all(|(_, state)| *state == Activity::Done);
+        if is_all_done && let Some(reason) = &deploy.reason {
+            first_line.push_str(&format!(": {reason}"));
+        }
+
+        let mut lines = vec![first_line];
+        lines.extend(aligned(&states));
+        lines
     }
 
-    /// Tasks and processes with their states.
+    /// Returns the name and the current activity of each task of `deploy`, followed by those of each process.
     fn states<'a>(&'a self, deploy: &'a DeployRow) -> Vec<(&'a str, Activity)> {
+        // The steps are in order, so a later attempt of a task overwrites an earlier one in the map.
         let mut tasks = BTreeMap::new();
-        // A later attempt replaces an earlier one.
         for step in &deploy.steps {
             let DeployStep::Task { task, state, .. } = step else { continue };
             let activity = match state {
                 RunState::Succeeded => Activity::Done,
                 RunState::Starting => {
-                    let starting = self.starting(task.as_str(), deploy, &[InstanceState::Starting]);
-                    Activity::Busy(starting.unwrap_or_else(|| state.to_string()))
+                    let detail = self.starting(task.as_str(), deploy, &[InstanceState::Starting]);
+                    Activity::Busy(detail.unwrap_or_else(|| state.to_string()))
                 }
                 _ => Activity::Busy(state.to_string()),
             };
             tasks.insert(task.as_str(), activity);
         }
-        for wait in &deploy.waits {
-            let DeployWait::Task { task, wait } = wait else { continue };
-            let text = match wait {
+
+        // A task that cannot start yet shows what it is waiting for.
+        for deploy_wait in &deploy.waits {
+            let DeployWait::Task { task, wait: task_wait } = deploy_wait else { continue };
+            let text = match task_wait {
                 TaskWait::Dependency { on } => format!("waiting for {on}"),
                 TaskWait::Blocked { detail, .. } => format!("waiting: {detail}"),
                 _ => continue,
             };
             tasks.insert(task.as_str(), Activity::Busy(text));
         }
-        let processes = self.processes.iter().filter(|_| self.release == Some(deploy.release));
-        let processes = processes.map(|process| (process.process.as_str(), self.state(process, deploy)));
-        tasks.into_iter().chain(processes).collect()
+
+        let mut states: Vec<_> = tasks.into_iter().collect();
+
+        // Show the processes only if their status was read for the release that is being deployed.
+        if self.release == Some(deploy.release) {
+            for process in &self.processes {
+                states.push((process.process.as_str(), self.state(process, deploy)));
+            }
+        }
+        states
     }
 
     fn state(&self, process: &ProcessStatus, deploy: &DeployRow) -> Activity {
         let ProcessStatus { process: name, desired, current, placed, why, waits, .. } = process;
-        let starting = || self.starting(name.as_str(), deploy, &STARTING);
         let activity = if current < desired {
-            Some(starting().or_else(|| process_waits(waits)).unwrap_or_else(|| "waiting".to_owned()))
+            let activity = self.starting(name.as_str(), deploy, &STARTING).or_else(|| process_waits(waits));
+            Some(activity.unwrap_or_else(|| "waiting".to_owned()))
         } else if placed > current {
             Some(format!("{} old to stop", placed - current))
         } else {
             None
         };
+
         match activity {
             Some(activity) if *current == 0 => Activity::Busy(activity),
             Some(activity) => Activity::Busy(format!("{current}/{desired} ready, {activity}")),

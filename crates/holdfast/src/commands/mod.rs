@@ -81,7 +81,10 @@ mod write_progress;
 pub use config::SAMPLES as CONFIG_SAMPLES;
 
 use crate::{
-    args::{Global, OptionalVerb, YesArgs},
+    args::{
+        Global, OptionalVerb, YesArgs,
+        declarations::{GlobalFlag, Group, Listing, Mode, Uses, ValueMode},
+    },
     context::Context,
     failure::Failure,
     output,
@@ -95,48 +98,78 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub enum Daily {
     /// Write a holdfast.toml from a Compose file, a Dockerfile or a Procfile
+    #[command(add = Uses::LOCAL | GlobalFlag::App)]
+    #[command(add = Listing::daily(Group::Deploy, 10))]
     Init(init_from_compose::InitArgs),
     /// Show what would change, then build and deploy the app in this folder
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Deploy, 20))]
     Apply(Box<apply_deploy_rollback::ApplyArgs>),
     /// Deploy a container image, as a new app or as a new release of an app
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Deploy, 40))]
     Deploy(apply_deploy_rollback::DeployArgs),
     /// Deploy each push to a branch of a Git repository
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Deploy, 30))]
     Git(OptionalVerb<git::GitVerb>),
     /// Show how your app is doing, or all apps if this folder has none
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 10))]
     Status,
     /// Print the address of an app, and open it in a browser
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 70))]
     Open {
         /// The process [default: web, else the first with an HTTP route]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Explain why a process, an instance or a route is in its current state
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 20))]
     Explain {
         /// A process, an instance or a route [default: everything]
         what: Option<String>,
     },
     /// List the running instances of your app
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 40))]
     Ps {
         /// Also list stopped instances
         #[arg(long, short)]
         all: bool,
     },
     /// Show what instances use: CPU, memory, network and scratch space
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 50))]
     Top,
     /// Print the logs of your app
     #[command(after_help = "On a terminal, control sequences other than colours are escaped.")]
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 30))]
     Logs(logs::LogsArgs),
     /// Run a command in a running instance
     #[command(after_help = "Holdfast exits with the exit code of that command.")]
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 80))]
     Exec(exec::ExecArgs),
     /// Open a shell in a running instance
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 90))]
     Shell(exec::ShellArgs),
     /// Run a one-off command in a new instance
     #[command(after_help = "Holdfast exits with the exit code of that command.")]
+    #[command(add = Uses::WRITE | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 100))]
     Run(exec::RunArgs),
     /// Forward a port of this machine to an instance
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 110))]
     PortForward(exec::port_forward::PortForwardArgs),
     /// Set how many instances of a process run, or how much memory each gets
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 40))]
     Scale {
         /// Each process and its number, as in web=3; with --memory the number may be left out
         #[arg(value_name = "PROCESS=N", required_unless_present = "memory", value_parser = scale_restart::scale_of)]
@@ -148,125 +181,213 @@ pub enum Daily {
         yes: YesArgs,
     },
     /// Show what processes reserve and use of memory, and make room for more apps
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Change, 50))]
     Memory(OptionalVerb<memory_caps::MemoryVerb>),
     /// Stop your app or some of its processes, and keep its data
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 70))]
     Stop {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Start a stopped app or process again, with as many instances as before
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 80))]
     Start {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Restart your app or one process, one instance at a time
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 60))]
     Restart {
         /// The process [default: all]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Go back to an earlier release
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Deploy, 60))]
     Rollback(apply_deploy_rollback::RollbackArgs),
     /// List, run and pause tasks, such as scheduled jobs and migrations
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Change, 90))]
     Tasks(OptionalVerb<tasks::TasksVerb>),
     /// List the releases of your app
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Deploy, 50))]
     Releases,
     /// List what has happened, in the whole cluster or to one app
+    #[command(add = Uses::READ | GlobalFlag::App | GlobalFlag::Env)]
+    #[command(add = Listing::new(Group::Look, 60))]
     Events(events::EventsArgs),
     /// Show the audit log
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 110))]
     Audit(audit::AuditArgs),
     /// Wait until a deploy has ended, an app is healthy or the server is ready
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Deploy, 70))]
     Wait {
         /// What to wait for: `converged` (no change of the app is under way), `healthy` (the app is healthy), `ready`
         /// (the server is ready), the id of a deploy, or the number of an event
         #[arg(default_value = "converged")]
+        #[arg(add = ValueMode { label: wait::cluster_wide_label, uses: Uses::READ })]
         what: String,
     },
     /// List, show and delete apps
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Deploy, 80))]
     Apps(OptionalVerb<apps::AppsVerb>),
     /// List and delete the environments of an app, such as staging and previews
+    #[command(add = Uses::READ | Uses::APP)]
+    #[command(add = Listing::new(Group::Deploy, 90))]
     Envs(OptionalVerb<envs_status::EnvsVerb>),
     /// Bring back an app, an environment or a volume that was deleted in the last 48 hours
+    #[command(add = Uses::READ | Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::new(Group::Deploy, 100))]
     Undelete(undelete::UndeleteArgs),
     /// List routes, and share host names with other environments
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::AddressesAndData, 10))]
     Routes(OptionalVerb<routes_and_grants::RoutesVerb>),
     /// Show or set the domain below which apps get their generated names
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::AddressesAndData, 20))]
     Domain(OptionalVerb<domain::DomainVerb>),
     /// Print the DNS records that your apps need
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::AddressesAndData, 30))]
     Dns,
     /// List, upload and renew TLS certificates
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::AddressesAndData, 40))]
     Certs(OptionalVerb<certificates::CertsVerb>),
     /// List, add, drain and remove the machines that run apps
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 40))]
     Nodes(OptionalVerb<nodes::NodesVerb>),
     /// Show how much disk space images use, and remove pushed images
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 100))]
     Images {
         /// List the images that were pushed for an app instead
         #[arg(long, conflicts_with = "node")]
+        #[arg(add = Mode(Uses::READ | Uses::APP))]
         pushed: bool,
         /// Remove the pushed image with this digest or tag; its releases can no longer be rolled back to
         #[arg(long, value_name = "IMAGE", conflicts_with_all = ["node", "pushed"])]
+        #[arg(add = Mode(Uses::WRITE | Uses::APP))]
         remove: Option<String>,
         /// Only show this node
         #[arg(long)]
         node: Option<String>,
     },
     /// List and set environment variables
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Change, 10))]
     Vars(OptionalVerb<vars::VarsVerb>),
     /// List and set secrets, such as passwords and API keys
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Change, 20))]
     Secrets(OptionalVerb<secrets::SecretsVerb>),
     /// Open, export, restore and upgrade your PostgreSQL databases
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::AddressesAndData, 50))]
     Db(OptionalVerb<db::DbVerb>),
     /// Manage volumes, their snapshots and their backups
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::AddressesAndData, 60))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
     /// Back up the whole cluster, and recover it on a new machine
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::AddressesAndData, 70))]
     Backups(OptionalVerb<backups::BackupsVerb>),
     /// List and create orgs, which keep the apps of different teams apart
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 60))]
     Orgs(OptionalVerb<orgs::OrgsVerb>),
     /// Create and revoke API tokens, for example for CI
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 80))]
     Tokens(OptionalVerb<tokens_whoami::TokensVerb>),
     /// Create users, and give them roles
     #[command(alias = "members")]
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 70))]
     Users(OptionalVerb<users::UsersVerb>),
     /// Log in to image registries, so that apps can use private images
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Access, 90))]
     Registries(OptionalVerb<registries::RegistriesVerb>),
     /// Limit the memory, disk space and instances of an org or an app
+    #[command(add = Uses::READ | Uses::APP)]
+    #[command(add = Listing::new(Group::Operate, 80))]
     Quotas(OptionalVerb<quotas::QuotasVerb>),
     /// Make the apps of an org, or one environment, run in microVMs
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 90))]
     Microvms(OptionalVerb<microvms::MicrovmsVerb>),
     /// Send events to other services with webhooks
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 70))]
     Webhooks(OptionalVerb<webhooks::WebhooksVerb>),
     /// Choose where alerts are sent, such as a Slack channel
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 60))]
     Channels(OptionalVerb<channels::ChannelsVerb>),
     /// Switch between the servers that you have logged in to
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
+    #[command(add = Listing::new(Group::Access, 40))]
     Contexts(OptionalVerb<contexts::ContextsVerb>),
     /// Choose what a project may read outside its folder
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
+    #[command(add = Listing::new(Group::Access, 50))]
     Consent(OptionalVerb<consent::ConsentVerb>),
     /// Log in to a server with your name and password
+    #[command(add = Uses::LOCAL | GlobalFlag::Server | GlobalFlag::Context | GlobalFlag::Timeout
+        | GlobalFlag::RequestId)]
+    #[command(add = Listing::new(Group::Access, 10))]
     Login(login::LoginArgs),
     /// Log out, which revokes and deletes the saved token
+    #[command(add = Uses::WRITE)]
+    #[command(add = Listing::new(Group::Access, 20))]
     Logout,
     /// Find out whether a command whose answer was lost has taken effect
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Operate, 120))]
     Requests(requests::RequestsVerb),
     /// Manage the servers of the cluster, and the backups of their log
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Operate, 50))]
     Cluster(cluster::ClusterVerb),
     /// Manage configuration values that apps can read while they run
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Change, 30))]
     Config(Box<config::ConfigVerb>),
     /// Read and verify the event log on a server's disk
     #[cfg(feature = "roles")]
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Operate, 130))]
     Log(offline::log_inspect::LogVerb),
     /// Verify or rebuild the views that a server derives from its event log
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 140))]
     Views(OptionalVerb<views::ViewsVerb>),
     /// Install Holdfast on a server over SSH, or add a server to your cluster
+    #[command(add = Uses::LOCAL)]
+    #[command(add = Listing::new(Group::Operate, 10))]
     Setup(Box<setup::SetupArgs>),
     /// Upgrade Holdfast on all hosts, one after the other, while apps keep running
+    #[command(add = Uses::WRITE | Uses::WAIT)]
+    #[command(add = Listing::new(Group::Operate, 20))]
     Upgrade(Box<upgrade::UpgradeArgs>),
     /// Check this machine and the server for problems
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 30))]
     Doctor {
         /// The data directory of a role [default: .holdfast, or that of the package]
         #[arg(long, env = "HOLDFAST_DATA_DIR", value_name = "DIR")]
@@ -277,20 +398,31 @@ pub enum Daily {
         resolver: Option<std::net::SocketAddr>,
     },
     /// Print the script that sets up completion with Tab in your shell
+    #[command(add = Uses::NONE)]
+    #[command(add = Listing::new(Group::Program, 20))]
     Completion {
         /// The shell
         shell: clap_complete::Shell,
     },
     /// Print the JSON Schema of holdfast.toml, for editors
+    #[command(add = Uses::NONE)]
+    #[command(add = Listing::new(Group::Program, 30))]
     Schema,
     /// Write manual pages to a directory
     #[command(hide = true)]
+    #[command(add = Uses::NONE)]
     Manual { dir: PathBuf },
     /// Show who you are, and what you may do where
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 30))]
     Whoami,
     /// Show the versions of this program and of the server
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Program, 10))]
     Version,
     /// Show the help of a command, or explain an error code
+    #[command(add = Uses::NONE)]
+    #[command(add = Listing::new(Group::Program, 40))]
     Help {
         /// A command, as in `config set`, or an error code [default: list the daily commands]
         topic: Vec<String>,
@@ -300,9 +432,9 @@ pub enum Daily {
     },
 }
 
-/// Runs one command to its end. `cli` describes the whole command line, for help, completion and the manual.
+/// Runs one command. `cli` builds the definition of the whole command line, which help, completion and the manual need.
 pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result<(), Failure> {
-    // Reads files of this machine only: it needs no server and no context.
+    // These commands need no server, and so neither a context nor an async runtime.
     let command = match command {
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
         Daily::Consent(OptionalVerb { verb }) => return consent::run(verb, &global),
@@ -320,6 +452,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         }
         command => command,
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -327,23 +460,62 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
     let is_attached =
         matches!(command, Daily::Exec(_) | Daily::Shell(_) | Daily::Run(exec::RunArgs { detach: false, .. }));
     let reads_input = is_attached || matches!(command, Daily::Db(_));
-    let done = holdfast_rt::block_on(&runtime, async {
+
+    let result = holdfast_rt::block_on(&runtime, async {
+        // An offline command is run here. Any other command is handed back, and goes to a server.
         #[cfg(feature = "roles")]
         let Some(command) = offline::run(command, global.form()).await? else { return Ok(()) };
         #[cfg(not(feature = "roles"))]
         without_roles::check(&command)?;
         with_context(command, &global).await
     });
-    // A read of standard input cannot be cancelled.
+
+    // A read of standard input cannot be cancelled, so dropping the runtime would wait for it.
     if reads_input {
         runtime.shutdown_background();
     }
-    done.map_err(|failure| if is_attached { failure.with_exit(exec::FAILED) } else { failure })
+
+    // An attached command passes on the exit code of the remote program. Failures of Holdfast itself get a distinct
+    // code, so that a script can tell the two apart.
+    result.map_err(|failure| if is_attached { failure.with_exit(exec::FAILED) } else { failure })
 }
 
+/// Runs a command that needs a server. If the command fails, adds advice on what to do next.
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let mut context = Context::new(global)?;
-    let deploys = matches!(
+    context.is_live =
+        may_follow_deploy(&command) && context.form.is_text() && !global.verbose && output::is_interactive();
+    context.builds_remotely = matches!(&command, Daily::Apply(args) if args.remote);
+    if is_about_one_server(&command) {
+        context.client = context.client.without_failover();
+    }
+    let is_login = matches!(command, Daily::Login(_));
+    let list_command = next_step::lists(&command);
+
+    let result = dispatch(command, &context, global).await;
+    context.finish();
+
+    // Warn if the server has answered from data that may be stale.
+    if let Some(age_text) = context.client.age() {
+        let staleness = match age_text.parse().map(DurationMs::from_ms) {
+            Ok(age) => format!("may be up to {age} old"),
+            Err(_) => "is of unknown age".to_owned(),
+        };
+        output::note(&format!("this server's data {staleness}; other servers may have newer data"));
+    }
+
+    let Err(failure) = result else { return Ok(()) };
+    let failure = next_step::with_step(failure, &context, list_command);
+    let app = None;
+    let failure = context.advised(app, failure);
+
+    // A refused login means a wrong password, so the explanation about tokens does not apply.
+    if is_login { Err(failure) } else { Err(context.explained(failure)) }
+}
+
+/// Whether a command may wait for a deploy, and so can show its progress live.
+fn may_follow_deploy(command: &Daily) -> bool {
+    matches!(
         command,
         Daily::Apply(_)
             | Daily::Deploy(_)
@@ -358,29 +530,10 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
             | Daily::Undelete(_)
             | Daily::Vars(_)
             | Daily::Wait { .. }
-    );
-    context.is_live = deploys && context.form.is_text() && !global.verbose && output::is_interactive();
-    context.builds_remotely = matches!(&command, Daily::Apply(args) if args.remote);
-    // A refused login means a wrong password, not a missing token.
-    let has_password = matches!(command, Daily::Login(_));
-    let lists = next_step::lists(&command);
-    if is_about_one_server(&command) {
-        context.client = context.client.without_failover();
-    }
-    let done = dispatch(command, &context, global).await;
-    context.finish();
-    if let Some(age) = context.client.age() {
-        let old = match age.parse().map(DurationMs::from_ms) {
-            Ok(age) => format!("may be up to {age} old"),
-            Err(_) => "is of unknown age".to_owned(),
-        };
-        output::note(&format!("this server's data {old}; other servers may have newer data"));
-    }
-    let done = done.map_err(|failure| context.advised(None, next_step::with_step(failure, &context, lists)));
-    done.map_err(|failure| if has_password { failure } else { context.explained(failure) })
+    )
 }
 
-/// Whether another server would do something else.
+/// Whether a command is about the very server that it is sent to, and so must not fail over to another.
 fn is_about_one_server(command: &Daily) -> bool {
     match command {
         Daily::Wait { what } => what == "ready",
@@ -390,11 +543,13 @@ fn is_about_one_server(command: &Daily) -> bool {
     }
 }
 
+/// Calls the function that implements a command.
 async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<(), Failure> {
     match command {
         Daily::Apply(args) => apply_deploy_rollback::apply(context, global, *args).await,
         Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
         Daily::Git(OptionalVerb { verb }) => git::run(context, verb).await,
+
         Daily::Status => envs_status::status(context).await,
         Daily::Open { process } => open_browser::open(context, process).await,
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
@@ -405,6 +560,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
+
         Daily::Scale { to, memory, yes } => scale_restart::scale(context, to, memory, yes).await,
         Daily::Memory(OptionalVerb { verb }) => memory_caps::run(context, verb).await,
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
@@ -413,6 +569,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Rollback(args) => apply_deploy_rollback::rollback(context, args).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
         Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
+
         Daily::Events(args) => events::run(context, args).await,
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,
@@ -424,11 +581,13 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Images { pushed: true, .. } => images::pushed(context).await,
         Daily::Images { node, .. } => images::run(context, node.as_deref()).await,
         Daily::Nodes(OptionalVerb { verb }) => nodes::run(context, verb).await,
+
         Daily::Vars(OptionalVerb { verb }) => vars::run(context, verb).await,
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Db(OptionalVerb { verb }) => db::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,
+
         Daily::Tokens(OptionalVerb { verb }) => tokens_whoami::run(context, global, verb).await,
         Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
         Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,
@@ -440,6 +599,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Channels(OptionalVerb { verb }) => channels::run(context, verb).await,
         Daily::Login(args) => login::login(context, global, args).await,
         Daily::Logout => login::logout(context, global).await,
+
         Daily::Requests(verb) => requests::run(context, verb).await,
         Daily::Cluster(verb) => cluster::run(context, verb).await,
         Daily::Config(verb) => config::run(context, *verb).await,
@@ -451,10 +611,11 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Domain(OptionalVerb { verb }) => domain::run(context, verb).await,
         Daily::Dns => dns::run(context).await,
         Daily::Doctor { data_dir, resolver } => {
-            doctor::run(context, data_dir.as_deref().unwrap_or_else(|| doctor::default_data_dir()), resolver)
-                .await;
+            let data_dir = data_dir.unwrap_or_else(|| doctor::default_data_dir().to_owned());
+            doctor::run(context, &data_dir, resolver).await;
             Ok(())
         }
+
         #[cfg(feature = "roles")]
         Daily::Log(_) => unreachable!("it was run offline"),
         Daily::Init(_)

@@ -1,12 +1,13 @@
 //! `nodes`
 
 use super::{
-    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirm::{self, Action, OptionalReasonArgs, quoted},
     confirm_text,
     delete::{self, NodeArgs},
     join_token, node_label_drain, write_progress,
 };
 use crate::{
+    args::declarations::Uses,
     context::{Context, fresh_request_id},
     failure::Failure,
     output,
@@ -18,15 +19,18 @@ use holdfast_types::{ByteSize, MilliCpu};
 #[derive(Debug, Subcommand)]
 pub enum NodesVerb {
     /// List nodes
+    #[command(add = Uses::READ)]
     List,
     /// Drain a node: move its instances to other nodes, and place no new ones on it
     ///
     /// Returns at once. With --wait it returns when the node has no instances left.
+    #[command(add = Uses::WRITE | Uses::WAIT)]
     Drain {
         /// The name or id of the node
         node: String,
     },
     /// Set or remove labels of a node; the label `zone` names its zone
+    #[command(add = Uses::WRITE)]
     Label {
         /// The name or id of the node
         node: String,
@@ -36,6 +40,7 @@ pub enum NodesVerb {
     },
     /// Change settings of a node, such as its memory after you have resized the machine
     #[command(group(clap::ArgGroup::new("settings").required(true).multiple(true)))]
+    #[command(add = Uses::WRITE)]
     Set {
         /// The name or id of the node
         node: String,
@@ -50,25 +55,31 @@ pub enum NodesVerb {
         drain_parallel: Option<u32>,
     },
     /// Allow instances on a drained or disabled node again
+    #[command(add = Uses::WRITE)]
     Activate {
         /// The name or id of the node
         node: String,
     },
     /// List the links between hosts, with round-trip time, loss and MTU
+    #[command(add = Uses::READ)]
     Links,
     /// Replace the WireGuard key of a node; open connections continue
+    #[command(add = Uses::WRITE)]
     RotateKey {
         /// The name or id of the node
         node: String,
     },
     /// Disable a node: stop its instances immediately, even if they cannot run elsewhere
+    #[command(add = Uses::WRITE)]
     Disable(NodeArgs),
     /// Revoke a node whose host is compromised: cut it off for good, and list what it knew
     ///
     /// Its credential and its place in the overlay end at once, whatever its state. With --explain this only lists what
     /// the host knew, also after it is revoked.
+    #[command(add = Uses::WRITE)]
     Revoke(NodeArgs),
     /// Confirm that offline nodes are switched off: all their instances are replaced, unique ones too
+    #[command(add = Uses::WRITE)]
     ConfirmLost {
         /// The names or ids of the nodes; each is confirmed separately
         #[arg(required = true, value_name = "NODE")]
@@ -77,8 +88,10 @@ pub enum NodesVerb {
         why: OptionalReasonArgs,
     },
     /// Remove a disabled node and revoke its credential
+    #[command(add = Uses::WRITE)]
     Remove(NodeArgs),
     /// Create a single-use join token, with which a machine becomes a node, a server or both
+    #[command(add = Uses::WRITE)]
     JoinToken(join_token::JoinTokenArgs),
 }
 
@@ -119,10 +132,12 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
 async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(), Failure> {
     let command = format!("nodes revoke {}", quoted(&node));
     let path = routes::NODE_REVOKE.filled(&[&node]);
-    let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason).named(&node);
-    if confirm::act(context, action, why.confirm).await?.is_none() || !context.form.is_text() {
+    let action = Action::for_request(&command, path.clone(), &why.reason).named(&node);
+    let event = confirm::act(context, action, why.confirm).await?;
+    if event.is_none() || !context.form.is_text() {
         return Ok(());
     }
+
     match context.client.explain_act(&path, fresh_request_id(), &ActRequest::default()).await {
         Ok(explained) => {
             output::outcome(&format!("What the host knew:\n{}", confirm_text::table(&explained.facts)));
@@ -147,19 +162,30 @@ async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReason
     Ok(())
 }
 
+/// Prints the table of nodes, followed by notes about the nodes that need attention.
 async fn list(context: &Context) -> Result<(), Failure> {
     let rows = context.rows(routes::NODES, &[]).await?;
     output::rows(context.form, &rows, context.client.time());
     super::node_links::print_errors(context, &rows);
-    let held = rows.iter().find_map(|row| row.held.as_ref());
-    for why in rows.iter().find_map(|row| row.unknown.as_ref()).into_iter().chain(held) {
-        context.form.note(&format!("note: {why}"));
+
+    // Say why some columns are unknown, and why the instances of offline nodes are not replaced. Each of these reasons
+    // is printed only once, even if several nodes have it.
+    if let Some(why_unknown) = rows.iter().find_map(|row| row.unknown.as_ref()) {
+        context.form.note(&format!("note: {why_unknown}"));
     }
-    for unknown in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {
-        context.form.note(&format!("note: {unknown}"));
+    if let Some(why_not_replaced) = rows.iter().find_map(|row| row.held.as_ref()) {
+        context.form.note(&format!("note: {why_not_replaced}"));
     }
-    for (node, drain) in rows.iter().filter_map(|row| Some((&row.name, row.drain.as_ref()?))) {
-        context.form.note(&format!("note: {node}: {drain}"));
+
+    // The remaining notes are about single nodes.
+    for unknown_volumes in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {
+        context.form.note(&format!("note: {unknown_volumes}"));
+    }
+
+    for row in &rows {
+        if let Some(drain) = &row.drain {
+            context.form.note(&format!("note: {}: {drain}", row.name));
+        }
     }
     for row in &rows {
         let fault = row.fault().map(|fault| fault.to_string());

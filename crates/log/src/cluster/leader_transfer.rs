@@ -146,6 +146,9 @@ impl ClusterLog {
         self.transfer(to, why, timeout, in_flight).await
     }
 
+    /// Transfers the leadership to the voter `to`, and waits until that voter has opened its epoch.
+    ///
+    /// `why` is the reason that the new epoch records. `in_flight` decides whether pending appends finish first.
     async fn transfer(
         &self,
         to: NodeId,
@@ -154,39 +157,50 @@ impl ClusterLog {
         in_flight: InFlight,
     ) -> Result<HandedOver, HandOverError> {
         let deadline = Instant::now() + timeout;
-        let held = self.authority_to_transfer(in_flight).ok_or(HandOverError::NotPrimary)?;
+        let authority = self.authority_to_transfer(in_flight).ok_or(HandOverError::NotPrimary)?;
         if why.len() > EPOCH_REASON_BYTES {
             return Err(HandOverError::Reason { bytes: why.len() });
         }
+
         let status = self.status();
-        let voter = status.members.get(&to).filter(|_| to != status.own && status.voters.contains(&to));
+        let is_other_voter = to != status.own && status.voters.contains(&to);
+        let voter = status.members.get(&to).filter(|_| is_other_voter);
         let member = voter.ok_or(HandOverError::NotAVoter { to })?;
-        self.follows(to, MAX_LAG_ENTRIES, deadline).await?;
+
+        // Wait until the successor has nearly caught up, and then announce the transfer to it. Appends continue.
+        self.wait_until_caught_up(to, MAX_LAG_ENTRIES, deadline).await?;
         let announced: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
         announced.map_err(|source| HandOverError::NotTaken { to, source })?;
         Failpoint::HandoverAnnounced.reached();
+
+        // New appends are refused from here on, so that the successor can catch up completely.
         let _pause = self.pause(to)?;
-        let since = Instant::now();
+        let paused_at = Instant::now();
         if in_flight == InFlight::Finish {
-            self.drained(deadline).await?;
+            self.wait_until_drained(deadline).await?;
         }
         Failpoint::HandoverDrained.reached();
-        self.follows(to, 0, deadline).await?;
+        let no_lag = 0;
+        self.wait_until_caught_up(to, no_lag, deadline).await?;
         Failpoint::HandoverCaughtUp.reached();
+
         self.ask_to_lead(to, member).await?;
         Failpoint::HandoverAsked.reached();
-        let taken = async {
+
+        // The new epoch may show up in this node's log, or the successor may report it first.
+        let new_epoch = async {
             tokio::select! {
-                epoch = self.wait_for_epoch(to, held) => epoch,
-                epoch = self.wait_for_remote_epoch(to, member, held) => epoch,
+                epoch = self.wait_for_epoch(to, authority) => epoch,
+                epoch = self.wait_for_remote_epoch(to, member, authority) => epoch,
             }
         };
-        if let Ok(epoch) = tokio::time::timeout_at(deadline, taken).await {
+        if let Ok(epoch) = tokio::time::timeout_at(deadline, new_epoch).await {
             Failpoint::HandoverTaken.reached();
-            return Ok(HandedOver { epoch, gap: since.elapsed() });
+            return Ok(HandedOver { epoch, gap: paused_at.elapsed() });
         }
-        let leads = self.0.backend.metrics().borrow_watched().current_leader == Some(self.node());
-        Err(if leads { HandOverError::NotWon { to } } else { HandOverError::Unknown })
+
+        let is_still_leader = self.0.backend.metrics().borrow_watched().current_leader == Some(self.node());
+        Err(if is_still_leader { HandOverError::NotWon { to } } else { HandOverError::Unknown })
     }
 
     /// The authority to hand over. A leader that cannot write may never have opened its epoch.
@@ -239,7 +253,7 @@ impl ClusterLog {
     }
 
     /// Waits until pending writes are answered.
-    async fn drained(&self, deadline: Instant) -> Result<(), HandOverError> {
+    async fn wait_until_drained(&self, deadline: Instant) -> Result<(), HandOverError> {
         loop {
             let in_flight = lock(&self.0.gate).in_flight;
             if in_flight == 0 {
@@ -253,7 +267,12 @@ impl ClusterLog {
     }
 
     /// Waits until a member lacks at most `lacks` entries.
-    async fn follows(&self, to: NodeId, lacks: u64, deadline: Instant) -> Result<(), HandOverError> {
+    async fn wait_until_caught_up(
+        &self,
+        to: NodeId,
+        lacks: u64,
+        deadline: Instant,
+    ) -> Result<(), HandOverError> {
         loop {
             let needed = Index::new(self.0.log.newest().get().saturating_sub(lacks));
             let metrics = self.0.backend.metrics().borrow_watched().clone();

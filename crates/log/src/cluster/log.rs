@@ -203,13 +203,15 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ClusterLog {
-    /// Opens the log of a member and joins its cluster. A log without members founds a cluster of its
-    /// own; one made by [`crate::wal::Wal::create_member`] waits until it is added.
+    /// Opens the log of a cluster member, and starts consensus on it.
+    ///
+    /// A standalone log becomes the first member of a new cluster. A log that was made by
+    /// [`crate::wal::Wal::create_member`] waits until an existing cluster adds it.
     ///
     /// Blocks until the log is recovered, so do not call it from an async task.
     ///
     /// # Errors
-    /// Nothing was changed but what recovery changes.
+    /// The log cannot be opened, or consensus does not start. Crash recovery may still have changed the directory.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -225,16 +227,20 @@ impl ClusterLog {
         });
         let machine = StateMachine::new(Arc::clone(&log), on_epoch).map_err(OpenError::from)?;
         let members = machine.members();
+
+        // These values are shared between the consensus thread and the handle that is returned.
         let reason = Arc::default();
-        let own = Arc::new(OnceLock::new());
+        let weak_inner = Arc::new(OnceLock::new());
         let (fence_sender, fence) = watch::channel(log.fenced());
-        let rpc_timeout = options.election.1;
+        let (_, election_timeout_max) = options.election;
+        let rpc_timeout = election_timeout_max;
         let failover = options.failover;
         let catch_up = options.catch_up;
-        let log_ = Arc::clone(&log);
+        let network_log = Arc::clone(&log);
         let clock = Arc::clone(&options.clock);
         let monitor = Monitor::new(options.wal.mistake);
-        let network = Network { transport: Arc::clone(&transport), log: log_, catch_up };
+        let network = Network { transport: Arc::clone(&transport), log: network_log, catch_up };
+
         let gate = Arc::new(Mutex::new(ProposalQueue::default()));
         let (authority_sender, authority) = watch::channel(None);
         let (started_sender, started) = std::sync::mpsc::sync_channel(1);
@@ -250,11 +256,14 @@ impl ClusterLog {
             epochs: epochs.clone(),
             reason: Arc::clone(&reason),
             fence,
-            own: Arc::clone(&own),
+            own: Arc::clone(&weak_inner),
         };
+
+        // Consensus starts on its own thread, and sends back its handle.
         let thread = start.begin(spawner, started_sender, stopped).map_err(OpenClusterError::Thread)?;
-        let ended = |_| Err(OpenClusterError::Consensus { why: "its thread ended".into() });
-        let backend = started.recv().unwrap_or_else(ended)?;
+        let thread_ended = |_| Err(OpenClusterError::Consensus { why: "its thread ended".into() });
+        let backend = started.recv().unwrap_or_else(thread_ended)?;
+
         let inner = Inner {
             log,
             backend,
@@ -273,8 +282,10 @@ impl ClusterLog {
             stop: Mutex::new(Some(stop)),
             thread: Mutex::new(Some(thread)),
         };
+
+        // The thread gets only a weak reference, so that it does not keep the log open.
         let inner = Arc::new(inner);
-        own.get_or_init(|| Arc::downgrade(&inner));
+        weak_inner.get_or_init(|| Arc::downgrade(&inner));
         let closer = Arc::new(CloseOnDrop(Arc::clone(&inner)));
         Ok((Self(inner, Some(closer)), recovered))
     }

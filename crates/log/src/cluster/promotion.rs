@@ -154,13 +154,15 @@ impl ClusterLog {
         }
     }
 
-    /// Asks every voter whether it would elect this node, and whether the leader is alive. Changes
-    /// nothing.
+    /// Checks whether this node could be promoted to leader, without changing anything.
+    ///
+    /// Every other voter is asked whether it would elect this node, and whether the current leader is alive.
     pub async fn validate(&self) -> Validation {
         Failpoint::PromotionAsked.reached();
         let own = self.position();
         let metrics = self.0.backend.metrics().borrow_watched().clone();
         let members = metrics.membership_config.membership().clone();
+
         let others = members.voter_ids().filter(|id| *id != self.node());
         let requests = others.map(|id| {
             let member = members.get_node(&id).cloned().unwrap_or_default();
@@ -172,13 +174,15 @@ impl ClusterLog {
         });
         let answers: BTreeMap<NodeId, PreVote> =
             futures_util::future::join_all(requests).await.into_iter().collect();
-        let configs = members.get_joint_config().clone();
+
+        let voter_sets = members.get_joint_config().clone();
         let verdict = match self.postgres() {
-            None => judge(self.node(), own, &answers, &configs),
-            // The database decides, so no other vote is needed, and it fences a leader that is only cut off.
+            None => judge(self.node(), own, &answers, &voter_sets),
+            // With PostgreSQL, this node's own vote is enough, provided that it can read the database. The database
+            // rejects the writes of a former leader that is still running.
             Some(postgres) => {
-                let alone = [members.voter_ids().filter(|id| *id == self.node()).collect()];
-                judge(self.node(), own, &answers, &alone)
+                let only_this_node = [members.voter_ids().filter(|id| *id == self.node()).collect()];
+                judge(self.node(), own, &answers, &only_this_node)
                     .and(postgres.read_error().map_or(Ok(()), |error| Err(Denied::Database(error))))
             }
         };
@@ -228,40 +232,46 @@ impl ClusterLog {
         if let Err(denied) = validation.verdict {
             return Promotion::Denied(denied);
         }
-        let before = self.0.log.head().epoch;
+
+        let epoch_before = self.0.log.head().epoch;
         let mut authority = crate::Log::authority(self);
         let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
         self.set_reason(why, deadline + ELECTION_TIMEOUT);
         let mut guard = ReasonGuard(Some(self));
-        // Repeated, because openraft does not stand while this node has recently heard the old
-        // leader, and does not report whether it stood.
-        let mut requested = false;
-        let won = loop {
+
+        // Request an election repeatedly until this node has won or the deadline passes. openraft silently ignores
+        // the request while it has recently heard from the old leader.
+        let mut was_requested = false;
+        let election_result = loop {
             if self.0.backend.elect().await.is_err() {
                 // Consensus has stopped, perhaps after the election.
-                return if requested { Promotion::Unknown } else { Promotion::NotWon };
+                return if was_requested { Promotion::Unknown } else { Promotion::NotWon };
             }
-            requested = true;
-            let again = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
-            let won = authority.wait_for(|held| held.is_some_and(|held| held.epoch > before));
-            let won = tokio::time::timeout_at(again, won).await.map(|won| won.map(|held| *held));
-            if won.is_ok() || again == deadline {
-                break won;
+            was_requested = true;
+            let retry_at = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
+            let new_authority =
+                authority.wait_for(|current| current.is_some_and(|current| current.epoch > epoch_before));
+            let result = tokio::time::timeout_at(retry_at, new_authority)
+                .await
+                .map(|changed| changed.map(|current| *current));
+            if result.is_ok() || retry_at == deadline {
+                break result;
             }
         };
-        let promotion = match won {
-            Ok(Ok(held)) => match held {
-                Some(held) => {
+
+        let promotion = match election_result {
+            Ok(Ok(current)) => match current {
+                Some(current) => {
                     Failpoint::PromotionSucceeded.reached();
-                    Promotion::Succeeded(held.epoch)
+                    Promotion::Succeeded(current.epoch)
                 }
                 None => Promotion::Unknown,
             },
-            Ok(Err(_)) => Promotion::Unknown,
-            Err(_) => self.outcome_after_timeout(why),
+            Ok(Err(_consensus_stopped)) => Promotion::Unknown,
+            Err(_timed_out) => self.outcome_after_timeout(why),
         };
         if promotion == Promotion::Unknown {
-            // This node may still win, and then its epoch must contain the reason.
+            // Disarm the guard, which would clear the reason. This node may still win, and its epoch then needs it.
             guard.0 = None;
         }
         promotion
@@ -296,7 +306,9 @@ impl Drop for ReasonGuard<'_> {
     }
 }
 
-/// Whether the answers of the voters prove that this node may be elected.
+/// Decides from the voters' `answers` whether `node`, whose log is at the position `own`, may be elected.
+///
+/// `configs` holds one set of voters, or two during a membership change. A majority is needed in each set.
 fn judge(
     node: NodeId,
     own: Position,
@@ -312,24 +324,32 @@ fn judge(
     if !configs.iter().any(|voters| voters.contains(&node)) {
         return Err(Denied::NotAVoter);
     }
-    // One sign that the leader is alive is enough to deny, however many would vote.
+
+    // The promotion is denied if any voter leads or hears from a leader, even if a majority would vote for this node.
     for (by, answer) in answers {
         if matches!(answer, PreVote::Leads(_) | PreVote::HearsLeader(_)) {
             return Err(Denied::PrimaryAlive { by: *by });
         }
     }
-    let index = |id: Option<LogId>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
-    let would = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
+
+    let index_of = |id: Option<LogId>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
+    let would_vote = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
     for voters in configs {
-        let promised = voters.iter().filter(|id| would(id)).count();
+        let promised = voters.iter().filter(|id| would_vote(id)).count();
         let needed = voters.len() / 2 + 1;
         if promised >= needed {
             continue;
         }
+
+        // Without a majority, the most specific reason is reported.
         for (by, answer) in answers {
             match answer {
-                PreVote::IsAhead(its) => {
-                    return Err(Denied::Behind { by: *by, its: index(its.last), own: index(own.last) });
+                PreVote::IsAhead(voter_position) => {
+                    return Err(Denied::Behind {
+                        by: *by,
+                        its: index_of(voter_position.last),
+                        own: index_of(own.last),
+                    });
                 }
                 PreVote::KnowsLater(_) => return Err(Denied::Later { by: *by }),
                 _ => {}

@@ -90,26 +90,29 @@ pub struct NewLog {
 }
 
 impl NewLog {
-    /// Starts a log in an empty or missing directory.
+    /// Starts writing a new log in `dir`, which must be empty or missing.
     ///
     /// # Errors
-    /// It is not empty, or the disk failed.
+    /// The directory is not empty, the identity is invalid, or the disk failed.
     pub fn begin(disk: Arc<dyn Disk>, dir: &Path, cluster: &str, node: NodeId) -> Result<Self, NewLogError> {
         let format = Format::new(Mode::Standalone, cluster, node);
         if !format.is_writable() {
             return Err(NewLogError::Identity);
         }
+
         disk.create_dir(dir)?;
-        for found in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
-            // Left behind by `abandon`.
-            let hollow = [ARCHIVE, SNAPSHOTS].contains(&&*found) && disk.list(&dir.join(&found))?.is_empty();
-            if !hollow {
-                return Err(NewLogError::NotEmpty { dir: dir.into(), found });
+        for name in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
+            // An abandoned earlier attempt leaves these two directories behind. They are allowed if they are empty.
+            let is_empty_subdir =
+                [ARCHIVE, SNAPSHOTS].contains(&&*name) && disk.list(&dir.join(&name))?.is_empty();
+            if !is_empty_subdir {
+                return Err(NewLogError::NotEmpty { dir: dir.into(), found: name });
             }
         }
+
         let lock = disk.lock(&dir.join(LOCK), "restoring the log\n")?;
-        for part in [ARCHIVE, SNAPSHOTS] {
-            disk.create_dir(&dir.join(part))?;
+        for subdir in [ARCHIVE, SNAPSHOTS] {
+            disk.create_dir(&dir.join(subdir))?;
         }
         Ok(Self {
             disk,
@@ -217,6 +220,7 @@ impl NewLog {
             self.rotate()?;
         }
         self.sync()?;
+
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
         let Format { mode, cluster, node, .. } = self.format.clone();
@@ -229,6 +233,7 @@ impl NewLog {
         if written.head() != self.head {
             return Err(NewLogError::Differs { wanted: self.head.index, found: written.head().index });
         }
+
         save_mark(&*disk, &dir, &self.head)?;
         for part in [dir.join(ARCHIVE), dir.join(SNAPSHOTS), dir.clone()] {
             disk.sync_dir(&part)?;

@@ -99,9 +99,11 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 /// Decodes the record at the start of `buffer`.
 pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
+    // Zero bytes are the unused space after the last record.
     if buffer.len() < PREFIX {
         return if buffer.iter().all(|byte| *byte == 0) { Decoded::Nothing } else { Decoded::Needs(FRAME) };
     }
+
     let length = u32_at(buffer, 0) as usize;
     if length == 0 {
         return Decoded::Nothing;
@@ -116,6 +118,7 @@ pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
     if buffer.len() < padded(size) {
         return Decoded::Needs(padded(size));
     }
+
     if check == Check::Full && u32_at(buffer, 4) != checksum(&buffer[..size]) {
         return Decoded::Bad("checksum mismatch");
     }
@@ -123,6 +126,7 @@ pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
     if buffer[size..padded(size)].iter().any(|byte| *byte != 0) {
         return Decoded::Bad("non-zero padding after the record");
     }
+
     match header(buffer) {
         None => Decoded::Bad("unknown record kind"),
         Some(header) => {
@@ -147,7 +151,7 @@ pub(super) fn may_begin(bytes: &[u8], range: &std::ops::RangeInclusive<u64>) -> 
 }
 
 impl Frame {
-    /// Checks that the record follows `before`.
+    /// Checks that this record is a valid continuation of a log that ends at `before`.
     pub(super) fn follows(&self, before: &crate::Head, check: Check) -> Result<(), String> {
         let header = &self.header;
         if header.index != before.index.next() {
@@ -156,6 +160,7 @@ impl Frame {
         if header.first != before.event.next() {
             return Err(format!("it begins at event {}, expected {}", header.first, before.event.next()));
         }
+
         let chain = entry::chain(&before.chain, &header.fields(), &self.payload);
         if check == Check::Full && header.chain != chain {
             return Err("its hash does not chain to the entry before it".into());
@@ -166,14 +171,18 @@ impl Frame {
                 header.epoch, header.term
             ));
         }
-        let counts = match header.kind {
+
+        let has_right_count = match header.kind {
             Kind::Batch => header.count > 0,
+            // A proposal that takes effect at this position must have events. Any other proposal must have none.
             Kind::Proposal => entry::takes_effect(&self.payload, before)? == (header.count > 0),
             Kind::Blank | Kind::Membership | Kind::Epoch => header.count == 0,
         };
-        if !counts {
+        if !has_right_count {
             return Err("it has the wrong number of events for its kind and position".into());
         }
+
+        // Finally, the payload must decode into events.
         self.events().map(|_| ())
     }
 
@@ -189,7 +198,7 @@ impl Frame {
             Kind::Proposal if self.header.count > 0 => entry::events_in(&self.payload, entry::PROPOSAL)?,
             _ => return Ok(Vec::new()),
         };
-        let wrong = || "the lengths of its events do not add up".to_string();
-        if events.len() != self.header.count as usize { Err(wrong()) } else { Ok(events) }
+        let length_mismatch = || entry::LENGTH_MISMATCH.to_string();
+        if events.len() != self.header.count as usize { Err(length_mismatch()) } else { Ok(events) }
     }
 }

@@ -134,10 +134,12 @@ impl Entries {
         if to.index == Index::ZERO {
             return Ok(());
         }
-        let found = Inventory::take(&*self.disk, &self.dir)?;
-        let firsts = found.archived.iter().chain(&found.segments);
+
+        let inventory = Inventory::take(&*self.disk, &self.dir)?;
+        let firsts = inventory.archived.iter().chain(&inventory.segments);
         let first = firsts.filter(|first| **first <= to.index).max().copied();
         let first = first.ok_or(EntriesError::Missing { dir: self.dir.clone(), from: Index::new(1) })?;
+
         self.head = self.enter(first)?;
         while self.next(to.index)?.is_some() {}
         if self.head != *to {
@@ -146,35 +148,41 @@ impl Entries {
         Ok(())
     }
 
-    /// Returns the next entry, checked against the one before it; `None` after `until`. The caller guarantees
-    /// that everything up to `until` is committed.
+    /// Reads and verifies the next entry. Returns `None` once the entry `until` has been read.
+    ///
+    /// The caller must guarantee that all entries up to `until` are committed.
     ///
     /// # Errors
-    /// It is not there, or not as it was written.
+    /// The entry is missing or damaged.
     pub fn next(&mut self, until: Index) -> Result<Option<ExportedEntry>, EntriesError> {
         if self.head.index >= until {
             return Ok(None);
         }
+
         if until > self.known {
-            // The buffer may contain entries that were truncated since and replaced by others. Those are in
-            // the same file, because a segment with committed entries stays.
+            // More entries are committed than at the last call. The buffer may hold uncommitted entries that have been
+            // replaced since, so it is filled again. The open file is still the right one, because a segment with
+            // committed entries is never removed.
             self.known = until;
             if let Some(open) = &mut self.open {
                 open.reread_from(open.reader.offset());
             }
         }
-        // A read during a write may have returned half a record.
-        let mut again = true;
+
+        // A read that races with a write may see half a record. So a bad or missing record is read a second time.
+        let mut may_reread = true;
         loop {
+            // If no segment is open, open the segment that holds the next entry.
             let Some(open) = &mut self.open else {
                 let before = self.enter(self.head.index.next())?;
                 if before != self.head {
                     let path = &self.open.as_ref().expect("it was just entered").path;
                     return Err(problem(path, 0, "it does not chain to the segment before it"));
                 }
-                again = false;
+                may_reread = false;
                 continue;
             };
+
             match open.reader.next()? {
                 Step::Frame(offset, frame) => {
                     if let Err(why) = frame.follows(&self.head, Check::Full) {
@@ -183,9 +191,9 @@ impl Entries {
                     self.head = frame.head();
                     return Ok(Some(ExportedEntry { header: frame.header, payload: frame.payload }));
                 }
-                Step::End(offset) | Step::Bad(offset, _) if again => {
+                Step::End(offset) | Step::Bad(offset, _) if may_reread => {
                     open.reread_from(offset);
-                    again = false;
+                    may_reread = false;
                 }
                 Step::End(_) => self.open = None,
                 Step::Bad(offset, why) => return Err(problem(&open.path, offset, why)),
@@ -230,36 +238,38 @@ impl Entries {
         self.open = Some(Open { path, source, reader });
     }
 
-    /// The last entry that is certainly committed, according to the files on disk.
+    /// Returns the last entry that the files on disk prove to be committed.
     ///
-    /// For the log of a member this is the stored commit index, which may lag: ask the running member for the
-    /// exact one. For a log that no server has opened yet it is the end, or while it is in use, the last entry
-    /// that a later record shows to be durable.
+    /// For a cluster member this is the stored commit index, which may lag behind the running member. For a standalone
+    /// log it is the end of the log. While a writer is using a standalone log, it is the last entry that a later
+    /// record shows to be durable.
     ///
     /// # Errors
     /// The log cannot be read.
     pub fn find_committed(&self) -> Result<Head, EntriesError> {
         if self.identity.mode == Mode::Replicated {
-            let found = Inventory::take(&*self.disk, &self.dir)?;
+            let inventory = Inventory::take(&*self.disk, &self.dir)?;
             let noted = CommittedNote::load(&*self.disk, &self.dir)?.map(|note| note.head);
-            let sealed = self.last_sealed(&found)?;
+            let sealed = self.last_sealed(&inventory)?;
             return Ok(noted.into_iter().chain([sealed]).max_by_key(|head| head.index).unwrap_or(NOTHING));
         }
-        // While the lock is held, no writer can start. If it is taken, a writer may be running.
+
+        // Holding the lock keeps writers out. If the lock cannot be taken, a writer may be running.
         let lock = recover::lock(&*self.disk, &self.dir).ok();
-        let found = Inventory::take(&*self.disk, &self.dir)?;
-        let Some(first) = found.segments.last() else { return self.last_sealed(&found) };
+        let inventory = Inventory::take(&*self.disk, &self.dir)?;
+        let Some(first) = inventory.segments.last() else { return self.last_sealed(&inventory) };
         let path = segment_path(&self.dir, *first);
         let Some(file) = if_exists(self.disk.open_read(&path))? else {
             // The segment was archived just now, so there is a newer one.
             drop(lock);
             return self.find_committed();
         };
+
         let file: Arc<dyn DiskFile> = file.into();
         let header = SegmentHeader::read(&*file)?.map_err(|why| problem(&path, 0, why))?;
         let mut segment = Segment::new(header.before, path, file);
         if lock.is_none() {
-            return witnessed(&segment);
+            return last_proven_durable(&segment);
         }
         let walked = recover::scan_segment(&mut segment, Check::Full)?;
         recover::classify_tail(&segment, walked.stop)?;
@@ -280,12 +290,12 @@ impl Entries {
     /// The disk failed. A snapshot that is damaged, or is gone meanwhile, is passed over: it is only a
     /// shortcut.
     pub fn snapshot(&self, last: EventId) -> Result<Option<(EventId, Vec<u8>)>, EntriesError> {
-        let found = Inventory::take(&*self.disk, &self.dir)?.snapshots;
-        for at in found.into_iter().rev().filter(|at| *at <= last) {
-            let path = snapshot_path(&self.dir, at);
+        let snapshots = Inventory::take(&*self.disk, &self.dir)?.snapshots;
+        for event in snapshots.into_iter().rev().filter(|event| *event <= last) {
+            let path = snapshot_path(&self.dir, event);
             let Some(bytes) = if_exists(self.disk.read(&path))? else { continue };
-            match snapshot::decode(&bytes, &self.log_id, at) {
-                Ok(content) => return Ok(Some((at, content.to_vec()))),
+            match snapshot::decode(&bytes, &self.log_id, event) {
+                Ok(content) => return Ok(Some((event, content.to_vec()))),
                 Err(why) => tracing::warn!(snapshot = %path.display(), why, "a snapshot is damaged"),
             }
         }
@@ -294,7 +304,7 @@ impl Entries {
 }
 
 /// The last entry that a later record of the segment shows to have been durable.
-fn witnessed(segment: &Segment) -> Result<Head, EntriesError> {
+fn last_proven_durable(segment: &Segment) -> Result<Head, EntriesError> {
     let source = Source::File(Arc::clone(&segment.file));
     let mut reader = Reader::new(source, SEGMENT_HEADER as u64, u64::MAX, Check::Full);
     // A segment begins when everything before it is durable.

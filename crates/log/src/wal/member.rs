@@ -85,9 +85,10 @@ impl Deref for MemberLog {
 }
 
 impl MemberLog {
-    /// Opens the log and starts its writer. Entries after the stored commit index are not visible yet. A log
-    /// without members founds a cluster with the membership `founding`. `nonce` is a random number that
-    /// identifies this start.
+    /// Opens the log and starts its writer. Entries after the stored commit index are not visible yet.
+    ///
+    /// If the log has no members yet, it founds a cluster with the encoded members `founding`. `nonce` is a random
+    /// number that identifies this start of the member.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -104,25 +105,31 @@ impl MemberLog {
         if let Some(why) = stale_copy_marker::load(&*store.disk, dir)? {
             return Err(OpenError::Refused { dir: dir.into(), why });
         }
+
+        // Record this start with the current vote and log position. The other members use them to detect a data
+        // directory that was restored from an outdated copy.
         let vote = wal.settle_vote()?;
-        let has = DurableState { vote: vote.term, entry: wal.tail().index };
+        let durable_state = DurableState { vote: vote.term, entry: wal.tail().index };
         let mut incarnations = Incarnations::load(Arc::clone(&store.disk), dir)?;
-        wal.spend_reserve(|| incarnations.begin(nonce, has))?;
+        wal.spend_reserve(|| incarnations.begin(nonce, durable_state))?;
         let incarnations = Arc::new(incarnations);
+
         *store.truncated_entries() = truncated::aside(&*store.disk, dir)?;
         let (fence, marker) = fence_of(&mut wal)?;
         let node = wal.node();
+
+        // The writer runs as a task if the spawner supports tasks, and on its own thread otherwise.
         let shared = Arc::new(WriterState::new(spawner.tasks().is_some(), on_fatal));
-        let (sender, durable) = watch::channel(wal.tail().index);
-        let (promise, promised) = watch::channel(vote);
-        let short = Arc::new(AtomicBool::new(false));
+        let (durable_sender, durable) = watch::channel(wal.tail().index);
+        let (promised_sender, promised) = watch::channel(vote);
+        let is_short_of_space = Arc::new(AtomicBool::new(false));
         let writer = Writer {
             wal,
             shared: Arc::clone(&shared),
             store: Arc::clone(&store),
-            durable: sender,
-            promised: promise,
-            short: Arc::clone(&short),
+            durable: durable_sender,
+            promised: promised_sender,
+            short: Arc::clone(&is_short_of_space),
             incarnations: Arc::clone(&incarnations),
         };
         let handle = match spawner.tasks() {
@@ -131,12 +138,24 @@ impl MemberLog {
                 .spawn("log-writer", Box::new(move || writer.run_on_thread()))
                 .map_err(OpenError::Thread)?,
         };
+
         let writer = Mutex::new(Some(handle));
         let vote = vote.into();
         let fence = fence.into();
         let marker = marker.into();
-        let log =
-            Self { store, shared, writer, durable, promised, node, vote, short, incarnations, fence, marker };
+        let log = Self {
+            store,
+            shared,
+            writer,
+            durable,
+            promised,
+            node,
+            vote,
+            short: is_short_of_space,
+            incarnations,
+            fence,
+            marker,
+        };
         Ok((log, recovered))
     }
 

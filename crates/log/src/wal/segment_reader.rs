@@ -62,7 +62,7 @@ impl Reader {
         self.offset
     }
 
-    /// The next record. After [`Step::End`] or [`Step::Bad`] the position does not change.
+    /// Reads the next record. The reader does not advance when it returns [`Step::End`] or [`Step::Bad`].
     pub(super) fn next(&mut self) -> Result<Step, DiskError> {
         let mut wanted = frame::ALIGN;
         loop {
@@ -72,16 +72,18 @@ impl Reader {
             if self.buffer.is_empty() {
                 return Ok(Step::End(self.offset));
             }
+
             match frame::decode(&self.buffer, self.check) {
-                Decoded::Frame(found, size) => {
-                    let at = self.offset;
+                Decoded::Frame(record, size) => {
+                    let record_offset = self.offset;
                     self.offset += size as u64;
                     self.buffer = self.buffer.slice(size..);
-                    return Ok(Step::Frame(at, found));
+                    return Ok(Step::Frame(record_offset, record));
                 }
                 Decoded::Nothing => return Ok(Step::End(self.offset)),
                 Decoded::Bad(why) => return Ok(Step::Bad(self.offset, why)),
                 Decoded::Needs(size) => {
+                    // If this many bytes were already requested, the file ends in the middle of the record.
                     if wanted >= size {
                         return Ok(Step::Bad(self.offset, "it is truncated"));
                     }

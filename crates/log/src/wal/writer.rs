@@ -178,13 +178,16 @@ impl Writer {
         self.run().now_or_never().expect("on a thread it waits in place");
     }
 
+    /// Runs the queued jobs one after another, until the log is closed or the disk fails.
     pub(super) async fn run(mut self) {
         let guard = StopOnPanic(Arc::clone(&self.shared));
         while let Some(step) = self.take().await {
+            // In simulations, the disk can ask for a delay to imitate slow writes.
             let lag = self.store.disk.lag();
             if self.shared.task.is_some() && !lag.is_zero() {
                 tokio::time::sleep(lag).await;
             }
+
             let (result, callbacks) = match step {
                 Step::Append(entries, callbacks) => {
                     (self.retry_while_full(|wal| wal.append(&entries)).await, callbacks)
@@ -205,6 +208,7 @@ impl Writer {
                 }
                 Step::Replenish => (self.replenish(), Vec::new()),
             };
+
             match result {
                 Ok(()) => {
                     self.note_sync(!callbacks.is_empty());
@@ -215,6 +219,8 @@ impl Writer {
                 Err(error) => return self.stop(error, callbacks),
             }
         }
+
+        // The log is closed and the queue is empty: this is a clean shutdown.
         drop(guard);
         if let Err(error) = self.incarnations.note() {
             tracing::debug!(%error, "cannot save the progress of other members");
@@ -284,8 +290,9 @@ impl Writer {
         }
     }
 
-    /// Takes the next step from the queue, with adjacent appends combined. `None` when the log is closed and
-    /// the queue is empty.
+    /// Waits for the next job in the queue, and returns it as a step for the writer.
+    ///
+    /// Consecutive appends are combined into one step. Returns `None` when the log is closed and the queue is empty.
     #[allow(clippy::await_holding_lock, reason = "it is given to the wait, which lets go of it")]
     async fn take(&mut self) -> Option<Step> {
         let shared = Arc::clone(&self.shared);
@@ -296,7 +303,7 @@ impl Writer {
                 return None;
             }
             if self.wal.is_short() {
-                // While the disk is full no new work arrives, so check for space here.
+                // No new job arrives while the disk is full, so the writer wakes by itself to check for space.
                 shared.wait(queue, Some(SPACE_WAIT)).await;
                 queue = shared.lock();
                 if queue.jobs.is_empty() && queue.open {
@@ -307,23 +314,25 @@ impl Writer {
             shared.wait(queue, None).await;
             queue = shared.lock();
         }
+
         queue.busy = Some(Instant::now());
-        let mut all = Vec::new();
+        let mut group = Vec::new();
         let mut callbacks = Vec::new();
         let mut bytes = 0;
         loop {
             match queue.jobs.pop_front() {
                 Some(Job::Append { entries, done }) => {
                     bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
-                    all.extend(entries);
+                    group.extend(entries);
                     callbacks.push(done);
-                    let more = matches!(queue.jobs.front(), Some(Job::Append { .. }));
-                    if !more || bytes > GROUP_BYTES {
-                        return Some(Step::Append(all, callbacks));
+                    let has_next_append = matches!(queue.jobs.front(), Some(Job::Append { .. }));
+                    if !has_next_append || bytes > GROUP_BYTES {
+                        return Some(Step::Append(group, callbacks));
                     }
                 }
                 Some(Job::Cut { last, done }) => return Some(Step::Cut(last, done)),
                 Some(Job::Vote { vote, done }) => return Some(Step::Vote(vote, done)),
+                // A probe tests the disk by saving the current vote again.
                 Some(Job::Probe { done }) => return Some(Step::Vote(*self.promised.borrow(), done)),
                 None => unreachable!("an append is taken only together with a next one"),
             }

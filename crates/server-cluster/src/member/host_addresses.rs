@@ -37,21 +37,26 @@ impl Cluster {
         }
     }
 
+    /// Collects the current IP addresses of all servers and nodes, and records those that have changed in the log.
     async fn record_addresses(&self, core: &Core, rate_limit: &Announcements) {
         let mut members = self.log().status().members;
         members.insert(self.node_id(), self.settings().member());
-        let requests =
-            members.iter().map(|(id, member)| async move { (*id, self.addresses_of(*id, member).await) });
-        let mut servers: BTreeMap<NodeId, Host> =
-            futures_util::future::join_all(requests).await.into_iter().collect();
+        let requests = members.iter().map(|(id, member)| async move {
+            let host = self.addresses_of(*id, member).await;
+            (*id, host)
+        });
+        let responses = futures_util::future::join_all(requests).await;
+        let mut servers: BTreeMap<NodeId, Host> = responses.into_iter().collect();
         if let Some(database) = self.log().database() {
             servers.insert(DATABASE, Host { public: database.addresses, ..Host::default() });
         }
+
         let state = core.state();
         let now = core.heartbeat_time();
         let mut changed =
             core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
-        // A log that has not adopted a node does not write for it.
+
+        // Skip hosts whose addresses change too often, and nodes that still run a plan from another cluster's log.
         changed.retain(|(id, _)| {
             rate_limit.allows(*id, core.steady()) && core.foreign_plan_error(*id).is_none()
         });
@@ -59,9 +64,14 @@ impl Cluster {
         if changed.is_empty() {
             return;
         }
+
         let command = Command::Cluster(ClusterCommand::RecordAddresses { hosts: changed.clone() });
         match core.submit(command, Actor::System, None).await.failure() {
-            None => changed.iter().for_each(|(id, _)| rate_limit.count(*id, core.steady())),
+            None => {
+                for (id, _) in &changed {
+                    rate_limit.count(*id, core.steady());
+                }
+            }
             Some(why) => tracing::debug!(why, "the addresses of hosts are not recorded yet"),
         }
     }

@@ -68,11 +68,13 @@ impl FromStr for Invitation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = || "expected SECRET.FINGERPRINT, as printed by `holdfast cluster join-token`".to_owned();
-        let (secret, authority) = text.trim().rsplit_once('.').ok_or_else(form)?;
-        let authority = hex::decode(&authority.to_ascii_lowercase()).filter(|_| !secret.is_empty());
-        let authority = authority.ok_or_else(form)?;
-        Ok(Self { secret: Secret::from_text(secret), authority })
+        if let Some((secret, fingerprint)) = text.trim().rsplit_once('.')
+            && !secret.is_empty()
+            && let Some(authority) = hex::decode(&fingerprint.to_ascii_lowercase())
+        {
+            return Ok(Self { secret: Secret::from_text(secret), authority });
+        }
+        Err("expected SECRET.FINGERPRINT, as printed by `holdfast cluster join-token`".to_owned())
     }
 }
 
@@ -242,7 +244,7 @@ pub struct Joined {
     pub before: bool,
 }
 
-/// Makes the directory a member of the cluster whose member is reached at `address`.
+/// Joins a cluster through the member at `address`, and stores what the new member needs in `data_dir`.
 ///
 /// # Errors
 /// See [`JoinError`].
@@ -254,23 +256,28 @@ pub async fn join(
 ) -> Result<Joined, JoinError> {
     let Joiner { settings, votes, master_key, options_file } = joiner;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let log = data_dir.join("log");
-    if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log)? {
-        let joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
-        let same = Identity::load(data_dir, &cluster, node)?.is_some_and(|identity| {
-            identity.fingerprint().is_ok_and(|fingerprint| fingerprint == invitation.authority)
-        });
-        return if joined && same {
-            Ok(Joined { cluster, node, before: true })
-        } else {
-            Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster })
-        };
+    let log_dir = data_dir.join("log");
+
+    // The directory may have a log already. If it has joined this same cluster, the repeated join succeeds. Any other
+    // log is left untouched.
+    if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log_dir)? {
+        let has_joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
+        let identity = Identity::load(data_dir, &cluster, node)?;
+        let fingerprint = identity.and_then(|identity| identity.fingerprint().ok());
+        if has_joined && fingerprint == Some(invitation.authority) {
+            return Ok(Joined { cluster, node, before: true });
+        }
+        return Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster });
     }
+
     let master_keys = master_key.names().await?;
     let mut settings = Settings { joined: true, ..settings };
-    // The database is stored once it has been checked.
-    Settings { postgres: None, ..settings.clone() }.save(data_dir)?;
-    let (request, nonce) = pending(data_dir, &settings, votes, invitation)?;
+
+    // Save the settings now, but without the database, which has not been checked yet.
+    let preliminary_settings = Settings { postgres: None, ..settings.clone() };
+    preliminary_settings.save(data_dir)?;
+
+    let (request, nonce) = request_id_and_nonce(data_dir, &settings, votes, invitation)?;
     let join = Join {
         version: VERSION,
         request,
@@ -281,11 +288,18 @@ pub async fn join(
         votes,
     };
     let welcome = ask(address, invitation, &join, nonce, master_keys).await?;
-    let (admission, more): (Admission, _) =
+
+    // If the cluster keeps its log on PostgreSQL, the database's settings follow the encoded admission.
+    let (admission, rest): (Admission, _) =
         postcard::take_from_bytes(&welcome.admission).map_err(unreadable)?;
     let Admission { cluster, node, .. } = &admission;
-    let shared = (!more.is_empty()).then(|| postcard::from_bytes(more)).transpose().map_err(unreadable)?;
-    settings.postgres = database(settings.postgres.take(), shared, cluster).await?;
+    let mut shared_database = None;
+    if !rest.is_empty() {
+        shared_database = Some(postcard::from_bytes(rest).map_err(unreadable)?);
+    }
+    settings.postgres = database(settings.postgres.take(), shared_database, cluster).await?;
+
+    // Store the keys, options and certificates that the cluster has sent.
     if let (Some(keys), Source::File(path)) = (&welcome.master_keys, &master_key) {
         holdfast_rt::replace_file(&RealDisk, path, keys)?;
     }
@@ -296,11 +310,13 @@ pub async fn join(
         Authority::from_parts(cluster, parts)?.save(data_dir)?;
     }
     Identity::from_parts(cluster.clone(), *node, admission.identity.clone())?.save(data_dir)?;
+
     settings.failover = admission.failover;
     settings.election_ms = admission.election_ms;
     settings.save(data_dir)?;
-    // Last: from here on the directory belongs to a member.
-    Wal::create_member(&disk, &log, cluster, *node)?;
+
+    // The log is created last, because its existence marks the join as finished.
+    Wal::create_member(&disk, &log_dir, cluster, *node)?;
     disk.remove(&data_dir.join(FILE))?;
     Ok(Joined { cluster: cluster.clone(), node: *node, before: false })
 }
@@ -334,31 +350,38 @@ fn unreadable(error: postcard::Error) -> JoinError {
     JoinError::Unclear(format!("invalid response: {error}"))
 }
 
-/// The database for a new member, after a check: its `own` URL, or the one that the cluster has `shared`.
+/// Chooses and checks the database of a new member: its `own` URL if it has one, or else the `shared` one of the
+/// cluster.
 async fn database(
     own: Option<Target>,
     shared: Option<Database>,
     cluster: &str,
 ) -> Result<Option<Target>, JoinError> {
     let Some(Database { url, password, standby }) = shared else {
-        let embedded = || {
-            JoinError::Refused(JoinRefusal::Other {
-                detail: "this cluster uses the embedded log: leave out --log".into(),
-            })
-        };
-        return own.map_or(Ok(None), |_| Err(embedded()));
+        if own.is_none() {
+            return Ok(None);
+        }
+        let detail = "this cluster uses the embedded log: leave out --log".into();
+        return Err(JoinError::Refused(JoinRefusal::Other { detail }));
     };
-    let mut target = own.map_or_else(|| Target::parse(&url), Ok).map_err(JoinError::Unclear)?;
+
+    let mut target = match own {
+        Some(target) => target,
+        None => Target::parse(&url).map_err(JoinError::Unclear)?,
+    };
     target.standby = standby;
     if target.password_file.is_none() {
         target.password = target.password.or(password);
     }
+
     postgres::check(&target, Some(cluster), false).await.map_err(JoinError::Database)?;
     Ok(Some(target))
 }
 
-/// The request id and the nonce: the same for every run with the same settings and secret.
-fn pending(
+/// Returns the id and the nonce for a join request.
+///
+/// Both are stored in `data_dir`, so that a retry with the same settings and invitation reuses them.
+fn request_id_and_nonce(
     data_dir: &Path,
     settings: &Settings,
     votes: bool,
@@ -368,24 +391,34 @@ fn pending(
     let Settings { name, peer, api, .. } = settings;
     let secret = invitation.secret.hash();
     let payload = postcard::to_stdvec(&(secret, name, peer, api, votes)).expect("it is plain data");
-    let payload = hex::encode(Sha256::digest(&payload));
-    let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    let mut lines = kept.lines();
-    let same = lines.next() == Some(&format!("asked = \"{payload}\""));
-    let id = lines.next().and_then(|line| line.strip_prefix("request = \"")?.strip_suffix('"')?.parse().ok());
-    let nonce: Option<u128> =
-        lines.next().and_then(|line| line.strip_prefix("nonce = \"")?.strip_suffix('"')?.parse().ok());
-    // An id that was created with a wrong clock would always be refused.
+    let digest = hex::encode(Sha256::digest(&payload));
+
+    let stored = std::fs::read_to_string(&path).unwrap_or_default();
+    let mut lines = stored.lines();
+    let is_same_request = lines.next() == Some(&format!("asked = \"{digest}\""));
+    let stored_id: Option<RequestId> = parse_quoted(lines.next(), "request = \"");
+    let stored_nonce: Option<u128> = parse_quoted(lines.next(), "nonce = \"");
+
+    // The cluster refuses an id whose timestamp is too old or in the future, so such an id is not reused.
     let now = SystemClock.now();
-    let taken = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
-    if let Some(kept) = id.filter(|id: &RequestId| same && taken.contains(&id.time())).zip(nonce) {
-        return Ok(kept);
+    let accepted_times = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
+    if is_same_request
+        && let (Some(id), Some(nonce)) = (stored_id, stored_nonce)
+        && accepted_times.contains(&id.time())
+    {
+        return Ok((id, nonce));
     }
+
     let id = RequestId::from_parts(now, OsRandom.u128());
     let nonce = OsRandom.u128();
-    let text = format!("asked = \"{payload}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
+    let text = format!("asked = \"{digest}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
     holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
     Ok((id, nonce))
+}
+
+/// Parses what a line has between `prefix` and its closing quote.
+fn parse_quoted<T: FromStr>(line: Option<&str>, prefix: &str) -> Option<T> {
+    line?.strip_prefix(prefix)?.strip_suffix('"')?.parse().ok()
 }
 
 impl Cluster {
@@ -410,6 +443,9 @@ impl Cluster {
         answer
     }
 
+    /// Handles the encoded request `join` of a new server, and adds that server to the cluster's members.
+    ///
+    /// Returns the server's certificates, keys and options, encrypted with the public key from its request.
     async fn answer_join(
         &self,
         core: &holdfast_server_core::Core,
@@ -418,12 +454,14 @@ impl Cluster {
         if join.first() != Some(&VERSION) {
             return Err(refused("protocol version mismatch with this member: use the same release"));
         }
-        let invalid = |error: postcard::Error| refused(&format!("invalid join request: {error}"));
-        let (body, more): (Join, _) = postcard::take_from_bytes(join).map_err(invalid)?;
-        let (offer, after_offer): (Offer, _) = postcard::take_from_bytes(more).map_err(invalid)?;
+
+        // The request has three consecutive parts: the join, the offer of a key, and the supported event format.
+        let (body, after_body): (Join, _) = postcard::take_from_bytes(join).map_err(invalid_request)?;
+        let (offer, after_offer): (Offer, _) =
+            postcard::take_from_bytes(after_body).map_err(invalid_request)?;
         let token = join_token(core, &body)?;
 
-        // Version 1.0 does not say which format it reads.
+        // A server of version 1.0 sends no event format, and reads format 1.
         let format: u32 = postcard::from_bytes(after_offer).unwrap_or(1);
         if format < core.state().format {
             let required = core.state().required_version();
@@ -432,16 +470,24 @@ impl Cluster {
             )));
         }
 
-        let mut hash = Sha256::new().chain_update(&join[..join.len() - more.len()]);
-        hash.update(offer.nonce.to_be_bytes());
-        let master_keys = match core.keyring().ok().filter(|_| body.votes) {
-            Some(keyring) => keyring
-                .for_joiner(offer.master_keys.as_deref())
-                .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?,
-            None => None,
+        // This hash identifies the request, so that a retry of the same join is recognized.
+        let body_bytes = &join[..join.len() - after_body.len()];
+        let request_hash =
+            Sha256::new().chain_update(body_bytes).chain_update(offer.nonce.to_be_bytes()).finalize();
+
+        // Only a voter gets the master keys.
+        let master_keys = match core.keyring() {
+            Ok(keyring) if body.votes => {
+                keyring.for_joiner(offer.master_keys.as_deref()).map_err(|error| {
+                    AdmissionError::Refused(JoinRefusal::MasterKey { detail: error.to_string() })
+                })?
+            }
+            _ => None,
         };
-        let node = admit_to_log(core, token, hash.finalize().into(), body).await?;
+
+        let node = admit_to_log(core, token, request_hash.into(), body).await?;
         Failpoint::MemberAdmitted.reached();
+
         let admission = self.admission(core, node)?;
         let options = self.0.local.get().map(|local| local.options.clone()).unwrap_or_default();
         let welcome =
@@ -450,7 +496,7 @@ impl Cluster {
         sealed.ok_or_else(|| AdmissionError::Unclear("invalid public key".to_owned()))
     }
 
-    /// What an admitted member needs to start.
+    /// Returns the encoded certificates and settings that the newly admitted member `node` needs in order to start.
     fn admission(&self, core: &holdfast_server_core::Core, node: NodeId) -> Result<Vec<u8>, AdmissionError> {
         let member = core.state().members.get(&node).cloned();
         if member.as_ref().is_some_and(|member| !member.is_present()) {
@@ -458,11 +504,10 @@ impl Cluster {
         }
         let votes = member.is_some_and(|member| member.votes);
         let settings = self.settings();
-        // The server is a member from here on: if something fails now, the same request can be repeated.
-        let unclear =
-            |error: CaError| AdmissionError::Unclear(format!("no certificate can be issued: {error}"));
-        let authority = Authority::load(self.data_dir(), self.name()).map_err(unclear)?;
-        let identity = authority.issue(node, SystemClock.now()).map_err(unclear)?;
+
+        // The server is already recorded as a member. If issuing its certificate fails, it can repeat its request.
+        let authority = Authority::load(self.data_dir(), self.name()).map_err(not_issued)?;
+        let identity = authority.issue(node, SystemClock.now()).map_err(not_issued)?;
         let admission = Admission {
             cluster: self.name().to_owned(),
             node,
@@ -471,12 +516,15 @@ impl Cluster {
             authority: votes.then(|| authority.parts()),
             identity: identity.parts().map(str::to_owned),
         };
-        let answer = postcard::to_stdvec(&admission).expect("it is plain data");
-        let Some(target) = &settings.postgres else { return Ok(answer) };
-        // Like the key of the CA, the password gives control of the cluster.
-        let password = target.read_password().map_err(AdmissionError::Unclear)?.filter(|_| votes);
+        let encoded = postcard::to_stdvec(&admission).expect("it is plain data");
+
+        let Some(target) = &settings.postgres else { return Ok(encoded) };
+
+        // Only a voter gets the database's password, because the password gives full control of the cluster.
+        let password = target.read_password().map_err(AdmissionError::Unclear)?;
+        let password = if votes { password } else { None };
         let database = Database { url: target.url().to_owned(), password, standby: target.standby };
-        Ok(postcard::to_extend(&database, answer).expect("it is plain data"))
+        Ok(postcard::to_extend(&database, encoded).expect("it is plain data"))
     }
 }
 
@@ -484,20 +532,36 @@ fn refused(why: &str) -> AdmissionError {
     AdmissionError::Refused(JoinRefusal::Other { detail: why.to_owned() })
 }
 
-/// The token of a request. A used one is found by the request that used it, so that a repeated request gets the same
-/// answer.
+/// Finds the token that a join request names. A token that is used up is found through the request that used it, so
+/// that a repeated request gets the same answer.
 fn join_token(core: &holdfast_server_core::Core, params: &Join) -> Result<TokenId, AdmissionError> {
     let hash = Secret::from_text(&params.secret).hash();
     let state = core.state();
-    let used = || match state.requests.get(params.request)?.principal {
-        Actor::Token(token) => Some(token),
-        Actor::System | Actor::Node(_) | Actor::Person(_) => None,
-    };
-    let is_for_members = |id: &TokenId| {
-        state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
-    };
-    let token = state.token_hashes.get(&hash).copied().or_else(used).filter(is_for_members);
-    token.ok_or(AdmissionError::Refused(JoinRefusal::InvalidToken))
+
+    let mut token_id = state.token_hashes.get(&hash).copied();
+    if token_id.is_none()
+        && let Some(earlier_request) = state.requests.get(params.request)
+        && let Actor::Token(used_token) = earlier_request.principal
+    {
+        token_id = Some(used_token);
+    }
+
+    if let Some(id) = token_id
+        && let Some(token) = state.tokens.get(&id)
+        && token.role == Role::MemberJoin
+        && token.hash == hash
+    {
+        return Ok(id);
+    }
+    Err(AdmissionError::Refused(JoinRefusal::InvalidToken))
+}
+
+fn invalid_request(error: postcard::Error) -> AdmissionError {
+    refused(&format!("invalid join request: {error}"))
+}
+
+fn not_issued(error: CaError) -> AdmissionError {
+    AdmissionError::Unclear(format!("no certificate can be issued: {error}"))
 }
 
 /// `body` is the hash by which a repeated request is recognized.
@@ -565,7 +629,7 @@ mod tests {
         let other = invitation();
         let named = |name: &str| Settings { name: name.to_owned(), ..Settings::default() };
         let request_id = |settings: &Settings, invitation: &Invitation| {
-            pending(dir.path(), settings, true, invitation).expect("kept")
+            request_id_and_nonce(dir.path(), settings, true, invitation).expect("kept")
         };
         let first = request_id(&named("one"), &one);
         assert_eq!(request_id(&named("one"), &one), first);

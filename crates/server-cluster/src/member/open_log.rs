@@ -65,6 +65,22 @@ impl OpenError {
     }
 }
 
+fn open_cluster_log(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    options: &holdfast_log::cluster::Options,
+    transport: &PeerTransport,
+) -> Result<(ClusterLog, Recovered), OpenClusterError> {
+    // After a failed write memory may not match the disk. The process aborts without destructors, and the next
+    // start reads what is on the disk.
+    let on_fatal = Box::new(|error: &holdfast_rt::DiskError| {
+        tracing::error!(%error, "the log's disk failed; this process stops now");
+        std::process::abort();
+    });
+    let transport = Arc::new(transport.clone());
+    ClusterLog::open(Arc::clone(disk), dir, options.clone(), &ThreadSpawner, transport, on_fatal)
+}
+
 impl Cluster {
     /// Opens the member in this directory; an empty one becomes the first member of a new cluster. Connections to
     /// others use `runtime`. Blocks.
@@ -81,7 +97,9 @@ impl Cluster {
         Self::open_as(data_dir, runtime, Settings::load(data_dir)?, repairing)
     }
 
-    /// Opens the member with these settings instead of the stored ones.
+    /// Opens the member's log in `data_dir`, and founds a new cluster if the directory has no log yet.
+    ///
+    /// If `repairing` is given, a damaged log is repaired from the other members, and the progress is reported there.
     pub fn open_as(
         data_dir: &Path,
         runtime: Handle,
@@ -91,52 +109,48 @@ impl Cluster {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let dir = data_dir.join("log");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+
+        // A server that is joining a cluster, or that uses a database, must not found a cluster of its own.
+        let is_joining = settings.as_ref().is_some_and(|settings| settings.joined);
+        let uses_database = settings.as_ref().is_some_and(|settings| settings.postgres.is_some());
         let (name, node) = match holdfast_log::wal::owner(&*disk, &dir) {
             Ok(Some(owner)) => owner,
-            Ok(None) if settings.as_ref().is_some_and(|settings| settings.joined) => {
-                return Err(OpenError::Joining);
-            }
-            Ok(None) if settings.as_ref().is_some_and(|settings| settings.postgres.is_some()) => {
-                return Err(OpenError::NoCopy);
-            }
+            Ok(None) if is_joining => return Err(OpenError::Joining),
+            Ok(None) if uses_database => return Err(OpenError::NoCopy),
             Ok(None) => create_cluster(&disk, &dir, &*clock)?,
             Err(error) => return Err(OpenClusterError::from(error).into()),
         };
+
         let settings = settings.unwrap_or_default();
-        let identity = identity(data_dir, &name, node, &settings, &*clock)?;
+        let identity = load_or_issue_identity(data_dir, &name, node, &settings, &*clock)?;
         let tls = identity.tls()?.in_mode(settings.mode());
         let transport = PeerTransport::new(tls.clone(), runtime.clone(), Arc::clone(&clock));
         let options = settings.options();
-        // After a failed write memory may not match the disk. The process aborts without destructors, and the next
-        // start reads what is on the disk.
-        let open = || {
-            let fatal = Box::new(|error: &holdfast_rt::DiskError| {
-                tracing::error!(%error, "the log's disk failed; this process stops now");
-                std::process::abort();
-            });
-            let disk = Arc::clone(&disk);
-            let reason = Arc::new(transport.clone());
-            ClusterLog::open(disk, &dir, options.clone(), &ThreadSpawner, reason, fatal)
-        };
-        let opened = match (open(), repairing) {
-            (Err(error), Some(repairing)) if error.is_damage() => {
-                let disk = &disk;
-                let dir = &*dir;
-                let settings = &settings;
-                let options = &options.wal;
-                let clock = &clock;
-                let transport = &transport;
-                let damaged = DamagedMember { disk, dir, node, settings, options, tls, clock, transport };
-                match runtime.block_on(damaged.repair(repairing)) {
-                    Ok(()) => open(),
-                    Err(alone) if is_alone(&alone) => Err(error),
-                    Err(other) => return Err(other),
+
+        let first_attempt = open_cluster_log(&disk, &dir, &options, &transport);
+        let (log, recovered) = match (first_attempt, repairing) {
+            (Err(damage), Some(repairing)) if damage.is_damage() => {
+                let member = DamagedMember {
+                    disk: &disk,
+                    dir: &dir,
+                    node,
+                    settings: &settings,
+                    options: &options.wal,
+                    tls,
+                    clock: &clock,
+                    transport: &transport,
+                };
+                match runtime.block_on(member.repair(repairing)) {
+                    Ok(()) => open_cluster_log(&disk, &dir, &options, &transport)?,
+                    // There is no other member to repair from, so the damage itself is reported.
+                    Err(error) if is_alone(&error) => return Err(damage.into()),
+                    Err(error) => return Err(error),
                 }
             }
-            (opened, _) => opened,
+            (opened, _) => opened?,
         };
-        let (log, recovered) = opened?;
         log_recovery(&recovered);
+
         Ok(Self(Arc::new(MemberState {
             log,
             name,
@@ -179,7 +193,7 @@ pub(super) fn create_cluster(
 }
 
 /// Loads the member's certificate. The founder issues its own; others got it when they joined.
-fn identity(
+fn load_or_issue_identity(
     data_dir: &Path,
     name: &str,
     node: NodeId,

@@ -14,50 +14,71 @@ use holdfast_log::{
 use holdfast_rt::{Disk, RealDisk, SystemClock};
 use std::{io, path::Path, sync::Arc};
 
-/// Makes a data directory use the database in `settings`, if they name one: as the first member of a new cluster, or
-/// as a member whose database has a new URL or password. Its server must be stopped.
+/// Configures `data_dir` to keep its log in the database that `settings` name. Does nothing if they name none.
+///
+/// This either founds a new cluster in the database, or updates the URL or password of the database that is already in
+/// use. The server must be stopped.
 ///
 /// # Errors
-/// The database cannot be used or has another log, or the directory has an embedded log. Nothing is changed then.
+/// The database cannot be used or holds another cluster's log, or the directory has an embedded log with events.
+/// Nothing is changed in these cases.
 pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), OpenError> {
     let Some(target) = &settings.postgres else { return Ok(()) };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = data_dir.join("log");
     let cluster = wal::owner(&*disk, &dir).map_err(CopyError::from)?.map(|(cluster, _)| cluster);
-    let refused = |why: String| Err(CopyError::Refused(why).into());
+
+    // The directory uses a database already: only its URL or password can change.
     if let Some(stored) = Settings::load(data_dir)?.and_then(|stored| stored.postgres) {
         let cluster = cluster.ok_or(OpenError::NoCopy)?;
-        // A server starts also while its database is down.
-        if identity(&stored) != identity(target) {
-            postgres::check(target, Some(&cluster), false).await.map_err(CopyError::from)?;
+        // An unchanged database is not checked, so that a server can start while it is down.
+        if url_and_password(&stored) != url_and_password(target) {
+            let check_write_access = false;
+            postgres::check(target, Some(&cluster), check_write_access).await.map_err(CopyError::from)?;
         }
-        let _no_server_runs = wal::lock(&*disk, &dir).map_err(CopyError::from)?;
+
+        // Locking the log fails if a server is running.
+        let _lock = wal::lock(&*disk, &dir).map_err(CopyError::from)?;
         return Ok(settings.save(data_dir)?);
     }
-    if cluster.is_some()
-        && (settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0)
-    {
-        return refused(
-            "this server has an embedded log. Leave out --log, or stop all servers and move it: holdfast log \
-             copy --to URL".into(),
-        );
-    }
-    match postgres::check(target, None, true).await.map_err(CopyError::from)? {
-        Some(other) if Some(&other.cluster) != cluster.as_ref() => {
-            return refused(format!(
-                "the database holds the log of cluster {}. Use another database, add this server with `holdfast \
-                 cluster join HOST:PORT --secret SECRET`, or, if all servers of that cluster are gone, `holdfast cluster recover --data-dir DIR --log URL --reason TEXT`",
-                other.cluster
-            ));
+
+    // An embedded log can be replaced only while it is empty.
+    if cluster.is_some() {
+        let has_history =
+            settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0;
+        if has_history {
+            let why = "this server has an embedded log. Leave out --log, or stop all servers and move it: holdfast log \
+                       copy --to URL";
+            return Err(CopyError::Refused(why.into()).into());
         }
-        _ if cluster.is_none() => drop(create_cluster(&disk, &dir, &SystemClock)?),
-        _ => {}
     }
-    let switch = || settings.save(data_dir).map_err(io::Error::other);
-    Ok(postgres::copy_to(&dir, settings.member(), None, target, switch).await.map(drop)?)
+
+    // The database must not hold the log of another cluster.
+    let expected_cluster = None;
+    let check_write_access = true;
+    let stored_log =
+        postgres::check(target, expected_cluster, check_write_access).await.map_err(CopyError::from)?;
+    if let Some(other) = stored_log
+        && Some(&other.cluster) != cluster.as_ref()
+    {
+        let why = format!(
+            "the database holds the log of cluster {}. Use another database, add this server with `holdfast \
+             cluster join HOST:PORT --secret SECRET`, or, if all servers of that cluster are gone, `holdfast cluster recover --data-dir DIR --log URL --reason TEXT`",
+            other.cluster
+        );
+        return Err(CopyError::Refused(why).into());
+    }
+
+    if cluster.is_none() {
+        create_cluster(&disk, &dir, &SystemClock)?;
+    }
+    let save_settings = || settings.save(data_dir).map_err(io::Error::other);
+    let previous_database = None;
+    postgres::copy_to(&dir, settings.member(), previous_database, target, save_settings).await?;
+    Ok(())
 }
 
-fn identity(target: &Target) -> (&str, Option<String>) {
+fn url_and_password(target: &Target) -> (&str, Option<String>) {
     (target.url(), target.read_password().ok().flatten())
 }
 
@@ -70,10 +91,11 @@ pub async fn copy_log(data_dir: &Path, to: Option<Target>) -> Result<(Head, Vec<
     let before = Settings::load(data_dir)?.unwrap_or_default();
     let dir = data_dir.join("log");
     let after = Settings { postgres: to, ..before.clone() };
-    let switch = || after.save(data_dir).map_err(io::Error::other);
+    let save_settings = || after.save(data_dir).map_err(io::Error::other);
+
     Ok(match (&before.postgres, &after.postgres) {
-        (from, Some(to)) => postgres::copy_to(&dir, after.member(), from.as_ref(), to, switch).await?,
-        (Some(from), None) => (postgres::copy_from(&dir, from, switch).await?, Vec::new()),
+        (from, Some(to)) => postgres::copy_to(&dir, after.member(), from.as_ref(), to, save_settings).await?,
+        (Some(from), None) => (postgres::copy_from(&dir, from, save_settings).await?, Vec::new()),
         (None, None) => {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             (wal::position(&disk, &dir).map_err(CopyError::from)?.committed, Vec::new())

@@ -47,20 +47,31 @@ pub struct MemberReport {
 }
 
 impl Cluster {
-    /// The status of this member.
+    /// Collects the status that this member reports to the others.
     pub fn report(&self) -> MemberReport {
         let log = self.log();
         let status = log.status();
         let head = log.head();
-        let core = self.0.services.get().map(|services| &services.core);
-        let applied = core.map_or(EventId::ZERO, |core| core.state().head.min(*core.viewed().borrow()));
         let dir = self.0.data_dir.join("log");
-        // On PostgreSQL no majority is needed, so a second voter costs nothing.
+
+        // The core does not exist yet while the server starts.
+        let core = self.0.services.get().map(|services| &services.core);
+        let mut applied = EventId::ZERO;
+        let mut installation = None;
+        if let Some(core) = core {
+            // An event counts as applied once both the state and the views include it.
+            applied = core.state().head.min(*core.viewed().borrow());
+            installation = self.versions().installer.installation.borrow().clone();
+        }
+
+        // A standby is a learner that is meant to stay without a vote. A cluster on PostgreSQL has no standbys,
+        // because more voters do not reduce its availability.
         let is_standby = status.state == MemberRole::Learner
             && self.settings().standby
             && self.settings().postgres.is_none();
+
         MemberReport {
-            installation: core.and(self.versions().installer.installation.borrow().clone()),
+            installation,
             role: status.state,
             is_standby,
             is_repairing: false,
@@ -74,7 +85,7 @@ impl Cluster {
             short_of_space: log.is_short_of_space(),
             snapshot: newest_snapshot(&dir.join("snapshots")),
             fenced: status.fenced.is_some(),
-            aside: status.aside.iter().map(|aside| aside.path.display().to_string()).collect(),
+            aside: status.aside.iter().map(|truncated| truncated.path.display().to_string()).collect(),
             trouble: self
                 .disk_warning()
                 .or_else(|| self.database_error())
@@ -88,10 +99,13 @@ impl Cluster {
 /// The newest snapshot's event, from its file name, and its time.
 fn newest_snapshot(dir: &Path) -> Option<(EventId, Timestamp)> {
     let names = RealDisk.list(dir).ok()?;
-    let events =
-        names.iter().filter_map(|name| name.strip_suffix(".snap")?.parse::<u64>().ok().zip(Some(name)));
-    let (event, name) = events.max()?;
-    let made = std::fs::metadata(dir.join(name)).ok()?.modified().ok()?;
-    let since = made.duration_since(std::time::UNIX_EPOCH).ok()?;
-    Some((EventId::new(event), Timestamp::from_ms(u64::try_from(since.as_millis()).ok()?)))
+    let snapshots = names.iter().filter_map(|name| {
+        let event: u64 = name.strip_suffix(".snap")?.parse().ok()?;
+        Some((event, name))
+    });
+    let (event, name) = snapshots.max()?;
+
+    let modified = std::fs::metadata(dir.join(name)).ok()?.modified().ok()?;
+    let since_epoch = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some((EventId::new(event), Timestamp::from_ms(u64::try_from(since_epoch.as_millis()).ok()?)))
 }

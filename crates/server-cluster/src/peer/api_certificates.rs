@@ -133,7 +133,13 @@ impl ApiCertificates {
     pub fn of_console(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let name = HostName::from_wire(hello.server_name()?).ok()?;
         let is_pinned = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == PINNED_PROTOCOL));
-        self.1.lock().as_ref().filter(|console| console.host == name && !is_pinned)?.config.clone()
+        if is_pinned {
+            return None;
+        }
+
+        let console = self.1.lock();
+        let console = console.as_ref()?;
+        if console.host == name { console.config.clone() } else { None }
     }
 }
 
@@ -144,12 +150,17 @@ impl Issuer {
         if let Some(cached) = cache.get(&address).filter(|cached| cached.is_valid(now)) {
             return Ok(cached.config.clone());
         }
+
         // A machine has few addresses; if they change often, the cache is cleared now and then.
         if cache.len() >= API_CERTIFICATES {
             cache.clear();
         }
-        let names = self.names.iter().cloned().chain(address.map(|address| address.to_string()));
-        let config = Arc::new(self.authority.issue_for(names.collect(), now)?);
+
+        let mut names = self.names.clone();
+        if let Some(address) = address {
+            names.push(address.to_string());
+        }
+        let config = Arc::new(self.authority.issue_for(names, now)?);
         cache.insert(address, Issued { config: config.clone(), at: now });
         Ok(config)
     }

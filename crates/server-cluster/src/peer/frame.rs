@@ -154,6 +154,7 @@ impl Reader {
         }
     }
 
+    /// Reads the chunk that follows this header. Returns the message if the chunk completes one.
     async fn read_chunk(
         &mut self,
         header: [u8; HEADER],
@@ -164,29 +165,37 @@ impl Reader {
         let length = u32::from_le_bytes(*length) as usize;
         let id = u64::from_le_bytes(*id);
         let code = rest[0];
+
         let max = PEER_CHUNK_BYTES.min(self.max_bytes);
         if length > max {
             return Err(FrameError::FrameTooLarge { length, max });
         }
         let kind = Kind::read(code & !MORE).ok_or(FrameError::Unknown(code))?;
-        let is_part =
-            code & MORE != 0 || self.unfinished.as_ref().is_some_and(|(started, ..)| *started == id);
-        if !is_part {
+
+        // A message that fits into one chunk is returned at once.
+        let has_more = code & MORE != 0;
+        let is_continuation =
+            self.unfinished.as_ref().is_some_and(|(unfinished_id, ..)| *unfinished_id == id);
+        if !has_more && !is_continuation {
             let mut bytes = BytesMut::zeroed(length);
             read_exact(from, &mut bytes).await?;
             return Ok(Some(Frame::new(id, kind, bytes)));
         }
-        let (started, owner, received) = self.unfinished.get_or_insert_with(|| (id, kind, BytesMut::new()));
-        if *started != id || *owner != kind {
+
+        // Only one long message is assembled at a time.
+        let (unfinished_id, unfinished_kind, received) =
+            self.unfinished.get_or_insert_with(|| (id, kind, BytesMut::new()));
+        if *unfinished_id != id || *unfinished_kind != kind {
             return Err(FrameError::Interleaved);
         }
         let start = received.len();
         if start + length > self.max_bytes {
             return Err(FrameError::MessageTooLarge { max: self.max_bytes });
         }
+
         received.resize(start + length, 0);
         read_exact(from, &mut received[start..]).await?;
-        if code & MORE != 0 {
+        if has_more {
             return Ok(None);
         }
         Ok(self.unfinished.take().map(|(id, kind, bytes)| Frame::new(id, kind, bytes)))
@@ -242,45 +251,58 @@ impl Outbox {
     }
 }
 
-/// Sends queued messages until no more can come.
+/// Writes the queued messages to the connection `to`, until the queue is closed.
+///
+/// A long message is sent in chunks. Short messages are sent between those chunks, so that they are not delayed.
 pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-    let mut long: Option<Frame> = None;
+    let mut long_message: Option<Frame> = None;
     let mut scratch = Vec::with_capacity(HEADER);
     loop {
-        let mut short = None;
-        if long.is_some() {
-            short = queue.short.try_recv().ok();
+        // Wait for a new message only if no long message is in progress.
+        let mut short_message = None;
+        if long_message.is_some() {
+            short_message = queue.short.try_recv().ok();
         } else {
             tokio::select! {
                 biased;
-                Some(frame) = queue.short.recv() => short = Some(frame),
-                Some(frame) = queue.long.recv() => long = begin(frame),
+                Some(frame) = queue.short.recv() => short_message = Some(frame),
+                Some(frame) = queue.long.recv() => long_message = start_unless_cancelled(frame),
                 else => return to.shutdown().await,
             }
         }
-        if let Some(frame) = short.and_then(begin) {
-            write_chunk(&mut to, &mut scratch, &frame, &frame.bytes, 0).await?;
+
+        if let Some(frame) = short_message.and_then(start_unless_cancelled) {
+            let no_flags = 0;
+            write_chunk(&mut to, &mut scratch, &frame, &frame.bytes, no_flags).await?;
         }
-        if long.is_none() {
-            long = queue.long.try_recv().ok().and_then(begin);
+
+        // Send one chunk of a long message.
+        if long_message.is_none() {
+            long_message = queue.long.try_recv().ok().and_then(start_unless_cancelled);
         }
-        if let Some(frame) = &mut long {
-            let part = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
-            let more = if frame.bytes.is_empty() { 0 } else { MORE };
-            write_chunk(&mut to, &mut scratch, frame, &part, more).await?;
-            if more == 0 {
-                long = None;
+        if let Some(frame) = &mut long_message {
+            let chunk = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
+            let is_last_chunk = frame.bytes.is_empty();
+            let flags = if is_last_chunk { 0 } else { MORE };
+            write_chunk(&mut to, &mut scratch, frame, &chunk, flags).await?;
+            if is_last_chunk {
+                long_message = None;
             }
         }
-        if long.is_none() && queue.short.is_empty() && queue.long.is_empty() {
+
+        let is_idle = long_message.is_none() && queue.short.is_empty() && queue.long.is_empty();
+        if is_idle {
             with_timeout(to.flush()).await?;
         }
     }
 }
 
 /// Marks a message as sent, unless its caller is gone.
-fn begin(frame: Frame) -> Option<Frame> {
-    frame.send_state.as_ref().is_none_or(|send_state| send_state.start_sending()).then_some(frame)
+fn start_unless_cancelled(frame: Frame) -> Option<Frame> {
+    match &frame.send_state {
+        Some(send_state) if !send_state.start_sending() => None,
+        _ => Some(frame),
+    }
 }
 
 async fn write_chunk(
@@ -307,9 +329,10 @@ pub(super) async fn write_one(to: &mut (impl AsyncWrite + Unpin), frame: &Frame)
 }
 
 async fn with_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    let silence: Duration = PEER_IO_TIMEOUT.into();
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading");
-    timeout(silence, write).await.unwrap_or_else(|_| Err(late()))
+    match timeout(Duration::from(PEER_IO_TIMEOUT), write).await {
+        Ok(result) => result,
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading")),
+    }
 }
 
 #[cfg(test)]

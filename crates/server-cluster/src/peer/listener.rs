@@ -101,10 +101,10 @@ impl RequestHandler for ClusterLog {
 
     fn membership(&self) -> Membership {
         let status = self.status();
-        let is_current = |silent: Duration| silent < Duration::from(MEMBER_LIST_TTL);
-        let alone = status.voters.iter().eq([&status.own]);
-        let leads =
-            status.state == MemberRole::Leader && (alone || status.quorum_silent.is_some_and(is_current));
+        let is_alone = status.voters.iter().eq([&status.own]);
+        let has_quorum =
+            status.quorum_silent.is_some_and(|silence| silence < Duration::from(MEMBER_LIST_TTL));
+        let leads = status.state == MemberRole::Leader && (is_alone || has_quorum);
         Membership {
             own: Some(status.own),
             leader: status.leader,
@@ -121,9 +121,15 @@ impl Membership {
     /// those that could tell it. So only the leader, or a member that heard the leader lately, is certain. Without a
     /// leader, removed members may connect; their logs are behind, so they are never elected (Ongaro 2014, 4.2.3).
     fn excludes(&self, peer: NodeId, has_recent_contact: impl Fn(NodeId) -> bool) -> bool {
-        let is_known = self.members.is_empty() || self.members.contains(&peer);
-        let leader = self.leader.filter(|leader| self.members.contains(leader) && Some(*leader) != self.own);
-        !is_known && (self.leads || leader.is_some_and(has_recent_contact))
+        if self.members.is_empty() || self.members.contains(&peer) {
+            return false;
+        }
+        if self.leads {
+            return true;
+        }
+
+        let Some(leader) = self.leader else { return false };
+        self.members.contains(&leader) && Some(leader) != self.own && has_recent_contact(leader)
     }
 }
 
@@ -191,7 +197,7 @@ impl Contacts {
             .lock()
             .last_requests
             .get(&peer)
-            .is_some_and(|at| at.elapsed() < Duration::from(MEMBER_LIST_TTL))
+            .is_some_and(|requested_at| requested_at.elapsed() < Duration::from(MEMBER_LIST_TTL))
     }
 
     fn record_refusal(&self, from: SocketAddr, why: &str) {
@@ -225,41 +231,47 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Answers other members until shutdown, then closes all connections.
+/// Accepts and serves connections from other members until shutdown, and then waits for those connections to close.
 pub async fn serve(
     listener: TcpListener,
     tls: Tls,
-    log: Arc<dyn RequestHandler>,
+    handler: Arc<dyn RequestHandler>,
     contacts: Contacts,
     shutdown: CancellationToken,
 ) {
     let slots = ConnectionPool::new("peer connections", PEER_CONNECTIONS);
     let connections = TaskTracker::new();
-    let server = PeerServer { tls, log, contacts };
+    let server = PeerServer { tls, log: handler, contacts };
+
     loop {
         slots.let_evicted_close().await;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.cancelled() => break,
         };
-        match accepted {
-            Ok((stream, from)) => {
-                let Some(permit) = slots.admit(from.ip().into(), None, || true) else { continue };
-                let server = server.clone();
-                let connection = async move {
-                    tokio::select! {
-                        () = server.handle(stream, from, &permit) => {}
-                        () = permit.evicted() => {}
-                    }
-                };
-                connections.spawn(shutdown.clone().run_until_cancelled_owned(connection));
-            }
+        let (stream, from) = match accepted {
+            Ok(connection) => connection,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
             }
-        }
+        };
+
+        // A full pool evicts another connection, or refuses this one. Peer connections belong to no environment.
+        let env = None;
+        let may_replace_silent = || true;
+        let Some(permit) = slots.admit(from.ip().into(), env, may_replace_silent) else { continue };
+        let server = server.clone();
+        let connection = async move {
+            tokio::select! {
+                () = server.handle(stream, from, &permit) => {}
+                () = permit.evicted() => {}
+            }
+        };
+        connections.spawn(shutdown.clone().run_until_cancelled_owned(connection));
     }
+
     drop(listener);
     connections.close();
     connections.wait().await;
@@ -273,14 +285,18 @@ struct PeerServer {
 }
 
 impl PeerServer {
+    /// Handles one incoming connection: performs the TLS handshake, reads the peer's first frame, and serves the peer.
+    ///
+    /// The first frame is either the introduction of a member, or the join request of a new server.
     async fn handle(self, stream: TcpStream, from: SocketAddr, permit: &ConnectionPermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
         let handshake_timeout: Duration = PEER_HANDSHAKE_TIMEOUT.into();
+
         let accept = TlsAcceptor::from(Arc::clone(&self.tls.server)).accept(stream).into_fallible();
         let mut stream = match timeout(handshake_timeout, accept).await {
             Ok(Ok(stream)) => stream,
-            // TLS errors are refusals. Everything else is a peer that hung up, such as a port scan.
+            // TLS failures have the kind `InvalidData`. Any other error means that the peer hung up, as port scans do.
             Ok(Err((error, _))) if error.kind() != ErrorKind::InvalidData => {
                 return tracing::debug!(%from, %error, "a peer closed the connection during the handshake");
             }
@@ -290,20 +306,23 @@ impl PeerServer {
             }
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
         };
+
         let mut reader = Reader::new(PEER_HELLO_BYTES);
-        let peer = match timeout(handshake_timeout, reader.read(&mut stream)).await {
+        let verified = match timeout(handshake_timeout, reader.read(&mut stream)).await {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
             Ok(Err(error)) => Err(error.to_string()),
             Ok(Ok(hello)) if hello.kind == Kind::Join => return self.admit(hello, from, stream).await,
             Ok(Ok(hello)) => self.verify(&hello, &stream),
         };
-        let welcome = match &peer {
+
+        let reply = match &verified {
             Ok(_) => Frame::new(0, Kind::Welcome, Bytes::new()),
             Err(why) => Frame::new(0, Kind::Parting, why.clone().into_bytes()),
         };
-        let result = write_one(&mut stream, &welcome).await;
-        match (peer, result) {
+        let written = write_one(&mut stream, &reply).await;
+        match (verified, written) {
             (Ok(peer), Ok(())) => {
+                // Mark the connection as busy, so that a full pool evicts others first.
                 permit.usage().begin_request();
                 self.serve_member(peer, from, stream).await
             }
@@ -340,7 +359,7 @@ impl PeerServer {
         }
     }
 
-    /// Verifies the handshake; returns the member.
+    /// Checks that the handshake `hello` comes from a compatible member of this cluster. Returns that member's id.
     fn verify(&self, hello: &Frame, stream: &TlsStream<TcpStream>) -> Result<NodeId, String> {
         if hello.kind != Kind::Hello {
             return Err(format!("it starts with {:?} instead of a handshake", hello.kind));
@@ -349,6 +368,7 @@ impl PeerServer {
         if cluster != self.tls.cluster {
             return Err(format!("another cluster ({cluster}, not {})", self.tls.cluster));
         }
+
         if mode.ends_with("+postgres") != self.tls.mode.ends_with("+postgres") {
             return Err(format!(
                 "only one of {node} and {} has its log on PostgreSQL: finish the move with holdfast log copy --to URL",
@@ -362,46 +382,55 @@ impl PeerServer {
                 self.tls.node, self.tls.mode
             ));
         }
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        if !certificate.is_some_and(|certificate| names(certificate, node)) {
+
+        // The member must be the one that its certificate names.
+        let (_, tls_session) = stream.get_ref();
+        let certificate = tls_session.peer_certificates().and_then(|chain| chain.first());
+        let is_authentic = certificate.is_some_and(|certificate| names(certificate, node));
+        if !is_authentic {
             return Err(format!("it claims to be member {node}: its certificate names another"));
         }
         self.check_membership(node)
     }
 
     fn check_membership(&self, peer: NodeId) -> Result<NodeId, String> {
-        let excluded =
+        let is_excluded =
             self.log.membership().excludes(peer, |leader| self.contacts.has_recent_request(leader));
-        if excluded { Err(format!("not a member: {peer}")) } else { Ok(peer) }
+        if is_excluded { Err(format!("not a member: {peer}")) } else { Ok(peer) }
     }
 
     /// Answers the requests of a member until the connection ends or the member is removed.
     async fn serve_member(self, peer: NodeId, from: SocketAddr, stream: TlsStream<TcpStream>) {
-        let _present = self.contacts.open_connection(peer);
+        let _connection_guard = self.contacts.open_connection(peer);
         self.log.on_connect(peer);
         let (mut reading, mut writing) = tokio::io::split(stream);
         let (outbox, queue) = outbox();
-        // One message is buffered, because a cancelled read loses data.
+
+        // Reading a frame is not cancel-safe, so the frames are read by a separate future and passed through a channel.
         let (sender, received) = mpsc::channel(1);
-        let why = tokio::select! {
+        let ended = tokio::select! {
             error = receive_requests(&mut reading, sender) => error,
             sent = write(queue, &mut writing) => {
                 return tracing::debug!(%peer, ?sent, "a member closed the connection");
             }
             why = self.answer(peer, received, &outbox) => Err(why),
         };
-        // The peer is told why, and may reconnect at once.
-        let is_lost = matches!(why, Ok(FrameError::Timeout));
-        let why = match why {
+
+        // `Ok` holds the error that has ended the reading, and `Err` the reason why this member refuses the peer.
+        let has_timed_out = matches!(ended, Ok(FrameError::Timeout));
+        let why = match ended {
             Ok(FrameError::Broken(error)) => {
                 return tracing::debug!(%peer, %error, "a member closed the connection");
             }
             Ok(error) => error.to_string(),
             Err(why) => why,
         };
-        if !is_lost {
+
+        if !has_timed_out {
             self.contacts.record_refusal(from, &why);
         }
+
+        // Tell the peer why the connection is closed.
         let close_frame = Frame::new(0, Kind::Parting, why.into_bytes());
         if write_one(&mut writing, &close_frame).await.is_ok() {
             close(reading.unsplit(writing)).await;
@@ -442,21 +471,23 @@ impl PeerServer {
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
+
         if let Some(sender) = self.log.sender(&request.bytes).filter(|sender| *sender != peer) {
             let why = format!("{peer} claims to be {sender}");
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
+
         let log = Arc::clone(&self.log);
         let outbox = outbox.clone();
         in_flight.spawn(async move {
-            let answer = match log.receive(request.bytes).await {
+            let response = match log.receive(request.bytes).await {
                 Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
                 Ok(bytes) => refusal(request.id, format!("response too large: {} bytes", bytes.len())),
                 Err(TransportError::Refused(why)) => refusal(request.id, why),
                 Err(error) => refusal(request.id, error.to_string()),
             };
-            outbox.send(answer).await;
+            outbox.send(response).await;
         });
     }
 }

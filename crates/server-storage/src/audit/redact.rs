@@ -27,39 +27,44 @@ const SECRET_KEY_PARTS: [&str; 9] = [
 /// Texts that start like this are secrets in every field.
 const SECRET_PREFIXES: [&str; 4] = ["hf_", "act_", "off_", "rec_"];
 
-/// A request as recorded, and the texts that were removed from it. `whole`: the complete body was read.
+/// Builds the audit record of a request, with all secrets removed. Returns the record and the removed secrets.
 pub fn request(
     id: Option<RequestId>,
     method: &str,
     path: &str,
     body: &[u8],
-    whole: bool,
+    is_body_complete: bool,
 ) -> (AuditRequest, Vec<String>) {
     let mut secrets = Vec::new();
     let path = query(path, &mut secrets);
     let mut request = AuditRequest { id, method: method.to_owned(), path, ..AuditRequest::default() };
+
     let is_blank = body.iter().all(u8::is_ascii_whitespace);
     if is_blank {
-        if !whole {
+        if !is_body_complete {
             request.cut = Some("the body was not read".to_owned());
         }
         return (request, secrets);
     }
+
     match serde_json::from_slice::<Value>(body) {
         Ok(mut value) => {
-            redact(&mut value, false, &mut secrets);
+            let is_within_secret = false;
+            redact(&mut value, is_within_secret, &mut secrets);
             let text = value.to_string();
             if text.len() <= JOURNAL_BODY {
                 request.body = Some(value);
             } else {
-                let cut = (0..=JOURNAL_BODY).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-                request.cut = Some(format!("the first {cut} of {} bytes are kept", text.len()));
-                request.body = Some(Value::String(text[..cut].to_owned()));
+                // The body is too long, so it is stored as text that is cut at a character boundary.
+                let kept_bytes =
+                    (0..=JOURNAL_BODY).rev().find(|offset| text.is_char_boundary(*offset)).unwrap_or(0);
+                request.cut = Some(format!("the first {kept_bytes} of {} bytes are kept", text.len()));
+                request.body = Some(Value::String(text[..kept_bytes].to_owned()));
             }
         }
         Err(_) => {
-            let read = if whole { "" } else { " so far" };
-            request.cut = Some(format!("non-JSON body not recorded ({} bytes{read})", body.len()));
+            let qualifier = if is_body_complete { "" } else { " so far" };
+            request.cut = Some(format!("non-JSON body not recorded ({} bytes{qualifier})", body.len()));
         }
     }
     (request, secrets)
@@ -108,9 +113,7 @@ fn redact(value: &mut Value, is_secret: bool, secrets: &mut Vec<String>) {
 
 fn is_secret_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    let words = |key: &str| {
-        key.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == "key" || word == "pin")
-    };
+    let mut words = key.split(|c: char| !c.is_ascii_alphanumeric());
     // A configuration value may be a secret.
     SECRET_KEY_PARTS.iter().any(|part| key.contains(part))
         || key == "value"
@@ -120,7 +123,7 @@ fn is_secret_key(key: &str) -> bool {
         || key == "code"
         || key == "enrolment"
         || key.ends_with("apikey")
-        || words(&key)
+        || words.any(|word| word == "key" || word == "pin")
 }
 
 fn is_secret_text(text: &str) -> bool {

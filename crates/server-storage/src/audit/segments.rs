@@ -44,11 +44,10 @@ impl Start {
 }
 
 fn parse(name: &str) -> Option<Start> {
-    let number = |digits: &str| digits.parse().ok().filter(|_| digits.len() == DIGITS);
     let mut parts = name.strip_prefix(NAME)?.strip_prefix('.')?.split('.');
-    let mut start = Start { first: number(parts.next()?)?, before: None, lost: None };
+    let mut start = Start { first: parse_line_number(parts.next()?)?, before: None, lost: None };
     for part in parts {
-        match (hex::decode(part), number(part)) {
+        match (hex::decode(part), parse_line_number(part)) {
             (Some(before), _) if start.before.is_none() && start.lost.is_none() => {
                 start.before = Some(before)
             }
@@ -59,6 +58,13 @@ fn parse(name: &str) -> Option<Start> {
     Some(start)
 }
 
+fn parse_line_number(digits: &str) -> Option<u64> {
+    if digits.len() != DIGITS {
+        return None;
+    }
+    digits.parse().ok()
+}
+
 /// The name under which a file with lost lines can be restored.
 pub(super) fn put_back_as(first: u64) -> String {
     Start { first, before: None, lost: None }.name()
@@ -67,11 +73,18 @@ pub(super) fn put_back_as(first: u64) -> String {
 /// The number of lost lines. They no longer count once a segment with the first of them is restored, or the segment
 /// after them was moved away.
 pub(super) fn missing(disk: &dyn Disk, dir: &Path, in_use: &Start) -> Result<u64, JournalError> {
-    let sealed = sealed(disk, dir)?;
-    let all = || sealed.iter().map(|sealed| &sealed.start).chain([in_use]);
-    let lost = all().filter_map(|start| Some((start.lost?, start.first)));
-    let is_restored = |line: u64| all().any(|start| start.first == line);
-    Ok(lost.filter(|(line, _)| !is_restored(*line)).map(|(line, until)| until - line).sum())
+    let mut starts: Vec<Start> = sealed(disk, dir)?.iter().map(|segment| segment.start).collect();
+    starts.push(*in_use);
+
+    let mut count = 0;
+    for start in &starts {
+        let Some(first_lost) = start.lost else { continue };
+        let is_restored = starts.iter().any(|other| other.first == first_lost);
+        if !is_restored {
+            count += start.first - first_lost;
+        }
+    }
+    Ok(count)
 }
 
 /// The sealed segments, oldest first.
@@ -81,8 +94,13 @@ pub(super) fn sealed(disk: &dyn Disk, dir: &Path) -> Result<Vec<Sealed>, Journal
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         Err(error) => return Err(error.into()),
     };
-    let sealed = |name: &String| Some(Sealed { start: parse(name)?, path: dir.join(name) });
-    let mut segments: Vec<Sealed> = names.iter().filter_map(sealed).collect();
+
+    let mut segments = Vec::new();
+    for name in &names {
+        if let Some(start) = parse(name) {
+            segments.push(Sealed { start, path: dir.join(name) });
+        }
+    }
     segments.sort();
     Ok(segments)
 }
@@ -96,34 +114,40 @@ pub(super) fn in_use(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, JournalErr
     }
 }
 
-/// Reads the whole journal, also while another process writes it.
+/// Reads and verifies the whole journal, and calls `each` for every entry. Another process may be writing meanwhile.
 pub(super) fn read(
     disk: &dyn Disk,
     dir: &Path,
     mut each: impl FnMut(Entry),
 ) -> Result<Verified, JournalError> {
     let current = dir.join(NAME);
-    let mut all = sealed(disk, dir)?;
-    let mut walk = ChainReader::default();
-    let mut newest = None;
-    // Each round reads the segments that were sealed during the previous one.
+    let mut segments = sealed(disk, dir)?;
+    let mut reader = ChainReader::default();
+    // The number of the first line of the newest sealed segment that has been read.
+    let mut newest_read = None;
+
     loop {
-        let walked = newest;
-        for (nth, segment) in all.iter().enumerate() {
-            if Some(segment.start.first) <= walked {
+        let read_before = newest_read;
+        for (position, segment) in segments.iter().enumerate() {
+            if read_before.is_some_and(|first| segment.start.first <= first) {
                 continue;
             }
-            walk.sealed(disk, segment, all.get(nth + 1), &mut each)?;
-            newest = Some(segment.start.first);
+            let next_segment = segments.get(position + 1);
+            reader.sealed(disk, segment, next_segment, &mut each)?;
+            newest_read = Some(segment.start.first);
         }
-        // Read before the segment, which must contain at least as much.
+
+        // Read the head file before the current segment, so that the head cannot be ahead of the segment.
         let head = Head::read(disk, dir);
         let content = in_use(disk, &current)?;
-        all = sealed(disk, dir)?;
-        if all.last().map(|segment| segment.start.first) <= newest {
-            walk.in_use(&current, &content, head.as_ref(), each)?;
-            walk.finish(head.as_ref());
-            return Ok(walk.verified);
+
+        // If the writer has sealed another segment meanwhile, go round again to read that segment first.
+        segments = sealed(disk, dir)?;
+        let newest_sealed = segments.last().map(|segment| segment.start.first);
+        if newest_sealed <= newest_read {
+            reader.in_use(&current, &content, head.as_ref(), each)?;
+            reader.finish(head.as_ref());
+            return Ok(reader.verified);
         }
     }
 }
@@ -145,6 +169,10 @@ pub(super) struct ChainReader {
     before: Option<[u8; 32]>,
     /// Whether a segment was entered.
     is_started: bool,
+}
+
+fn damaged(path: &Path, seq: u64, why: String) -> JournalError {
+    JournalError::Damaged { path: path.to_owned(), seq, why }
 }
 
 impl ChainReader {
@@ -172,7 +200,10 @@ impl ChainReader {
         each: impl FnMut(Entry),
     ) -> Result<(), JournalError> {
         self.enter(&segment.start);
-        let until = next.filter(|next| next.start.lost.is_some()).map_or(u64::MAX, |next| next.start.first);
+        let until = match next {
+            Some(next) if next.start.lost.is_some() => next.start.first,
+            _ => u64::MAX,
+        };
         self.lines(&segment.path, &disk.read(&segment.path)?, Some(until), each)
     }
 
@@ -190,25 +221,26 @@ impl ChainReader {
         Ok(start)
     }
 
-    /// Where the current segment starts: after the newest sealed one. If that was moved away, the head file or the
-    /// first line tells.
+    /// Finds where the current segment starts, which is normally after the newest sealed one. If that one was moved
+    /// away, the head file or the first line of `content` shows it.
     fn start_of(&self, content: &[u8], head: Option<&Head>) -> Start {
-        let behind = Start {
-            first: self.verified.entries + 1,
-            before: self.before.or((!self.is_started).then_some([0; 32])),
-            lost: None,
-        };
-        let line = content.split(|byte| *byte == b'\n').next().and_then(|line| entry::read(line).ok());
-        let first = line.map(|entry| entry.seq);
-        match (head, first) {
-            (Some(head), first) if first.is_none_or(|first| first == head.start.first) => {
-                if head.start.first > behind.first { head.start } else { behind }
+        // The chain before the very first line is zero.
+        let before = if self.is_started { self.before } else { Some(self.before.unwrap_or([0; 32])) };
+        let after_sealed = Start { first: self.verified.entries + 1, before, lost: None };
+
+        let first_line = content.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let first_seq = entry::read(first_line).ok().map(|entry| entry.seq);
+        if let Some(head) = head {
+            let matches_content = first_seq.is_none_or(|seq| seq == head.start.first);
+            if matches_content && head.start.first > after_sealed.first {
+                return head.start;
             }
-            (None, Some(first)) if first > behind.first => {
-                Start { first, before: None, lost: Some(behind.first) }
-            }
-            _ => behind,
+        } else if let Some(first) = first_seq
+            && first > after_sealed.first
+        {
+            return Start { first, before: None, lost: Some(after_sealed.first) };
         }
+        after_sealed
     }
 
     /// Records lines that are missing at the end.
@@ -219,7 +251,10 @@ impl ChainReader {
         self.verified.chain = head.chain;
     }
 
-    /// Reads the lines of one segment up to `until`. Only the last segment has no bound and may have a torn end.
+    /// Verifies the lines in `content`, which is one segment of the journal, and calls `each` for every entry.
+    ///
+    /// For a sealed segment, `until` is the line number at which to stop, or `u64::MAX` to read all of it. For the
+    /// current segment it is `None`, and only that segment may end with an incomplete write.
     pub(super) fn lines(
         &mut self,
         path: &Path,
@@ -229,7 +264,7 @@ impl ChainReader {
     ) -> Result<(), JournalError> {
         self.verified.length = 0;
         let mut rest = content;
-        let is_last = until.is_none();
+        let is_current_segment = until.is_none();
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let (line, after) = rest.split_at(end + 1);
             let seq = self.verified.entries + 1;
@@ -237,18 +272,23 @@ impl ChainReader {
                 self.verified.torn = 0;
                 return Ok(());
             }
-            if is_last && line.contains(&0) && !has_later_group(after, seq) {
+
+            // Zero bytes in the lines that were written last come from an interrupted write, and are not damage.
+            if is_current_segment && line.contains(&0) && !has_later_group(after, seq) {
                 break;
             }
-            let damaged = |why| JournalError::Damaged { path: path.to_owned(), seq, why };
-            let (entry, chain) = entry::check(&line[..end], self.before).map_err(damaged)?;
+
+            let (entry, chain) =
+                entry::check(&line[..end], self.before).map_err(|why| damaged(path, seq, why))?;
             if entry.seq != seq {
-                return Err(damaged(format!("unexpected sequence number {}", entry.seq)));
+                return Err(damaged(path, seq, format!("unexpected sequence number {}", entry.seq)));
             }
-            // The first line after an unknown chain cannot be verified.
+
+            // Note the first verified line. A line can be verified only if the hash of the line before it is known.
             if self.verified.first == 0 && self.before.is_some() {
                 self.verified.first = seq;
             }
+
             self.before = Some(chain);
             self.verified.chain = chain;
             self.verified.entries = seq;
@@ -256,12 +296,15 @@ impl ChainReader {
             each(entry);
             rest = after;
         }
+
         self.verified.torn = rest.len() as u64;
-        // A restored copy may end anywhere, since the next segment says what was lost before it.
-        if until == Some(u64::MAX) && !rest.is_empty() {
+
+        // A sealed segment that is read in full must end with a complete line.
+        let is_read_in_full = until == Some(u64::MAX);
+        if is_read_in_full && !rest.is_empty() {
             let seq = self.verified.entries + 1;
             let why = "the last line of this sealed segment is incomplete".to_owned();
-            return Err(JournalError::Damaged { path: path.to_owned(), seq, why });
+            return Err(damaged(path, seq, why));
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! They are copied beside the archive, so that a large image does not hold up the log.
 
 use super::worker::{StepError, Worker};
-use crate::images::{PushedImages, blocking};
+use crate::images::{PushedImages, StoreError, blocking};
 use futures_util::TryStreamExt as _;
 use holdfast_backup::{FILE_CHUNK, Files, ObjectError};
 use holdfast_domain::State;
@@ -75,25 +75,37 @@ impl Worker {
         }
     }
 
+    /// Uploads the pushed images to the backup store.
+    ///
+    /// If every image was saved, it returns the store's files and the names of those that the images need. It returns
+    /// `None` if an image had to be skipped.
     async fn try_save_images(&self) -> Result<Option<(Files, BTreeSet<String>)>, StepError> {
         let mut files = Files::open(self.store()?, self.key.clone()).await?;
         let images = all(&self.core.state());
-        let mut needed = BTreeSet::new();
+        let image_count = images.len();
+        let mut needed_files = BTreeSet::new();
         let mut saved = BTreeSet::new();
-        let count = images.len();
         let mut failure = None;
+
         for (repository, digest) in images {
-            // This server has not copied it from another yet, or has lost it.
+            // Skip an image that this server does not have, either not yet or no longer.
             let Ok(blobs) = blobs_of(&self.images, &repository, &digest).await else { continue };
-            needed.extend(blobs.iter().map(|(blob, _)| file_of(&repository, blob)));
+            needed_files.extend(blobs.iter().map(|(blob, _)| file_of(&repository, blob)));
             match upload(&mut files, &self.images, &repository, &blobs).await {
-                Ok(()) => drop(saved.insert((repository, digest))),
+                Ok(()) => {
+                    saved.insert((repository, digest));
+                }
                 Err(error) => failure = Some(error),
             }
         }
-        let is_complete = saved.len() == count;
+
+        let is_complete = saved.len() == image_count;
         self.backups.0.now.lock().saved_images = saved;
-        failure.map_or(Ok(is_complete.then_some((files, needed))), Err)
+        match failure {
+            Some(error) => Err(error),
+            None if is_complete => Ok(Some((files, needed_files))),
+            None => Ok(None),
+        }
     }
 }
 
@@ -104,8 +116,11 @@ async fn blobs_of(
     digest: &Digest,
 ) -> Result<Vec<(Digest, u64)>, FetchError> {
     let (_, references) = images.manifest(repository, digest).await?;
+    let mut digests: Vec<Digest> = references.blobs.into_iter().map(|blob| blob.digest).collect();
+    digests.push(digest.clone());
+
     let mut blobs = Vec::new();
-    for blob in references.blobs.into_iter().map(|blob| blob.digest).chain([digest.clone()]) {
+    for blob in digests {
         let size = images.ensure(repository, &blob).await?;
         blobs.push((blob, size));
     }
@@ -123,6 +138,7 @@ async fn upload(
         if files.has(&file, *size) {
             continue;
         }
+
         // The stream checks the digest before it gives its last bytes, so a damaged blob never gets its last chunk.
         let mut content = images.read(repository.clone(), digest.clone(), 0).await?;
         let mut buffer = Vec::<u8>::new();
@@ -140,13 +156,32 @@ async fn upload(
     Ok(())
 }
 
+/// Why the images of a backup were not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup store failed.
+    #[error("{}", holdfast_egress::error_chain(.0))]
+    Download(ObjectError),
+    /// This server cannot store a blob.
+    #[error("{0}")]
+    Save(StoreError),
+    /// A restored manifest cannot be read.
+    #[error("{0}")]
+    Manifest(FetchError),
+}
+
 /// Copies the images of the log from the store to this server. Returns those that are missing or damaged there.
-pub async fn restore(state: &State, files: &Files, images: &PushedImages) -> Result<Vec<String>, String> {
+pub async fn restore(
+    state: &State,
+    files: &Files,
+    images: &PushedImages,
+) -> Result<Vec<String>, RestoreError> {
     let mut lost = Vec::new();
     for (repository, digest) in all(state) {
         let mut is_whole = download(files, images, &repository, &digest).await?;
         if is_whole {
-            let (_, references) = images.manifest(&repository, &digest).await.map_err(|it| it.to_string())?;
+            let (_, references) =
+                images.manifest(&repository, &digest).await.map_err(RestoreError::Manifest)?;
             for blob in references.blobs {
                 is_whole &= download(files, images, &repository, &blob.digest).await?;
             }
@@ -158,36 +193,40 @@ pub async fn restore(state: &State, files: &Files, images: &PushedImages) -> Res
     Ok(lost)
 }
 
-/// Returns whether the blob is on this server now.
+/// Restores the blob `digest` from the backup store to this server, unless the server has it already.
+///
+/// Returns false if the backup of the blob is missing or damaged.
 async fn download(
     files: &Files,
     images: &PushedImages,
     repository: &Repository,
     digest: &Digest,
-) -> Result<bool, String> {
+) -> Result<bool, RestoreError> {
     if images.ensure(repository, digest).await.is_ok() {
         return Ok(true);
     }
+
+    // The blob is added to the local registry chunk by chunk, like an upload from a client.
     let file = file_of(repository, digest);
     let lock = images.store.lock(repository, digest.hex()).await;
-    let mut upload = blocking(move || lock.start(None, 0)).await.map_err(|error| error.to_string())?;
+    let mut upload = blocking(move || lock.start(None, 0)).await.map_err(RestoreError::Save)?;
     loop {
-        let bytes = match files.get(&file, upload.length / FILE_CHUNK as u64).await {
+        let chunk_number = upload.length / FILE_CHUNK as u64;
+        let bytes = match files.get(&file, chunk_number).await {
             Ok(bytes) => bytes,
             Err(ObjectError::Missing { .. } | ObjectError::Damaged { .. }) => {
                 upload.cancel();
                 return Ok(false);
             }
-            Err(error) => return Err(holdfast_egress::error_chain(&error)),
+            Err(error) => return Err(RestoreError::Download(error)),
         };
+
         let is_last = bytes.len() < FILE_CHUNK;
-        upload = blocking(move || upload.append(&bytes)).await.map_err(|error| error.to_string())?;
+        upload = blocking(move || upload.append(&bytes)).await.map_err(RestoreError::Save)?;
         if is_last {
             let digest = digest.clone();
-            return blocking(move || upload.finish(&digest))
-                .await
-                .map(|()| true)
-                .map_err(|it| it.to_string());
+            blocking(move || upload.finish(&digest)).await.map_err(RestoreError::Save)?;
+            return Ok(true);
         }
     }
 }

@@ -60,8 +60,7 @@ impl StepError {
     }
 
     pub(super) fn new(why: &str) -> Self {
-        let bounded = |text: &str| text.chars().take(limits::BACKUP_TEXT_CHARS).collect();
-        Self { why: bounded(why), damaged: false }
+        Self { why: why.chars().take(limits::BACKUP_TEXT_CHARS).collect(), damaged: false }
     }
 }
 
@@ -77,7 +76,9 @@ pub(super) fn backoff(tries: u32, max: DurationMs) -> DurationMs {
 }
 
 impl Worker {
-    /// Makes the worker, unless backups are off. Fails if the cluster's store cannot be decrypted.
+    /// Creates the backup worker, or returns `None` if backups are off.
+    ///
+    /// Fails if the settings of the cluster's backup store cannot be decrypted.
     pub(super) async fn new(
         backups: Backups,
         core: Core,
@@ -86,24 +87,29 @@ impl Worker {
         images: ImageStore,
     ) -> Result<Option<Self>, String> {
         let state = core.state();
+        // A cluster that was restored only as a rehearsal makes no backups.
         if state.volumes.is_rehearsal {
             return Ok(None);
         }
-        let setting = store_setting::decrypt(&core, &state, None).await.map_err(|it| it.detail)?;
+
+        // The cluster's store has priority over the destination on the command line.
+        let setting = store_setting::decrypt(&core, &state, None).await.map_err(|problem| problem.detail)?;
         let (place, key) = match (&setting, backups.0.settings.destination.clone()) {
-            (Some(setting), unused) => {
-                if unused.is_some() {
+            (Some(setting), ignored_destination) => {
+                if ignored_destination.is_some() {
                     tracing::warn!(
                         store = setting.url,
                         "--backup-to is ignored: the cluster has a backup store"
                     );
                 }
-                let key = catalog::key_of(setting)?;
-                (format!("{}/{}", setting.url, catalog::log_folder(&core.cluster_id(), &key)), key)
+                let key = catalog::key_of(setting).map_err(|error| error.to_string())?;
+                let folder = catalog::log_folder(&core.cluster_id(), &key);
+                (format!("{}/{folder}", setting.url), key)
             }
             (None, Some(destination)) => destination,
             (None, None) => return Ok(None),
         };
+
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let source = Arc::new(Live::new(log, Arc::clone(&disk), dir));
         let setting = setting.map(Arc::new);
@@ -130,23 +136,27 @@ impl Worker {
         if let Err(error) = holdfast_backup::clear_drill(&*self.disk, &self.settings().scratch) {
             tracing::warn!(%error, "cannot remove the files of an earlier drill");
         }
-        let worker = &self;
-        let work = || async move {
-            _ = tokio::join!(worker.archiving(), worker.schedule(), worker.copying_images())
-        };
-        let reset = || {
-            let mut now = self.backups.0.now.lock();
-            now.archived = None;
-            now.busy = None;
-            now.failing.clear();
-        };
-        self.core.while_leading(work, reset).await;
+
+        self.core.while_leading(|| self.lead(), || self.reset_status()).await;
+    }
+
+    async fn lead(&self) {
+        tokio::join!(self.archiving(), self.schedule(), self.copying_images());
+    }
+
+    fn reset_status(&self) {
+        let mut status = self.backups.0.now.lock();
+        status.archived = None;
+        status.busy = None;
+        status.failing.clear();
     }
 
     pub(super) fn store(&self) -> Result<Store, StepError> {
         let store = match &self.setting {
-            Some(setting) => Store::from(catalog::location(setting).map_err(|why| StepError::new(&why))?)
-                .within(&catalog::log_folder(&self.core.cluster_id(), &self.key)),
+            Some(setting) => {
+                Store::from(catalog::location(setting).map_err(|error| StepError::new(&error.to_string()))?)
+                    .within(&catalog::log_folder(&self.core.cluster_id(), &self.key))
+            }
             None => Store::existing(&self.place)?,
         };
         Ok(match self.settings().rate {
@@ -176,29 +186,30 @@ impl Worker {
         Ok(())
     }
 
-    /// Archives the log continuously.
+    /// Copies new log entries to the backup store at the configured interval, if there is one. Never returns.
     async fn archiving(&self) {
-        let Some(every) = self.settings().archive else { return std::future::pending().await };
+        let Some(interval) = self.settings().archive else { return std::future::pending().await };
         let mut archiver = None;
         let mut saved_keys = String::new();
-        let mut tries = 0;
+        let mut failures = 0;
+
         loop {
-            let began = self.core.now();
+            let started_at = self.core.now();
             let wait = match self.archive(&mut archiver, &mut saved_keys).await {
                 Ok(Some(event)) => {
-                    self.backups.0.now.lock().archived = Some((event, began));
+                    self.backups.0.now.lock().archived = Some((event, started_at));
                     self.record_success(BackupStep::Archive).await;
-                    tries = 0;
-                    every
+                    failures = 0;
+                    interval
                 }
-                // There is no first backup yet; its errors are reported by that step.
-                Ok(None) => every,
+                // Nothing can be archived before the first backup exists.
+                Ok(None) => interval,
                 Err(error) => {
-                    // Starts again from what the store has.
+                    // Drop the archiver, so that the next attempt reads its position from the store again.
                     archiver = None;
-                    tries += 1;
+                    failures += 1;
                     self.record_failure(BackupStep::Archive, &error.why).await;
-                    backoff(tries, ARCHIVE_BACKOFF_MAX.max(every))
+                    backoff(failures, ARCHIVE_BACKOFF_MAX.max(interval))
                 }
             };
             tokio::time::sleep(wait.into()).await;

@@ -2,28 +2,30 @@
 
 use super::{
     author_of, check_length, check_text, event, find_namespace, one_event,
-    release::reopened,
+    release::reopen_changes,
     review::{caller_is_operator, caller_is_writer, require_reviewer},
 };
 use crate::{
-    config::{Author, ConfigEvent, ConfigRefusal, Put, RolloutStep, VersionedEdit},
+    config::{Author, ConfigEvent, ConfigRefusal, RolloutStep},
     decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Event},
-    state::{Change, Namespace, Rollout, State},
+    state::{Namespace, Rollout, State},
 };
-use holdfast_types::{NamespaceId, Stages, Timestamp, limits};
+use holdfast_types::{ConfigKey, NamespaceId, Stages, Timestamp, limits};
 use std::sync::Arc;
 
 /// The event that precedes a staged release.
 pub(super) fn rollout_event(
-    found: &Namespace,
+    record: &Namespace,
     namespace: NamespaceId,
     by: Author,
     stages: &Stages,
 ) -> Option<Event> {
-    let release = found.release + 1;
-    let stages = stages.clone();
-    (!stages.is_empty()).then(|| event(ConfigEvent::RolloutStarted { namespace, by, release, stages }))
+    if stages.is_empty() {
+        return None;
+    }
+    let release = record.release + 1;
+    Some(event(ConfigEvent::RolloutStarted { namespace, by, release, stages: stages.clone() }))
 }
 
 /// Says how the releases of a namespace go out.
@@ -32,8 +34,8 @@ pub(super) fn set(
     namespace: NamespaceId,
     stages: Option<&Stages>,
 ) -> Result<Decision, Rejection> {
-    let found = find_namespace(state, namespace)?;
-    if found.stages.as_ref() == stages {
+    let record = find_namespace(state, namespace)?;
+    if record.stages.as_ref() == stages {
         return Ok(done(Vec::new(), "nothing to change"));
     }
     let how = match stages {
@@ -41,11 +43,11 @@ pub(super) fn set(
         Some(stages) if stages.is_empty() => "to all clients at once".to_owned(),
         Some(stages) => format!("in stages: {stages}"),
     };
-    let summary = format!("releases of {} roll out {how}", found.path);
+    let summary = format!("releases of {} roll out {how}", record.path);
     Ok(one_event(ConfigEvent::StagesSet { namespace, stages: stages.cloned() }, summary))
 }
 
-/// Takes a step with what goes out.
+/// Promotes, pauses, resumes, finishes or aborts the rollout of a release.
 pub(super) fn step(
     state: &State,
     namespace: NamespaceId,
@@ -53,24 +55,28 @@ pub(super) fn step(
     step: &RolloutStep,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let found = find_namespace(state, namespace)?;
-    let nothing = || ConfigRefusal::NothingGoesOut { path: found.path.clone() };
-    let rollout = found.rollout.as_deref().ok_or_else(nothing)?;
+    let record = find_namespace(state, namespace)?;
+    let Some(rollout) = record.rollout.as_deref() else {
+        return Err(ConfigRefusal::NothingGoesOut { path: record.path.clone() }.into());
+    };
     if rollout.release != release {
-        return Err(stage_mismatch(found, rollout, format!("release {release}")));
+        return Err(stage_mismatch(record, rollout, format!("release {release}")));
     }
+
+    // Controlling a rollout normally takes a reviewer. Operators may also stop one, because a rollout blocks every
+    // other publication, and stopping it gives no client new values.
     let policy = state.config.policy(namespace);
-    let writes = policy.direct && caller_is_writer(state, &policy, context);
-    // During a rollout nothing else can be published, not even by break-glass. So operators may pause or
-    // abort it without a review: no client gets new values by that.
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
-    let stops = is_stop && caller_is_operator(state, &policy, context.actor);
-    if context.actor != Actor::System && !writes && !stops {
+    let is_stop_by_operator = is_stop && caller_is_operator(state, &policy, context.actor);
+    let may_write_directly = policy.direct && caller_is_writer(state, &policy, context);
+    let is_exempt = context.actor == Actor::System || may_write_directly || is_stop_by_operator;
+    if !is_exempt {
         require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }
+
     let by = author_of(state, context.actor);
-    let path = &found.path;
-    let active = ActiveRollout { namespace, found, rollout };
+    let path = &record.path;
+    let active = ActiveRollout { namespace, record, rollout };
     match step {
         RolloutStep::Promote { stage } => promote(active, *stage, by),
         RolloutStep::Finish => {
@@ -87,6 +93,7 @@ pub(super) fn step(
         }
         RolloutStep::Resume if rollout.paused.is_none() => Ok(done(Vec::new(), "not paused")),
         RolloutStep::Resume => {
+            // A resume is recorded as a pause without a reason.
             let resumed = ConfigEvent::RolloutPaused { namespace, by, release, why: None };
             Ok(one_event(resumed, format!("resumed release {release} of {path}")))
         }
@@ -97,31 +104,33 @@ pub(super) fn step(
     }
 }
 
-fn stage_mismatch(found: &Namespace, rollout: &Rollout, seen: String) -> Rejection {
+fn stage_mismatch(record: &Namespace, rollout: &Rollout, seen: String) -> Rejection {
     let now = format!("stage {} of release {}", rollout.stage + 1, rollout.release);
-    ConfigRefusal::OtherStage { path: found.path.clone(), seen, now }.into()
+    ConfigRefusal::OtherStage { path: record.path.clone(), seen, now }.into()
 }
 
 /// A rollout in progress, with its namespace.
 struct ActiveRollout<'a> {
     namespace: NamespaceId,
-    found: &'a Namespace,
+    record: &'a Namespace,
     rollout: &'a Rollout,
 }
 
 fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, Rejection> {
-    let ActiveRollout { namespace, found, rollout } = active;
+    let ActiveRollout { namespace, record, rollout } = active;
     let release = rollout.release;
-    let path = &found.path;
+    let path = &record.path;
     if rollout.stage != seen {
         let seen = format!("stage {} of release {release}", u32::from(seen) + 1);
-        return Err(stage_mismatch(found, rollout, seen));
+        return Err(stage_mismatch(record, rollout, seen));
     }
+
     // The platform never overrides a pause.
     if by == Author::Platform && rollout.paused.is_some() {
         let what = format!("release {release} of {path}");
         return Err(conflict(what, "paused", "be promoted by the platform"));
     }
+
     let stage = rollout.stage + 1;
     if usize::from(stage) >= rollout.stages.as_slice().len() {
         let finished = ConfigEvent::RolloutFinished { namespace, by, release };
@@ -131,32 +140,37 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, 
     Ok(one_event(advanced, format!("release {release} of {path} is in stage {}", stage + 1)))
 }
 
-/// An abort skips limits and schemas: the previous values satisfied them.
+/// Ends a rollout with a new release that restores the previous values. The restored values are not checked again,
+/// because they satisfied the limits and schemas before.
 fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
-    let ActiveRollout { namespace, found, rollout } = active;
-    let release = found.release + 1;
-    let edits: Vec<VersionedEdit> = (rollout.before.keys())
-        .map(|key| VersionedEdit { key: key.clone(), base: 0, put: Put::Inherit })
-        .collect();
-    let others = reopened(state, namespace, release, &edits.iter().collect::<Vec<_>>(), None);
+    let ActiveRollout { namespace, record, rollout } = active;
+    let release = record.release + 1;
     let keys = rollout.before.keys().cloned().collect();
-    let aborted = ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() };
+    let mut events =
+        vec![event(ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() })];
+
+    // Changes under review that touch the restored keys become drafts again.
+    let restored_keys: Vec<&ConfigKey> = rollout.before.keys().collect();
+    let proposing_change = None;
+    events.extend(reopen_changes(state, namespace, release, &restored_keys, proposing_change));
+
+    // The other changes that were waiting for the end of this rollout are suspended until a user looks at them.
+    let aborted = rollout.release;
+    let reason: Arc<str> = format!(
+        "release {aborted}, which it waited for, was aborted: publish the change or schedule it again"
+    )
+    .into();
+    for (id, change) in state.config.open_of(namespace) {
+        let touches_restored_keys = change.edits.keys().any(|key| rollout.before.contains_key(key));
+        let waits_for_rollout = state.config.blocking_rollout(change, now).is_some();
+        if waits_for_rollout && !touches_restored_keys {
+            events.push(event(ConfigEvent::Suspended { change: id, namespace, why: reason.clone() }));
+        }
+    }
+
     let summary = format!(
-        "aborted release {} of {}: release {release} restores the previous values",
-        rollout.release, found.path
+        "aborted release {aborted} of {}: release {release} restores the previous values",
+        record.path
     );
-    // Changes scheduled to follow the aborted release are suspended until a user looks at them.
-    let release = rollout.release;
-    let reason = format!(
-        "release {release}, which it waited for, was aborted: publish the change or schedule it again"
-    );
-    let reason: Arc<str> = reason.into();
-    let waits = |change: &Change| {
-        let is_reopened = change.edits.keys().any(|key| rollout.before.contains_key(key));
-        !is_reopened && state.config.blocking_rollout(change, now).is_some()
-    };
-    let waiting = state.config.open_of(namespace).filter(|(_, change)| waits(change));
-    let suspended =
-        waiting.map(|(change, _)| event(ConfigEvent::Suspended { change, namespace, why: reason.clone() }));
-    done(std::iter::once(event(aborted)).chain(others).chain(suspended).collect(), summary)
+    done(events, summary)
 }

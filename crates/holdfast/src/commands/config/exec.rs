@@ -14,21 +14,29 @@
 use super::{
     render::SignalName,
     subscription::{FollowArgs, Kind, Subscription},
-    template::{Text, TextArgs},
+    template::{RenderError, Text, TextArgs},
 };
 use crate::{
     context::Context, failure::Failure, files::replace::replace, interrupt::stop_with_parent, output,
 };
 use clap::{Args, ValueEnum as _};
 use holdfast_client::{Document, render};
+use holdfast_formats::Unwritable;
 use holdfast_types::{DurationMs, limits};
 use rustix::process::{
     Pid, Resource, Signal, WaitOptions, getrlimit, kill_process, kill_process_group, test_kill_process_group,
     waitpgid,
 };
 use std::{
-    collections::BTreeMap, ffi::OsString, io::IsTerminal as _, os::unix::process::ExitStatusExt as _,
-    path::PathBuf, str::FromStr, sync::Arc, time::Duration,
+    collections::BTreeMap,
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    os::unix::process::ExitStatusExt as _,
+    path::PathBuf,
+    process::ExitStatus,
+    str::FromStr,
+    sync::Arc,
+    time::Duration,
 };
 use tokio::{
     process::{Child, Command},
@@ -129,69 +137,132 @@ struct Program {
     input: Arc<Input>,
 }
 
-/// Runs the program, and exits with its exit code.
+/// The values cannot be given to the program.
+#[derive(Debug, thiserror::Error)]
+enum UpdateError {
+    /// The values cannot be variables.
+    #[error(transparent)]
+    Variables(#[from] Unwritable),
+    /// The variables exceed the system's limit.
+    #[error(
+        "as variables the values have {bytes} bytes, and the limit is {limit}; \
+         select some with --prefix, or use a file: --to FILE --no-env"
+    )]
+    TooLarge { bytes: usize, limit: usize },
+    /// The text of the file cannot be rendered.
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    /// The file cannot be written.
+    #[error("{} cannot be written: {error}", path.display())]
+    Write { path: PathBuf, error: io::Error },
+    /// The program does not start.
+    #[error("{} cannot be run: {error}", program.display())]
+    Start { program: OsString, error: io::Error },
+}
+
+/// Runs a program with the values of a namespace, and updates the program when the values change. When the program
+/// ends, this process exits with the same exit code.
 pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let text = Text::from_args(&args.text, args.to.as_deref())?;
     let subscription = Subscription::open(context, &args.follow, Kind::Service)?;
     let deadline = context.deadline(limits::CLIENT_RESPONSE_TIMEOUT);
     let mut document = subscription.first(Some(deadline)).await?.document;
-    let refuse = |why: String| {
-        Failure::usage(format!("{why}; the program was not started"), "fix the error and try again")
-    };
-    let mut input = Arc::new(input(&args, text.as_ref(), &document).map_err(refuse)?);
-    write(&args, &input).map_err(refuse)?;
-    // Until here a signal ends this command as usual.
+
+    let mut input = Arc::new(render_input(&args, text.as_ref(), &document).map_err(not_started)?);
+    write(&args, &input).map_err(not_started)?;
+
+    // From here on, signals are caught so that they can be forwarded to the program.
     let mut signals = signals()?;
-    let mut program = start(&args, &input).map_err(refuse)?;
-    // Whether the program has accepted the latest input, whether that is from the latest values, and the last error.
-    let mut accepted = Ok(());
-    let mut is_latest = true;
-    let mut failed = None;
+    let mut program = start(&args, &input).map_err(not_started)?;
+
+    // Whether the program has accepted the last input that was written for it.
+    let mut program_result = Ok(());
+    // Whether the newest values could be rendered and written.
+    let mut is_input_current = true;
+    let mut failed_update = None;
+
     loop {
-        // An input that the program has refused is not retried: that would restart it each time.
-        let retried = failed.as_ref().filter(|_| !is_latest);
+        // Retry only a failure to render or write. Retrying an input that the program has refused would restart the
+        // program again and again.
+        let retry = if is_input_current { None } else { failed_update.as_ref() };
         tokio::select! {
             ended = program.child.wait() => {
                 let status = ended.map_err(|error| Failure::local(format!("lost the program: {error}")))?;
-                // On a terminal the user sees how it ends, and may have stopped it there.
-                if !status.success() && !program.is_terminated && program.group.is_some() {
-                    subscription.config.report_error(Some(format!("the program ended with {status}").as_str()));
+
+                // Report a crash to the servers. A program without its own process group runs on a terminal, where the
+                // user sees how it ends and may have stopped it.
+                let has_crashed = !status.success() && !program.is_terminated;
+                let is_on_terminal = program.group.is_none();
+                if has_crashed && !is_on_terminal {
+                    let error = format!("the program ended with {status}");
+                    subscription.config.report_error(Some(error.as_str()));
                 }
+
                 program.stop_group(Instant::now() + Duration::from(args.grace)).await;
                 subscription.end().await;
-                std::process::exit(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()));
+                std::process::exit(exit_code(status));
             }
             Some(signal) = signals.recv() => program.forward(signal),
-            next = subscription.next(&document, retried, args.spread), if !program.is_stopped => {
+            next = subscription.next(&document, retry, args.spread), if !program.is_stopped => {
                 document = next?;
-                let new = self::input(&args, text.as_ref(), &document).map(Arc::new);
-                // A program that keeps its input also keeps its file.
-                let new = new.and_then(|new| if new == input {Ok(new)} else {write(&args, &new).map(|()| new)});
-                if let Some(new) = new.as_ref().ok().filter(|new| **new != input) {
-                    input = new.clone();
-                    accepted = update(&args, &input, &mut program, &mut signals).await?;
-                }
-                is_latest = new.is_ok();
-                let result = new.and_then(|_| accepted.clone());
-                failed = subscription.report(&result, failed, "the program keeps the previous values");
+                let prepared = prepare_input(&args, text.as_ref(), &document, &input);
+                is_input_current = prepared.is_ok();
+
+                let input_error = match prepared {
+                    Ok(Some(new_input)) => {
+                        input = Arc::new(new_input);
+                        program_result = update(&args, &input, &mut program, &mut signals).await?;
+                        None
+                    }
+                    // The input is unchanged, so the previous result still applies.
+                    Ok(None) => None,
+                    Err(error) => Some(error),
+                };
+                let error = input_error.as_ref().or(program_result.as_ref().err());
+                failed_update = subscription.report(error, failed_update, "the program keeps the previous values");
             }
         }
     }
 }
 
-fn input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, String> {
-    let mut variables = if args.no_env {
-        BTreeMap::new()
-    } else {
-        render::variables(document).map_err(|error| error.to_string())?
-    };
+fn not_started(why: UpdateError) -> Failure {
+    Failure::usage(format!("{why}; the program was not started"), "fix the error and try again")
+}
+
+/// The exit code of the program, or the one that a shell gives a program that a signal has ended.
+fn exit_code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
+}
+
+/// Renders new values, and writes their file. Returns `None` if the program keeps its input, and so also its file.
+fn prepare_input(
+    args: &ExecArgs,
+    text: Option<&Text>,
+    document: &Document,
+    current: &Input,
+) -> Result<Option<Input>, UpdateError> {
+    let input = render_input(args, text, document)?;
+    if input == *current {
+        return Ok(None);
+    }
+    write(args, &input)?;
+    Ok(Some(input))
+}
+
+fn render_input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, UpdateError> {
+    let mut variables = if args.no_env { BTreeMap::new() } else { render::variables(document)? };
     variables.retain(|name, value| {
-        let excluded = exclusion(args, name, value);
-        excluded.iter().for_each(|why| output::note(&format!("note: {name} {why}")));
-        excluded.is_none()
+        let Some(why) = exclusion(args, name, value) else { return true };
+        output::note(&format!("note: {name} {why}"));
+        false
     });
     check_size(&args.program, &variables)?;
-    Ok(Input { variables, file: text.map(|text| text.render(document)).transpose()? })
+
+    let file = match text {
+        Some(text) => Some(text.render(document)?),
+        None => None,
+    };
+    Ok(Input { variables, file })
 }
 
 /// Why a value is not passed as a variable, if it is excluded.
@@ -201,47 +272,60 @@ fn exclusion(args: &ExecArgs, name: &str, value: &str) -> Option<String> {
             "is unchanged, because it decides which code runs; --allow {name} lets values set it"
         ));
     }
+
     let bytes = name.len() + value.len() + 2;
-    (bytes > VARIABLE).then(|| {
-        format!("is left out: it has {bytes} bytes, and the limit is {VARIABLE}; use a file: --to FILE --format json")
-    })
+    if bytes > VARIABLE {
+        return Some(format!(
+            "is left out: it has {bytes} bytes, and the limit is {VARIABLE}; use a file: --to FILE --format json"
+        ));
+    }
+    None
 }
 
 /// Checks the system's limit for arguments and variables: a quarter of the stack, including a zero byte and a pointer for
 /// each.
-fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Result<(), String> {
-    let size = |bytes: usize| bytes + 1 + size_of::<usize>();
-    let variable_size = |name: usize, value: usize| size(name + 1 + value);
-    let inherited = std::env::vars_os()
+fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Result<(), UpdateError> {
+    let inherited: usize = std::env::vars_os()
         .filter(|(name, _)| !name.to_str().is_some_and(|name| variables.contains_key(name)))
-        .map(|(name, value)| variable_size(name.len(), value.len()));
-    let arguments = program.iter().map(|word| size(word.len()));
+        .map(|(name, value)| variable_size(name.len(), value.len()))
+        .sum();
+    let arguments: usize = program.iter().map(|word| word_size(word.len())).sum();
     let values: usize = variables.iter().map(|(name, value)| variable_size(name.len(), value.len())).sum();
+
     let stack = getrlimit(Resource::Stack).current.unwrap_or(u64::MAX);
-    let limit = (stack / 4).clamp(VARIABLE as u64, VARIABLES as u64) as usize;
-    let limit = limit.saturating_sub(inherited.chain(arguments).sum::<usize>() + INTERPRETER);
+    let system_limit = (stack / 4).clamp(VARIABLE as u64, VARIABLES as u64) as usize;
+    let limit = system_limit.saturating_sub(inherited + arguments + INTERPRETER);
     if values <= limit {
         return Ok(());
     }
-    let next = "select some with --prefix, or use a file: --to FILE --no-env";
-    Err(format!("as variables the values have {values} bytes, and the limit is {limit}; {next}"))
+    Err(UpdateError::TooLarge { bytes: values, limit })
+}
+
+/// The space that an argument takes with its zero byte and its pointer.
+fn word_size(bytes: usize) -> usize {
+    bytes + 1 + size_of::<usize>()
+}
+
+/// The space that `NAME=VALUE` takes.
+fn variable_size(name_bytes: usize, value_bytes: usize) -> usize {
+    word_size(name_bytes + 1 + value_bytes)
 }
 
 /// Whether a variable decides which code runs: then a value of that name is a mistake or an attack.
 fn is_protected(name: &str) -> bool {
-    PROTECTED.split_whitespace().any(|known| match known.strip_suffix('*') {
+    PROTECTED.split_whitespace().any(|pattern| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),
-        None => name == known,
+        None => name == pattern,
     })
 }
 
-fn write(args: &ExecArgs, input: &Input) -> Result<(), String> {
-    let Some((path, text)) = args.to.as_deref().zip(input.file.as_deref()) else { return Ok(()) };
+fn write(args: &ExecArgs, input: &Input) -> Result<(), UpdateError> {
+    let (Some(path), Some(text)) = (&args.to, &input.file) else { return Ok(()) };
     let written = replace(path, text.as_bytes());
-    written.map(drop).map_err(|error| format!("{} cannot be written: {error}", path.display()))
+    written.map(drop).map_err(|error| UpdateError::Write { path: path.clone(), error })
 }
 
-fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, String> {
+fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, UpdateError> {
     let (program, arguments) = args.program.split_first().expect("the arguments require one");
     let mut command = Command::new(program);
     // The token is only for reading the values.
@@ -251,8 +335,9 @@ fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, String> {
         command.process_group(0);
     }
     stop_with_parent(&mut command);
-    let child = command.spawn().map_err(|error| format!("{} cannot be run: {error}", program.display()))?;
-    let group = pid(&child).filter(|_| !on_terminal);
+
+    let child = command.spawn().map_err(|error| UpdateError::Start { program: program.clone(), error })?;
+    let group = if on_terminal { None } else { pid(&child) };
     Ok(Program { child, group, is_terminated: false, is_stopped: false, input: input.clone() })
 }
 
@@ -261,13 +346,16 @@ fn pid(child: &Child) -> Option<Pid> {
     Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
-/// Updates the program as `--on-change` says. The inner error says why it keeps its previous input.
+/// Restarts or signals the program after its input has changed, as `--on-change` says.
+///
+/// Returns `Ok(Err(reason))` if the program did not start with the new input and runs with its previous input again.
+/// Returns `Err` if the program did not start with either input.
 async fn update(
     args: &ExecArgs,
     input: &Arc<Input>,
     program: &mut Program,
     signals: &mut mpsc::Receiver<Signal>,
-) -> Result<Result<(), String>, Failure> {
+) -> Result<Result<(), UpdateError>, Failure> {
     match args.on_change {
         OnChange::Nothing => return Ok(Ok(())),
         OnChange::Signal(name) => {
@@ -276,6 +364,8 @@ async fn update(
         }
         OnChange::Restart => {}
     }
+
+    // Ask the program to exit, and kill it when the grace period is over.
     output::note("the values have changed; restarting the program");
     program.signal(Signal::TERM);
     let deadline = Instant::now() + Duration::from(args.grace);
@@ -284,6 +374,7 @@ async fn update(
             _ended = program.child.wait() => break,
             Some(signal) = signals.recv() => {
                 program.forward(signal);
+                // A program that the user has stopped meanwhile is not restarted.
                 if program.is_stopped {
                     return Ok(Ok(()));
                 }
@@ -296,14 +387,22 @@ async fn update(
         }
     }
     program.stop_group(deadline).await;
-    let Err(why) = start(args, input).map(|new| *program = new) else { return Ok(Ok(())) };
+
+    let start_error = match start(args, input) {
+        Ok(restarted) => {
+            *program = restarted;
+            return Ok(Ok(()));
+        }
+        Err(error) => error,
+    };
+
+    // The program does not start with the new input, so restore the previous input and try again.
     let previous = program.input.clone();
     match write(args, &previous).and_then(|()| start(args, &previous)) {
-        Ok(old) => *program = old,
-        // The values are not the reason.
-        Err(_) => return Err(Failure::local(why)),
+        Ok(restored) => *program = restored,
+        Err(_) => return Err(Failure::local(start_error.to_string())),
     }
-    Ok(Err(why))
+    Ok(Err(start_error))
 }
 
 impl Program {
@@ -317,9 +416,9 @@ impl Program {
     /// might end processes that do not handle them.
     fn signal(&mut self, signal: Signal) {
         let Some(program) = pid(&self.child) else { return };
-        let _sent = match self.group.filter(|_| terminates(signal)) {
-            Some(group) => kill_process_group(group, signal),
-            None => kill_process(program, signal),
+        let _sent = match self.group {
+            Some(group) if terminates(signal) => kill_process_group(group, signal),
+            _ => kill_process(program, signal),
         };
         self.is_terminated |= terminates(signal);
     }
@@ -389,8 +488,8 @@ mod tests {
             let large = |nth: usize| (format!("V{nth}"), "x".repeat(100_000));
             check_size(&["server".into()], &(0..count).map(large).collect())
         };
-        assert_eq!(with(1), Ok(()));
-        let refused = with(VARIABLES / 100_000 + 1).expect_err("Linux refuses them");
+        with(1).expect("one fits");
+        let refused = with(VARIABLES / 100_000 + 1).expect_err("Linux refuses them").to_string();
         assert!(refused.contains("--prefix"), "{refused}");
     }
 

@@ -90,15 +90,18 @@ fn draft_command(namespace: &NamespacePath, words: &str, note: &str) -> String {
     format!("holdfast config draft {namespace} {words}{title}")
 }
 
+/// Writes the edits of `request` without a review. If `stages` are given, the edits are rolled out in those stages.
+///
+/// If the namespace requires a review, the error suggests `draft_command`.
 async fn send(
     context: &Context,
     namespace: &NamespacePath,
     request: WriteRequest,
     stages: Option<Stages>,
-    draft: String,
+    draft_command: String,
 ) -> Result<(), Failure> {
     let keys: Vec<_> = request.edits.iter().map(|edit| edit.key.clone()).collect();
-    let sent = match stages {
+    let response = match stages {
         None => context.write(routes::VALUES_WRITE, &[&context.org, namespace], &request).await,
         Some(stages) => {
             let WriteRequest { edits, note, only_if } = request;
@@ -106,14 +109,15 @@ async fn send(
             context.write(routes::CONFIG_ROLLOUT_WRITE, &[&context.org, namespace], &request).await
         }
     };
-    let done = sent.map_err(|failure| {
+
+    let done = response.map_err(|failure| {
         let hint = match (failure.problem.code, keys.as_slice()) {
-            (Code::ReviewRequired, _) => draft,
+            (Code::ReviewRequired, _) => draft_command,
             (Code::TooMany, _) => raise_limits(namespace),
             (Code::SchemaViolated, _) => format!("holdfast config schema {namespace}"),
             (Code::VersionConflict, [key]) => format!("holdfast config history {namespace} {key}"),
             (Code::VersionConflict, _) => format!("holdfast config list {namespace}"),
-            // A rollout is not finished.
+            // A conflict without a hint means that an earlier rollout is still in progress.
             (Code::Conflict, _) if failure.problem.hint.is_none() => {
                 format!("holdfast config rollout show {namespace}")
             }
@@ -134,7 +138,7 @@ async fn print_release(context: &Context, namespace: &NamespacePath, done: Execu
     Ok(())
 }
 
-/// `holdfast config rollback`
+/// Rolls a namespace back to an earlier release, after showing the changes and asking for a confirmation.
 pub async fn rollback(
     context: &Context,
     namespace: &NamespacePath,
@@ -147,28 +151,35 @@ pub async fn rollback(
         let next = "omit --request-id: the same command continues where it stopped";
         return Err(Failure::usage(what, next));
     }
-    let since = get_list_history::compare(context, namespace, Some(release), None).await?;
+
+    let changes_since = get_list_history::compare(context, namespace, Some(release), None).await?;
     if context.form.is_text() {
         output::note(&format!("{namespace}, as it was at release {release}:"));
-        // The difference since then, in the other direction.
-        let back = |row: ComparedRow| ComparedRow { before: row.after, after: row.before, ..row };
-        let back: Vec<ComparedRow> = since.into_iter().map(back).collect();
-        get_list_history::difference(&back).iter().for_each(|line| output::note(line));
+        let rollback_changes: Vec<ComparedRow> = changes_since.into_iter().map(reversed).collect();
+        for line in get_list_history::difference(&rollback_changes) {
+            output::note(&line);
+        }
     }
     confirm(yes, &format!("roll {namespace} back to release {release}?"))?;
+
+    // With `--in-steps`, repeat the request until it creates no release, which means that no difference is left.
     let done = loop {
         let done = context.write(routes::CONFIG_ROLLBACK, &[&context.org, namespace], &request).await?;
-        // The last step finds no difference.
-        match done.receipt.result.config_release.filter(|_| request.in_steps) {
-            Some(step) if context.form.is_text() => output::note(&format!("release {step}")),
-            Some(_) => {}
-            None => break done,
+        match done.receipt.result.config_release {
+            Some(new_release) if request.in_steps => context.form.note(&format!("release {new_release}")),
+            _ => break done,
         }
     };
+
     let draft = done.receipt.result.change;
     print_release(context, namespace, done).await?;
     if let Some(id) = draft {
         next(context, &format!("changes are reviewed here: holdfast config submit {id}"));
     }
     Ok(())
+}
+
+/// Swaps the old and the new value of a difference.
+fn reversed(row: ComparedRow) -> ComparedRow {
+    ComparedRow { before: row.after, after: row.before, ..row }
 }

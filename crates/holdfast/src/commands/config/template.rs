@@ -6,6 +6,7 @@ use holdfast_client::{
     Document,
     render::{self, Format, Keys},
 };
+use holdfast_formats::Unwritable;
 use holdfast_types::ValueKind;
 use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig, value::Serde};
 use serde_json::json;
@@ -45,6 +46,20 @@ pub enum Text {
     Form(Format, Keys),
 }
 
+/// Values cannot be rendered as a [`Text`].
+#[derive(Debug, thiserror::Error)]
+pub enum RenderError {
+    /// The format cannot represent them.
+    #[error(transparent)]
+    Unwritable(#[from] Unwritable),
+    /// The template has failed.
+    #[error("{}", describe(name, error))]
+    Template { name: String, error: minijinja::Error },
+    /// The template uses an undefined value, which may be one of the secrets that were left out.
+    #[error("{}; clients do not get secrets", describe(name, error))]
+    MaybeSecret { name: String, error: minijinja::Error },
+}
+
 impl Text {
     /// Reads the arguments; `to` is the file to write, if there is one. An invalid template is refused here, before anything
     /// is written.
@@ -53,12 +68,14 @@ impl Text {
             let what = "--to must be used together with --template or --format";
             return Err(Failure::usage(what, "--format json --to FILE"));
         }
+
         let keys = if args.nested { Keys::Levels } else { Keys::Whole };
         let Some(path) = &args.template else { return Ok(args.format.map(|form| Self::Form(form, keys))) };
         let name = path.display().to_string();
         let source = directory::open_named(path)
             .and_then(io::read_to_string)
             .map_err(|error| Failure::usage(format!("the template {name}: {error}"), "--template FILE"))?;
+
         let mut parsed = Environment::new();
         parsed.set_undefined_behavior(UndefinedBehavior::Strict);
         parsed.set_auto_escape_callback(|_| AutoEscape::None);
@@ -75,18 +92,19 @@ impl Text {
     /// Whether two texts have the same values, however they are laid out.
     pub fn is_equivalent(&self, old: &str, new: &str) -> bool {
         let Self::Form(format, _) = self else { return false };
-        let values = |text| holdfast_formats::read(*format, text).ok().map(|read| read.fields);
-        values(old).is_some_and(|old| Some(old) == values(new))
+        let Ok(old) = holdfast_formats::read(*format, old) else { return false };
+        let Ok(new) = holdfast_formats::read(*format, new) else { return false };
+        old.fields == new.fields
     }
 
-    /// Generates the text.
+    /// Renders the values in `document`, either in a file format or with a template.
     ///
     /// # Errors
-    /// The error, with the line of the template.
-    pub fn render(&self, document: &Document) -> Result<String, String> {
+    /// The values cannot be rendered. For a template, the message names the line that has failed.
+    pub fn render(&self, document: &Document) -> Result<String, RenderError> {
         match self {
             Self::Form(format, keys) => {
-                let written = render::write(document, *format, *keys).map_err(|error| error.to_string())?;
+                let written = render::write(document, *format, *keys)?;
                 for lost in written.lost() {
                     crate::output::note(&format!(
                         "note: {lost}; use --format json or holdfast config exec NAMESPACE -- COMMAND for them"
@@ -98,17 +116,24 @@ impl Text {
                 let template = parsed.get_template(name).expect("it was added under this name");
                 let event = document.event;
                 let release = document.release;
-                // Secrets are not `none` but undefined: a file must not have `none` as a password.
+
+                // Clients do not get the values of secrets. Remove their keys, so that a template which uses a secret
+                // fails instead of writing `none` as a password.
                 let mut values = render::json(document);
-                let secrets = document.values.iter().filter(|(_, row)| row.kind == ValueKind::Secret);
-                let secrets = secrets.filter_map(|(key, _)| values.remove(key.as_str())).count();
-                let known = json!({"values": values, "event": event, "release": release});
-                let made = template.render(Serde(known));
-                made.map_err(|error| match error.kind() {
-                    ErrorKind::UndefinedError if secrets > 0 => {
-                        format!("{}; clients do not get secrets", describe(name, &error))
+                let mut has_secrets = false;
+                for (key, row) in &document.values {
+                    if row.kind == ValueKind::Secret {
+                        let was_removed = values.remove(key.as_str()).is_some();
+                        has_secrets |= was_removed;
                     }
-                    _ => describe(name, &error),
+                }
+
+                let variables = json!({"values": values, "event": event, "release": release});
+                template.render(Serde(variables)).map_err(|error| match error.kind() {
+                    ErrorKind::UndefinedError if has_secrets => {
+                        RenderError::MaybeSecret { name: name.clone(), error }
+                    }
+                    _ => RenderError::Template { name: name.clone(), error },
                 })
             }
         }
@@ -155,16 +180,19 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let values = document(&[("db/host", json!("<h>")), ("ports", json!([1, 2]))]);
         let text = "{{ values['db/host'] }}\n{% for p in values.ports %}{{ p }};{% endfor %}\n";
-        assert_eq!(template(dir.path(), text).expect("sound").render(&values).as_deref(), Ok("<h>\n1;2;\n"));
+        assert_eq!(
+            template(dir.path(), text).expect("sound").render(&values).expect("rendered"),
+            "<h>\n1;2;\n"
+        );
         let error = template(dir.path(), "a\nb {{ values.nope }}\n").expect("sound").render(&values);
-        let error = error.expect_err("strict");
+        let error = error.expect_err("strict").to_string();
         assert!(error.contains("t.conf, line 2") && error.contains("undefined"), "{error}");
         assert!(!error.contains("secrets"), "{error}");
         let mut values = values;
         let secret = values.values.values_mut().next().expect("a row");
         *secret = Arc::new(ValueRow { kind: ValueKind::Secret, value: json!(null), ..(**secret).clone() });
         let error = template(dir.path(), "{{ values['db/host'] }}").expect("sound").render(&values);
-        assert_wording!("secret in a template", error.expect_err("a secret"));
+        assert_wording!("secret in a template", error.expect_err("a secret").to_string());
         let error = template(dir.path(), "a\n\n{% for %}\n").expect_err("no template");
         assert!(error.contains("t.conf, line 3"), "{error}");
     }

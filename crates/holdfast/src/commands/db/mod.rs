@@ -7,7 +7,12 @@ mod restore;
 pub mod upgrade;
 
 use super::exec;
-use crate::{context::Context, failure::Failure, output};
+use crate::{
+    args::declarations::{GlobalFlag, Uses},
+    context::Context,
+    failure::Failure,
+    output,
+};
 use clap::{Args, Subcommand};
 use holdfast_api::{Code, VolumeRow, VolumeState, VolumesQuery, routes};
 use holdfast_types::Name;
@@ -20,8 +25,10 @@ const SUPERUSER_PSQL: &str = r#"PGOPTIONS='-c track_activities=off -c pg_stat_st
 #[derive(Debug, Subcommand)]
 pub enum DbVerb {
     /// Show each database, and the times that it can be restored to
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// Open psql in a database, as the app's role
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
     Shell {
         #[command(flatten)]
         database: DatabaseArg,
@@ -36,6 +43,7 @@ pub enum DbVerb {
         arguments: Vec<String>,
     },
     /// Print the URL that the app connects with, including its password
+    #[command(add = Uses::SERVER | Uses::ENV)]
     Url {
         #[command(flatten)]
         database: DatabaseArg,
@@ -44,16 +52,21 @@ pub enum DbVerb {
         jdbc: bool,
     },
     /// Write a dump of a database
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
     Export(export::ExportArgs),
     /// Replace the content of a database by a dump
     ///
     /// If the import fails, the database stays as it was.
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
     Import(import::ImportArgs),
     /// Give the app a new password, without a failed request
+    #[command(add = Uses::SERVER | Uses::ENV)]
     RotatePassword(DatabaseArg),
     /// Restore a database to an earlier time, as a copy or in its place
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Restore(restore::RestoreArgs),
     /// Upgrade a database to a higher major version of PostgreSQL
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Upgrade(upgrade::UpgradeArgs),
 }
 
@@ -79,11 +92,15 @@ pub async fn run(context: &Context, verb: Option<DbVerb>) -> Result<(), Failure>
         }
         DbVerb::Url { database, jdbc } => {
             let form = if jdbc { login::UrlForm::Jdbc } else { login::UrlForm::Libpq };
-            login::url(context, &database.find(context).await?.0, form).await
+            let (name, _) = database.find(context).await?;
+            login::url(context, &name, form).await
         }
         DbVerb::Export(args) => export::run(context, args).await,
         DbVerb::Import(args) => import::run(context, args).await,
-        DbVerb::RotatePassword(database) => login::rotate(context, &database.find(context).await?.0).await,
+        DbVerb::RotatePassword(database) => {
+            let (name, _) = database.find(context).await?;
+            login::rotate(context, &name).await
+        }
         DbVerb::Restore(args) => restore::run(context, args).await,
         DbVerb::Upgrade(args) => upgrade::run(context, args).await,
     }
@@ -104,32 +121,37 @@ async fn databases(context: &Context, app: Name) -> Result<Vec<VolumeRow>, Failu
 const HOW_TO_ADD: &str = "add [databases.db] with engine = \"postgres\" and version = 18 to holdfast.toml";
 
 impl DatabaseArg {
+    /// Returns the name and the volume of the database that the user has named. Without a name, the environment must
+    /// have only one database, or only one that is attached.
     async fn find(&self, context: &Context) -> Result<(Name, VolumeRow), Failure> {
         let env = context.environment()?;
         let all = databases(context, env.app.clone()).await?;
         if all.is_empty() {
-            // The list is also empty for a user who may not see the environment.
+            // The list is also empty if the user may not see the environment. In that case this read fails and says so.
             context.read(routes::ENV, &env.names()).await?;
         }
 
-        let is_meant = |row: &&VolumeRow| match &self.name {
-            Some(name) => row.name == name.as_str(),
-            None => all.len() == 1 || row.state != VolumeState::Detached,
+        let candidates: Vec<&VolumeRow> = match &self.name {
+            Some(name) => all.iter().filter(|row| row.name == name.as_str()).collect(),
+            None if all.len() == 1 => all.iter().collect(),
+            None => all.iter().filter(|row| row.state != VolumeState::Detached).collect(),
         };
-        if let [row] = all.iter().filter(is_meant).collect::<Vec<_>>()[..]
+        if let [row] = candidates[..]
             && let Ok(name) = row.name.parse()
         {
             return Ok((name, row.clone()));
         }
-        let choice = format!(
-            "name one of: {}",
-            all.iter().map(|row| row.name.as_str()).collect::<Vec<_>>().join(", ")
-        );
-        Err(match &self.name {
-            _ if all.is_empty() => Failure::new(Code::NotFound, format!("{env} has no database"), HOW_TO_ADD),
-            Some(name) => Failure::new(Code::NotFound, format!("{env} has no database {name}"), choice),
-            None => Failure::usage(format!("{env} has several databases"), choice),
-        })
+
+        // No single database matches, so explain why.
+        if all.is_empty() {
+            return Err(Failure::new(Code::NotFound, format!("{env} has no database"), HOW_TO_ADD));
+        }
+        let names: Vec<&str> = all.iter().map(|row| row.name.as_str()).collect();
+        let hint = format!("name one of: {}", names.join(", "));
+        match &self.name {
+            Some(name) => Err(Failure::new(Code::NotFound, format!("{env} has no database {name}"), hint)),
+            None => Err(Failure::usage(format!("{env} has several databases"), hint)),
+        }
     }
 }
 

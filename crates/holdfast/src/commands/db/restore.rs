@@ -2,9 +2,9 @@
 
 use super::DatabaseArg;
 use crate::{
-    args::time_spec::When,
+    args::{declarations::Enables, time_spec::When},
     commands::{
-        confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+        confirm::{self, Action, OptionalReasonArgs, quoted},
         volumes::Target,
         write_progress,
     },
@@ -34,6 +34,7 @@ pub struct RestoreArgs {
     into: Option<Name>,
     /// Replace the app's database, instead of making a copy. The app loses all later writes
     #[arg(long, conflicts_with = "into")]
+    #[arg(add = Enables::Confirmation)]
     in_place: bool,
     /// The node of the restored database [default: that of the old one]
     #[arg(long, value_name = "NODE")]
@@ -42,23 +43,30 @@ pub struct RestoreArgs {
     why: OptionalReasonArgs,
 }
 
+/// Restores a database to an earlier time. By default this creates a copy in another environment. With `--in-place` it
+/// replaces the database, after a confirmation.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { database, at, before_release, backup, into, in_place, to, why } = args;
-    let (name, row) = database.find(context).await?;
+    let (name, volume) = database.find(context).await?;
     let at = match (at, before_release) {
-        (Some(When::At(at)), _) => Some(at),
+        (Some(When::At(time)), _) => Some(time),
         (Some(When::Span(ago)), _) => Some(context.client.time().minus(ago)),
-        (None, release) => release.map(|release| restore_point(&row, release)).transpose()?,
+        (None, Some(release)) => Some(restore_point(&volume, release)?),
+        (None, None) => None,
     };
     let env = context.environment()?;
     let target = Target::in_env(context, env.clone(), name.to_string());
+
     if !in_place {
-        let into = into.map_or_else(|| format!("{}-restored", env.env).parse(), Ok);
-        let into = into
-            .map_err(|_| Failure::usage("the name of the copy would be too long", "name one with --into"))?;
-        return beside(context, &target, &name, DatabaseRestoreRequest { into, at, backup, to }).await;
+        let into = match into {
+            Some(into) => into,
+            None => default_copy_name(&env)?,
+        };
+        let request = DatabaseRestoreRequest { into, at, backup, to };
+        return restore_as_copy(context, &target, &name, request).await;
     }
 
+    // Rebuild the command line, which a script repeats with a token to confirm the restore.
     let mut command = format!("db restore {name} --in-place");
     if let Some(at) = at {
         command += &format!(" --at {at}");
@@ -72,19 +80,28 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     command += &env.flags();
 
     let path = routes::VOLUME_RESTORE.filled(&target.path());
-    let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason).named(&name);
+    let mut action = Action::for_request(&command, path, &why.reason).named(&name);
     let replay_wal = backup.is_some();
-    let request = VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..<_>::default() };
+    let request =
+        VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..Default::default() };
     action.body = serde_json::json!(request);
-    let Some(event) = confirm::act(context, action, why.confirm).await?.filter(|_| context.wait) else {
+
+    let Some(event) = confirm::act(context, action, why.confirm).await? else { return Ok(()) };
+    if !context.wait {
         return Ok(());
-    };
+    }
 
     target.wait_replaced(event).await?;
     target.wait_answering(event).await?;
-    let time = time_text(target.restored_to(event).await?.or(at));
+    let restored_to = target.restored_to(event).await?;
+    let time = time_text(restored_to.or(at));
     context.form.note(&format!("✓ The database {name} is restored to {time}"));
     Ok(())
+}
+
+fn default_copy_name(env: &EnvironmentName) -> Result<Name, Failure> {
+    let name = format!("{}-restored", env.env);
+    name.parse().map_err(|_| Failure::usage("the name of the copy would be too long", "name one with --into"))
 }
 
 fn time_text(at: Option<Timestamp>) -> String {
@@ -92,12 +109,17 @@ fn time_text(at: Option<Timestamp>) -> String {
 }
 
 fn restore_point(row: &VolumeRow, release: u32) -> Result<Timestamp, Failure> {
-    let point = row.database.as_ref().and_then(|it| it.restore_points.get(&release.to_string()));
+    if let Some(database) = &row.database
+        && let Some(point) = database.restore_points.get(&release.to_string())
+    {
+        return Ok(*point);
+    }
     let what = format!("release {release} ran no migration, or it is too old to be remembered");
-    point.copied().ok_or_else(|| Failure::new(Code::NotFound, what, "name a time with --at"))
+    Err(Failure::new(Code::NotFound, what, "name a time with --at"))
 }
 
-async fn beside(
+/// Restores a database into a new environment, and waits until the copy accepts connections.
+async fn restore_as_copy(
     context: &Context,
     source: &Target<'_>,
     name: &Name,
@@ -113,19 +135,21 @@ async fn beside(
 
     let env = EnvironmentName { env: request.into, ..context.environment()? };
     let copy = Target::in_env(context, env.clone(), name.to_string());
-    let delete = format!("holdfast envs delete {} --org {} --app {}", env.env, env.org, env.app);
+    let delete_command = format!("holdfast envs delete {} --org {} --app {}", env.env, env.org, env.app);
     copy.wait_created(done.receipt.event).await.map_err(|failure| match failure.problem.code {
         Code::VolumeFailed => {
-            failure.with_hint(format!("its host tries again until you delete the copy: {delete}"))
+            failure.with_hint(format!("its host tries again until you delete the copy: {delete_command}"))
         }
         _ => failure,
     })?;
     copy.wait_answering(done.receipt.event).await?;
-    let time = time_text(copy.restored_to(done.receipt.event).await?.or(request.at));
+
+    let restored_to = copy.restored_to(done.receipt.event).await?;
+    let time = time_text(restored_to.or(request.at));
     context.form.result(&done.receipt, || {
         format!("✓ {env} has a copy of {name} as of {time}. Your app's database is unchanged.")
     });
     context.form.note(&format!("  To look at it: holdfast db shell{}", env.flags()));
-    context.form.note(&format!("  To delete it: {delete}"));
+    context.form.note(&format!("  To delete it: {delete_command}"));
     Ok(())
 }

@@ -6,34 +6,40 @@ use holdfast_api::{Code, VolumeRow, VolumeTaskRequest, rounded_duration, rounded
 use holdfast_types::volume::{Task, TaskResult};
 use serde_json::json;
 
-/// Asks for a task, and waits for its result unless `--no-wait` was given.
+/// Requests a snapshot, a backup or a verification of a volume, and waits for its result unless `--no-wait` is given.
 pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> {
     let context = target.context;
     let done = context.write(routes::VOLUME_TASK, &target.path(), &VolumeTaskRequest { task }).await?;
-    let Some(number) = done.receipt.result.task.filter(|_| context.wait) else {
+    if !context.wait {
+        return write_progress::print_receipt(context, done).await;
+    }
+    let Some(task_number) = done.receipt.result.task else {
         write_progress::print_receipt(context, done).await?;
         let what = "it was requested; the answer was lost, so its result is not known".to_owned();
-        return if context.wait {
-            Err(executed(Code::StillGoing, what, target.command("show")))
-        } else {
-            Ok(())
-        };
+        return Err(executed(Code::StillGoing, what, target.command("show")));
     };
-    // A restore can give the name to another volume meanwhile.
-    let name = done.receipt.result.volume.map_or_else(|| target.name.clone(), |id| id.to_string());
-    let by_id = Target::new(context, name)?;
-    let ended = |row: VolumeRow| (!row.tasks.contains_key(&number)).then_some(row);
-    let row = by_id.until(done.receipt.event, ended).await?;
-    let failed = |why: &str| {
-        executed(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
+
+    // Prefer the id of the volume, because a restore can give its name to another volume during the wait.
+    let by_id = match done.receipt.result.volume {
+        Some(id) => Target::new(context, id.to_string())?,
+        None => Target::new(context, target.name.clone())?,
     };
-    let (mut json, text) = match row.results.get(&number) {
-        None => return Err(failed(&format!("the task has no result; the volume is {}", row.state))),
-        Some(TaskResult::Failed(why)) => return Err(failed(why)),
+
+    // The task has finished when it is no longer in the volume's list of tasks.
+    let row = by_id
+        .until(done.receipt.event, |row| if row.tasks.contains_key(&task_number) { None } else { Some(row) })
+        .await?;
+
+    let (mut json, text) = match row.results.get(&task_number) {
         Some(TaskResult::Snapshot(number)) => {
-            (json!({ "snapshot": number }), of_snapshot(&row, task, *number))
+            (json!({ "snapshot": number }), describe_snapshot(&row, task, *number))
         }
-        Some(TaskResult::Backup(id)) => (json!({ "backup": id }), of_backup(target, &row, task, id)),
+        Some(TaskResult::Backup(id)) => (json!({ "backup": id }), describe_backup(target, &row, task, id)),
+        Some(TaskResult::Failed(why)) => return Err(task_failure(target, &row, why)),
+        None => {
+            let why = format!("the task has no result; the volume is {}", row.state);
+            return Err(task_failure(target, &row, &why));
+        }
     };
     json["request_id"] = json!(done.receipt.request_id);
     json["volume"] = json!(row);
@@ -41,14 +47,20 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
     Ok(())
 }
 
-fn of_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
-    let pause = row.snapshots.iter().find(|snapshot| snapshot.number == number).map(|found| found.pause);
-    let pause = pause.map_or(String::new(), |pause| format!("; writers waited {}", rounded_duration(pause)));
+fn task_failure(target: &Target<'_>, row: &VolumeRow, why: &str) -> Failure {
+    executed(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
+}
+
+fn describe_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
+    let pause = match row.snapshots.iter().find(|snapshot| snapshot.number == number) {
+        Some(snapshot) => format!("; writers waited {}", rounded_duration(snapshot.pause)),
+        None => String::new(),
+    };
     let what = if task == Task::Snapshot { "taken" } else { "deleted" };
     format!("snapshot {number} of {} {what}{pause}", row.name)
 }
 
-fn of_backup(target: &Target<'_>, row: &VolumeRow, task: Task, id: &str) -> String {
+fn describe_backup(target: &Target<'_>, row: &VolumeRow, task: Task, id: &str) -> String {
     let subject = format!("backup {} of {}", id.get(..8).unwrap_or(id), row.name);
     let untested = format!("This backup is not tested yet. To test it, run: {}", target.command("verify"));
     match row.backups.iter().find(|backup| backup.id == id) {

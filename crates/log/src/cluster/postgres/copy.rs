@@ -56,37 +56,42 @@ pub struct Stored {
     pub end: Head,
 }
 
-/// Adds proven entries to a member's log, and calls `done` on the writer's thread when they are readable.
+/// Appends and commits `entries`, which the database has stored safely, to the member's local copy of the log.
+///
+/// `done` is called on the writer's thread when the entries are readable.
 pub(super) fn keep_then(
     log: &Arc<MemberLog>,
     entries: &[ExportedEntry],
     done: impl FnOnce(Result<(), LogStopped>) + Send + 'static,
 ) {
     let Some(last) = entries.last().map(|last| last.header) else { return done(Ok(())) };
-    // So Raft can continue from the copy at any time.
+
+    // Record a vote for the leader of the last entry, so that Raft can take over from this copy at any time.
     let vote = Vote { term: last.term, voted_for: Some(last.leader) };
     if vote.term >= log.vote().term && vote != log.vote() {
         log.save_vote(vote, Box::new(|_| {}));
     }
-    let raw = entries.iter().map(|ExportedEntry { header, payload }| RawEntry {
+
+    let raw_entries = entries.iter().map(|ExportedEntry { header, payload }| RawEntry {
         kind: header.kind,
         term: header.term,
         leader: header.leader,
         payload: payload.clone(),
     });
-    let member = Arc::clone(log);
+
+    let member_log = Arc::clone(log);
     let commit = move |durable: Result<(), LogStopped>| {
         if durable.is_ok() {
-            let head = member.commit(last.index).expect("it is durable").head;
+            let head = member_log.commit(last.index).expect("it is durable").head;
             assert!(
                 head.index > last.index || head.chain == last.chain,
                 "the copy has the database's hash chain"
             );
-            member.announce();
+            member_log.announce();
         }
         done(durable);
     };
-    log.append(raw.collect(), Box::new(commit)).expect("they follow the hash chain");
+    log.append(raw_entries.collect(), Box::new(commit)).expect("they follow the hash chain");
 }
 
 pub(super) async fn keep(log: &Arc<MemberLog>, entries: &[ExportedEntry]) -> io::Result<()> {
@@ -125,8 +130,8 @@ async fn open(target: &Target, own: Head, writes: bool) -> Result<(Session, Cont
     } else if writes {
         session.check_rights().await?;
     }
-    let found = session.inspect(own.into()).await?;
-    Ok((session, found))
+    let contents = session.inspect(own.into()).await?;
+    Ok((session, contents))
 }
 
 /// The log of a stopped member. It is closed when this is dropped.
@@ -208,9 +213,12 @@ pub(super) async fn restore_tail(
     Ok(own)
 }
 
-/// Copies the log in `dir`, whose member is stopped, to a database. `own` has its addresses, for a log without
-/// members. `from`: the database of which it is a copy so far. `switch` must make the member use the database from its
-/// next start. Returns the end of the copied entries, and the names of the voters that have not moved yet.
+/// Copies the log in `dir` to the database `target`. The member that owns the log must be stopped.
+///
+/// `own` holds the member's addresses, which are needed if the log has no members yet. `from` is the database that the
+/// member has used so far, if any. `switch` must configure the member to use `target` from its next start.
+///
+/// Returns the head of the copied log, and the names of the voters that have not moved to `target` yet.
 ///
 /// # Errors
 /// See [`CopyError`].
@@ -222,20 +230,31 @@ pub async fn copy_to(
     switch: impl FnOnce() -> io::Result<()>,
 ) -> Result<(Head, Vec<String>), CopyError> {
     let Offline { log, cluster } = &Offline::open(dir, own)?;
+
+    // If the log mirrors a database, or this member is the only voter, every entry is known to be committed.
     if from.is_some() || members_of(log).voter_ids().eq([log.node()]) {
         log.commit(log.tail().index);
     }
+
     let head = log.head();
     let tail = log.tail();
     let members = members_of(log);
     let node = log.node().to_string();
     let voters: Vec<String> = members.voter_ids().map(|id| id.to_string()).collect();
-    let names = |is_wanted: &dyn Fn(&String) -> bool| -> Vec<String> {
-        members.nodes().filter(|(id, _)| is_wanted(&id.to_string())).map(|(_, it)| it.name.clone()).collect()
+    let member_names = |is_wanted: &dyn Fn(&String) -> bool| -> Vec<String> {
+        members
+            .nodes()
+            .filter(|(id, _)| is_wanted(&id.to_string()))
+            .map(|(_, member)| member.name.clone())
+            .collect()
     };
-    let (session, found) = open(target, head, !is_learner(log)).await?;
+
+    let will_write = !is_learner(log);
+    let (session, contents) = open(target, head, will_write).await?;
+
+    // A learner copies nothing. It only switches to the database, which must already contain the learner's log.
     if is_learner(log) {
-        if found.cluster != *cluster || !found.has_own {
+        if contents.cluster != *cluster || !contents.has_own {
             return Err(CopyError::Refused(
                 "this server is a learner: copy the logs of the voters first".into(),
             ));
@@ -246,43 +265,57 @@ pub async fn copy_to(
             .map(|()| (head, Vec::new()))
             .map_err(Into::into);
     }
-    let waiting = names(&|id| voters.contains(id) && *id != node && !found.copied.contains(id));
-    // If they were committed, another voter has them too.
-    if tail.event > head.event.max(found.end().event) && !waiting.is_empty() && !found.is_open {
+
+    let uncopied_voters =
+        member_names(&|id| voters.contains(id) && *id != node && !contents.copied.contains(id));
+
+    // This server may have events that it does not know to be committed, and that the database lacks. If they are
+    // committed, another voter has them too, so the other voters must be copied first.
+    let has_uncertain_events = tail.event > head.event.max(contents.end().event);
+    if has_uncertain_events && !uncopied_voters.is_empty() && !contents.is_open {
         return Err(CopyError::Refused(format!(
             "this server does not know whether events after {} are committed; copy the logs of {} first. If none \
              of them works, undo the move with --to embedded, start all servers and stop them again",
             head.event,
-            waiting.join(", ")
+            uncopied_voters.join(", ")
         )));
     }
-    if found.cluster != *cluster {
-        // A recovered cluster continues the closed log under its new id.
-        let continues = found.last.is_none() || export(log, found.end(), head).await.is_ok();
-        if found.is_open || !continues {
-            found.check_cluster(cluster)?;
+
+    // The database may belong to another cluster id, as it does after a recovery. It can be taken over only if its log
+    // is closed, and the local log continues it.
+    if contents.cluster != *cluster {
+        let continues_stored_log = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
+        if contents.is_open || !continues_stored_log {
+            contents.check_cluster(cluster)?;
         }
-        session.close(Guard { cluster: &found.cluster, is_open: false }, cluster).await?;
+        session.close(Guard { cluster: &contents.cluster, is_open: false }, cluster).await?;
     }
-    if !found.has_own {
-        if from.is_some() && found.is_open {
-            found.check_history(head)?;
+
+    // Copy the committed entries, unless the database already contains this member's head.
+    if !contents.has_own {
+        if from.is_some() && contents.is_open {
+            contents.check_history(head)?;
         }
-        push(log, &session, Guard { cluster, is_open: found.is_open }, found.end(), head).await?;
+        push(log, &session, Guard { cluster, is_open: contents.is_open }, contents.end(), head).await?;
     }
-    if tail != head && session.inspect(tail.into()).await?.has_own && !found.is_open {
+
+    // The uncommitted entries are kept if another voter has copied them, and are cut otherwise.
+    if tail != head && session.inspect(tail.into()).await?.has_own && !contents.is_open {
         log.commit(tail.index);
     }
     cut_uncommitted(log).await?;
-    // Two open logs must not remain. The former database may be gone, or be this one under another URL.
+
+    // Leave the former database, so that its log does not stay open as well. Errors are ignored, because the former
+    // database may be gone, or may be the same as `target` under another URL.
     if let Some(from) = from.filter(|from| from.url() != target.url())
         && let Ok(old) = Session::open(from, 0, TIMEOUT, future::ok).await
     {
         let _not_this_log = old.leave(cluster, &node).await;
     }
+
     switch()?;
     let missing = session.add_copy(cluster, &node, &voters).await?;
-    Ok((log.head(), names(&|id| missing.contains(id))))
+    Ok((log.head(), member_names(&|id| missing.contains(id))))
 }
 
 fn members_of(log: &MemberLog) -> Membership<NodeId, Member> {

@@ -216,6 +216,7 @@ impl Session {
         let mut endpoints = target.endpoints().map_err(DatabaseError::Refused)?;
         let first = first % endpoints.len();
         endpoints.rotate_left(first);
+
         let mut unavailable = Vec::new();
         let mut decisive = None;
         for endpoint in endpoints {
@@ -233,50 +234,63 @@ impl Session {
                 Err(error) => decisive = Some(error),
             }
         }
+
         unavailable.sort();
         Err(decisive.unwrap_or_else(|| DatabaseError::Unavailable(unavailable.join("; "))))
     }
 
+    /// Connects to one database host, and checks that it can hold the log.
+    ///
+    /// The host must be writable and have `fsync` on, and its schema must not be newer than this server supports.
     async fn connect(target: &Target, endpoint: &Endpoint, timeout: Duration) -> Result<Self, DatabaseError> {
         let (config, tls) = endpoint.load(target).map_err(DatabaseError::Refused)?;
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));
         let connected = tokio::time::timeout(wait, config.connect(tls.clone())).await;
         let (client, mut connection) = connected.map_err(|_| silent(wait))??;
+
+        // This task drives the connection, and keeps the last notice from the server.
         let warning = Arc::new(Mutex::new(None));
-        let seen = Arc::clone(&warning);
+        let last_notice = Arc::clone(&warning);
         let connection = holdfast_rt::spawn(async move {
             while let Some(Ok(message)) =
                 std::future::poll_fn(|context| connection.poll_message(context)).await
             {
                 if let AsyncMessage::Notice(notice) = message {
-                    *lock(&seen) = Some(notice.message().to_owned());
+                    *lock(&last_notice) = Some(notice.message().to_owned());
                 }
             }
         });
         let mut session = Self { client, tls, timeout, warning, connection, version: 0 };
-        // Asked, because a pooler repeats the greeting that it saw first.
+
+        // The settings are queried, because a connection pooler may report stale values in the startup handshake.
         let sql = "SELECT current_setting('transaction_read_only') = 'on', current_setting('fsync') = 'off', \
             to_regclass('holdfast_cluster') IS NOT NULL";
         let row = session.one(sql, &[]).await?;
-        if column(&row, 0)? {
+        let is_read_only: bool = column(&row, 0)?;
+        if is_read_only {
             return Err(DatabaseError::Unavailable("it is read-only".into()));
         }
-        if column(&row, 1)? {
+        let is_fsync_off: bool = column(&row, 1)?;
+        if is_fsync_off {
             return Err(DatabaseError::Refused(
                 "a power cut can lose commits with fsync = off; turn it on".into(),
             ));
         }
-        if column(&row, 2)? {
+
+        let has_schema: bool = column(&row, 2)?;
+        if has_schema {
             // Earlier, unreleased builds also wrote version 1. Their table lacks the column `created`.
             let sql = "SELECT version, (to_jsonb(c) -> 'created') IS NULL FROM holdfast_cluster c";
             let cluster = session.one(sql, &[]).await?;
-            if column(&cluster, 1)? {
+            let is_prerelease: bool = column(&cluster, 1)?;
+            if is_prerelease {
                 let why = "it holds a log from an earlier, unreleased build of Holdfast, which this version cannot read; \
                            nothing was changed. Use an empty database";
                 return Err(DatabaseError::Refused(why.into()));
             }
             session.version = column(&cluster, 0)?;
         }
+
         if session.version > SCHEMA_VERSION {
             let why =
                 format!("its schema has version {}, which is newer than {SCHEMA_VERSION}", session.version);
@@ -318,12 +332,12 @@ impl Session {
         parameters: &Parameters<'_>,
         bytes: usize,
     ) -> Result<Row, DatabaseError> {
-        let warning = || lock(&self.warning).take();
-        warning();
+        let take_warning = || lock(&self.warning).take();
+        take_warning();
         let result = self
             .answer_in_time(bytes, self.client.query_typed(&format!("WITH {SETTINGS} {sql}"), parameters))
             .await;
-        match (result, warning()) {
+        match (result, take_warning()) {
             (_, Some(warning)) => Err(DatabaseError::Unavailable(warning)),
             (Ok(Ok(mut rows)), None) => {
                 rows.pop().ok_or_else(|| DatabaseError::NotWritten("another server has written first".into()))
@@ -372,7 +386,7 @@ impl Session {
         }
     }
 
-    /// What the database has, and whether `own` is part of it.
+    /// Reads the state of the log in the database, and checks whether that log contains the entry `own`.
     pub async fn inspect(&self, own: Mark) -> Result<Contents, DatabaseError> {
         match self.version {
             0 => return Err(no_log()),
@@ -383,6 +397,10 @@ impl Session {
                 )));
             }
         }
+
+        // The columns are, from 0: the cluster id, whether the log is open, the members that were copied, the heartbeat
+        // count, the index and the hash of the last proven entry, the header of the last entry, whether `own` is in
+        // the log, the synchronous standbys, and the server's address.
         let sql = "SELECT id, is_open, copied, beats, proven, (SELECT chain FROM holdfast_log WHERE index = proven), \
             (SELECT substring(entry FOR $4) FROM holdfast_log ORDER BY index DESC LIMIT 1), \
             $1 = 0 OR EXISTS (SELECT FROM holdfast_log WHERE index = $1 AND chain = $2), \
@@ -390,23 +408,25 @@ impl Session {
             WHERE version = $3 AND current_setting('transaction_read_only') = 'off' AND current_setting('fsync') = 'on'";
         let index = number(own.index);
         let chain = &own.chain[..];
-        let front = (FIELDS + own.chain.len()) as i32;
+        let header_length = (FIELDS + own.chain.len()) as i32;
         let parameters: &Parameters = &[
             (&index, Type::INT8),
             (&chain, Type::BYTEA),
             (&SCHEMA_VERSION, Type::INT4),
-            (&front, Type::INT4),
+            (&header_length, Type::INT4),
         ];
         let row = self.one(sql, parameters).await?;
-        let header = |front: &[u8]| {
-            let (fields, chain) = front.split_at_checked(FIELDS)?;
+
+        let decode_header = |header_bytes: &[u8]| {
+            let (fields, chain) = header_bytes.split_at_checked(FIELDS)?;
             Some(EntryHeader { chain: chain.try_into().ok()?, ..EntryHeader::from_fields(fields)? })
         };
         let last = column::<Option<&[u8]>>(&row, 6)?
-            .map(|front| header(front).ok_or_else(|| damaged("its last row")));
-        let index = Index::new(column::<i64>(&row, 4)?.cast_unsigned());
+            .map(|header_bytes| decode_header(header_bytes).ok_or_else(|| damaged("its last row")));
+        let proven_index = Index::new(column::<i64>(&row, 4)?.cast_unsigned());
         let proven = column::<Option<&[u8]>>(&row, 5)?
-            .and_then(|chain| Some(Mark { index, chain: chain.try_into().ok()? }));
+            .and_then(|chain| Some(Mark { index: proven_index, chain: chain.try_into().ok()? }));
+
         Ok(Contents {
             cluster: column(&row, 0)?,
             is_open: column(&row, 1)?,

@@ -67,8 +67,8 @@ impl Providers {
     }
 
     fn find(&self, name: &str) -> Result<&Client> {
-        let found = self.all.iter().find(|client| client.settings.name.as_str() == name);
-        found.ok_or_else(|| missing(format_args!("login provider {name}")))
+        let client = self.all.iter().find(|client| client.settings.name.as_str() == name);
+        client.ok_or_else(|| missing(format_args!("login provider {name}")))
     }
 
     /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
@@ -138,12 +138,15 @@ impl ProviderLogin<'_> {
         redirect
     }
 
+    /// Begins a login at the provider `name`. Returns the redirect to the provider, and a cookie that holds the pending
+    /// login. `to` is the page that opens after the login.
     async fn redirect(&self, name: &str, to: String) -> Result<Redirect> {
         check_fetch_site(self.headers)?;
         let auth = self.auth;
         let client = self.auth.providers.find(name)?;
         let previous = sessions::current_key(auth, self.headers, self.connection);
         let device = Device::of(&auth.core, self.headers, self.connection).await;
+
         let now = auth.core.steady();
         let metadata = match client.cached_metadata(now) {
             Some(metadata) => metadata,
@@ -152,17 +155,20 @@ impl ProviderLogin<'_> {
                 client.metadata(now).await?
             }
         };
+
+        // These are the three random values of an OpenID Connect login with PKCE.
         let random = auth.core.random();
-        let make = || Secret::make(random).reveal().to_owned();
-        let state = make();
-        let nonce = make();
-        let verifier = make();
+        let state = Secret::make(random).reveal().to_owned();
+        let nonce = Secret::make(random).reveal().to_owned();
+        let verifier = Secret::make(random).reveal().to_owned();
         let provider = client.settings.name.clone();
         let to = if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to };
         let login = PendingLogin { provider, device, previous, nonce, verifier, to, begun: now };
+
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
-        let cookie = auth.providers.cookie(&auth.providers.pending.seal(random, &state, &login));
+        let sealed_login = auth.providers.pending.seal(random, &state, &login);
+        let cookie = auth.providers.cookie(&sealed_login);
         Ok(Redirect { location, cookie })
     }
 
@@ -186,8 +192,16 @@ impl ProviderLogin<'_> {
         (opened, self.auth.providers.cookie(""))
     }
 
-    /// Opens a session for the user that is linked to the identity, which is returned in any case.
-    async fn open(&self, name: &str, callback: &Callback, known: &mut Option<Identity>) -> Result<LoggedIn> {
+    /// Completes a login at the provider `name`, and opens a session for the user who is linked to the identity.
+    ///
+    /// Once the provider has confirmed the identity, it is stored in `verified_identity`. The caller thus learns it
+    /// even if the login then fails because no user is linked to it.
+    async fn open(
+        &self,
+        name: &str,
+        callback: &Callback,
+        verified_identity: &mut Option<Identity>,
+    ) -> Result<LoggedIn> {
         let auth = self.auth;
         let client = self.auth.providers.find(name)?;
         let cookie = COOKIE.values(self.headers, auth.providers.secure).next().unwrap_or_default();
@@ -199,7 +213,8 @@ impl ProviderLogin<'_> {
             );
             return Err(Problem::new(Code::LoginExpired, detail).with_hint("start the login again").into());
         };
-        // RFC 9207: the response of another provider.
+
+        // A callback that names its issuer (RFC 9207) must name the provider at which this login began.
         if callback.iss.as_ref().is_some_and(|iss| *iss != client.settings.issuer) {
             return Err(client.refused("the response is from another provider"));
         }
@@ -207,15 +222,22 @@ impl ProviderLogin<'_> {
             let why = format!("{} {}", callback.error, callback.error_description);
             return Err(client.refused(why.trim()));
         }
-        // Only codes cost a request to the provider.
+
+        // Redeeming the code costs a request to the provider, so it is rate-limited. The attempt is counted as a
+        // failure first, and forgiven if it succeeds.
         let attempt = auth.logins.begin_from(self.address(), login.device)?;
         let subject = client.subject(auth, &callback.code, &login, self.address()).await?;
         auth.logins.forgive(&attempt);
-        let identity = known.insert(Identity { issuer: client.settings.issuer.clone(), subject });
-        let opened = sessions::open_linked(auth, identity, login.previous, self.connection);
-        let (person, Secrets { cookie, csrf }) = opened.ok_or_else(|| unlinked(client, identity))?;
-        let device = Device::cookie(&auth.core, person, self.connection).await;
-        let cookies = std::iter::once(cookie).chain(device).collect();
+
+        let identity = verified_identity.insert(Identity { issuer: client.settings.issuer.clone(), subject });
+        let Some((person, Secrets { cookie, csrf })) =
+            sessions::open_linked(auth, identity, login.previous, self.connection)
+        else {
+            return Err(unlinked(client, identity));
+        };
+
+        let mut cookies = vec![cookie];
+        cookies.extend(Device::cookie(&auth.core, person, self.connection).await);
         Ok(LoggedIn { person, cookies, csrf, to: login.to })
     }
 
@@ -232,6 +254,7 @@ impl ProviderLogin<'_> {
             .map(|Identity { issuer, subject }| serde_json::json!({ "issuer": issuer, "subject": subject }));
         let request =
             AuditRequest { method: "GET".into(), path: sanitized(&path), body, ..AuditRequest::default() };
+
         let (kind, actor, outcome) = match ended {
             Ok(person) => (Ended::Executed, Actor::Person(person).to_string(), Outcome::Executed),
             Err(problem) => (kind(problem).unwrap_or(Ended::Denied), "nobody".to_owned(), problem.outcome),
@@ -262,8 +285,8 @@ fn unlinked(client: &Client, identity: &Identity) -> ApiError {
 
 /// Quotes an argument for a shell: users copy the command.
 fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_=.:/@+,%".contains(c);
-    if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=.:/@+,%".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Whether a login was started from a page of this server or by entering the address.

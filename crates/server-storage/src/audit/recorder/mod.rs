@@ -10,7 +10,7 @@
 use super::{
     AUDIT_QUEUE,
     entry::{LogPosition, Note},
-    flood::{Floods, Verdict},
+    flood::{FloodAction, Floods},
     journal::{Files, Journal, JournalError},
 };
 use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
@@ -159,12 +159,11 @@ impl Audit {
     /// A message if lines of the journal are missing.
     pub fn missing_warning(&self) -> Option<String> {
         let missing = self.0.state.lock().files.missing;
-        (missing > 0).then(|| {
-            format!(
-                "{} lines of the audit journal are missing: holdfast audit verify lists them",
-                with_separators(missing)
-            )
-        })
+        if missing == 0 {
+            return None;
+        }
+        let count = with_separators(missing);
+        Some(format!("{count} lines of the audit journal are missing: holdfast audit verify lists them"))
     }
 
     pub fn metrics(&self) -> Metrics {
@@ -195,10 +194,12 @@ impl Audit {
         if let Some(why) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
             return Err(why);
         }
+
         let at = core.now();
         let position = self.log_position(core);
         let kind = note.ended;
         let written = blocking(move || journal.append(at, position, note)).await;
+
         let mut state = self.0.state.lock();
         match written {
             Ok(_) => {
@@ -250,13 +251,16 @@ impl Audit {
         if self.0.journal.is_err() {
             return;
         }
-        let oldest = {
+
+        let evicted = {
             let explained = &mut self.0.state.lock().explained;
-            let oldest = explained.iter().min_by_key(|(_, it)| it.until).map(|(token, _)| *token);
+            let oldest = explained.iter().min_by_key(|(_, action)| action.until).map(|(token, _)| *token);
             explained.insert(token, Explained { note, until });
-            oldest.filter(|_| explained.len() > CONFIRMATIONS)
+            if explained.len() > CONFIRMATIONS { oldest } else { None }
         };
-        oldest.inspect(|oldest| self.abandon(core, oldest));
+        if let Some(token) = evicted {
+            self.abandon(core, &token);
+        }
     }
 
     /// Records an action as abandoned because its token was replaced by newer ones. Rate-limited like refused logins.
@@ -313,7 +317,7 @@ fn merge(one: AuditMore, other: AuditMore) -> AuditMore {
 }
 
 impl Recorder {
-    /// Writes attempts and checks the journal's files until shutdown; then writes everything that is left.
+    /// Writes the queued attempts to the audit journal until shutdown, and checks the journal's files periodically.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut ticks = tokio::time::interval(AUDIT_TICK.into());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -322,8 +326,9 @@ impl Recorder {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break,
-                got = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
-                    if got == 0 {
+                count = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
+                    let is_queue_closed = count == 0;
+                    if is_queue_closed {
                         break;
                     }
                 }
@@ -331,6 +336,8 @@ impl Recorder {
             }
             self.process(queued, Some(self.core.now())).await;
         }
+
+        // At shutdown, drain the queue.
         self.queue.close();
         loop {
             let mut queued = Vec::new();
@@ -339,7 +346,10 @@ impl Recorder {
             }
             self.process(queued, Some(self.core.now())).await;
         }
-        self.process(Vec::new(), None).await;
+        // Without a current time, all pending notes are written, whether or not they are due.
+        let now = None;
+        self.process(Vec::new(), now).await;
+
         if let Some(AuditMore { count, from, until }) = self.audit.0.state.lock().lost {
             let why = self.audit.error().unwrap_or_default();
             tracing::error!(count, %from, %until, why, "attempts could not be written to the audit journal before the shutdown");
@@ -359,36 +369,52 @@ impl Recorder {
         }
     }
 
-    /// Writes queued attempts and everything that is due; without a time, everything that is pending.
+    /// Writes the `queued` attempts to the journal, together with the notes that are due at `now`.
+    ///
+    /// Notes summarize floods of similar attempts, and report confirmations that were never completed. At shutdown
+    /// `now` is `None`, and all pending notes are written.
     async fn process(&mut self, queued: Vec<Queued>, now: Option<Timestamp>) {
         let Ok(journal) = self.audit.journal().cloned() else { return };
-        let at = self.core.now();
-        let position = self.audit.log_position(&self.core);
+        let note_time = self.core.now();
+        let note_position = self.audit.log_position(&self.core);
+
         let mut lines = Vec::new();
-        let mut waiting = Vec::new();
-        for Queued { attempted: AuditedAttempt { at, note, flood }, position, done } in queued {
-            let verdict = flood.map_or(Verdict::Written, |source| self.floods.count(&source, at));
-            match verdict {
-                Verdict::Written => lines.push((at, position, note)),
-                Verdict::Counted => self.audit.0.state.lock().counted += 1,
+        let mut done_senders = Vec::new();
+        for Queued { attempted, position, done } in queued {
+            let AuditedAttempt { at, note, flood } = attempted;
+            // During a flood, further attempts from the same source are only counted.
+            let action = match flood {
+                Some(source) => self.floods.count(&source, at),
+                None => FloodAction::Written,
+            };
+            match action {
+                FloodAction::Written => lines.push((at, position, note)),
+                FloodAction::Counted => self.audit.0.state.lock().counted += 1,
             }
-            waiting.push(done);
+            done_senders.push(done);
         }
-        let counted =
-            self.floods.close(now).into_iter().map(|(source, more)| (at, position, flood_note(source, more)));
-        lines.extend(counted);
-        lines.extend(self.abandoned(now).into_iter().map(|note| (at, position, note)));
+
+        for (source, more) in self.floods.close(now) {
+            lines.push((note_time, note_position, flood_note(source, more)));
+        }
+        for note in self.abandoned(now) {
+            lines.push((note_time, note_position, note));
+        }
+
+        // If earlier attempts could not be written, a note about that gap comes first.
         let lost = self.audit.0.state.lock().lost.take();
         if let Some(lost) = lost {
             let why = self.audit.error().unwrap_or_default();
-            lines.insert(0, (at, position, lost_note(lost, &why)));
+            lines.insert(0, (note_time, note_position, lost_note(lost, &why)));
         }
+
         if lines.is_empty() {
-            self.check_files(journal, at, position).await
+            self.check_files(journal, note_time, note_position).await
         } else {
             self.write(journal, lines, lost).await
         }
-        drop(waiting);
+        // Dropping the senders tells the callers that their attempts are processed.
+        drop(done_senders);
     }
 
     async fn write(
@@ -400,6 +426,7 @@ impl Recorder {
         let kinds: Vec<(AuditType, AuditMore)> =
             lines.iter().map(|(at, _, note)| (note.ended, note.more.unwrap_or(single(*at)))).collect();
         let written = blocking(move || journal.append_all(lines)).await;
+
         let mut state = self.audit.0.state.lock();
         match written {
             Ok(_) => {
@@ -409,26 +436,30 @@ impl Recorder {
                 state.clear_error();
             }
             Err(why) => {
-                // What was lost before is still lost, and is counted only once.
-                state.lost = lost.into_iter().chain(state.lost.take()).reduce(merge);
-                let fresh = kinds.into_iter().filter(|(kind, _)| *kind != AuditType::Lost);
-                fresh.for_each(|(_, more)| state.count_lost(more, &why));
+                // Earlier losses stay pending. The note about them is not counted as a further loss.
+                state.lost = match (lost, state.lost.take()) {
+                    (Some(earlier), Some(later)) => Some(merge(earlier, later)),
+                    (earlier, later) => earlier.or(later),
+                };
+                for (kind, more) in kinds {
+                    if kind != AuditType::Lost {
+                        state.count_lost(more, &why);
+                    }
+                }
             }
         }
     }
 
     /// Takes the explained actions whose time is over.
     fn abandoned(&self, now: Option<Timestamp>) -> Vec<Note> {
-        let mut state = self.audit.0.state.lock();
-        let is_over = |explained: &Explained| now.is_none_or(|now| now >= explained.until);
-        let over: Vec<[u8; 32]> =
-            state.explained.iter().filter(|(_, it)| is_over(it)).map(|(token, _)| *token).collect();
-        let taken = over.iter().filter_map(|token| state.explained.remove(token));
         let why = match now {
             Some(_) => format!("explained but not confirmed within {}", CONFIRMATION_TTL),
             None => "explained but not confirmed before the server stopped".to_owned(),
         };
-        taken.map(|Explained { note, .. }| Note { reason: why.clone(), ..note }).collect()
+
+        let mut state = self.audit.0.state.lock();
+        let expired = state.explained.extract_if(.., |_, action| now.is_none_or(|now| now >= action.until));
+        expired.map(|(_, action)| Note { reason: why.clone(), ..action.note }).collect()
     }
 }
 

@@ -12,12 +12,14 @@ mod round_trips;
 use super::{edits, parse_value};
 use crate::failure::Failure;
 use clap::ValueEnum;
-use holdfast_api::{Code, Problem, ValueBody};
+use holdfast_api::{Code, Problem, ValueBody, exact_json};
 use holdfast_client::render::Keys;
+use holdfast_domain::config::InvalidValue;
 use holdfast_formats::{Respelled, without_line_end};
-use holdfast_types::{ConfigKey, ValueKind, limits};
+use holdfast_types::{ConfigKey, ParseError, ValueKind, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     path::Path,
 };
 
@@ -80,6 +82,38 @@ pub struct InvalidEntry {
     pub why: String,
 }
 
+/// Why a key or a value is not imported.
+#[derive(Debug, thiserror::Error)]
+pub enum EntryError {
+    /// The key is invalid.
+    #[error(transparent)]
+    Key(#[from] ParseError),
+    /// A key of etcd is not text.
+    #[error("its key is not UTF-8")]
+    KeyNotUtf8,
+    /// A key of etcd consists of the prefix alone.
+    #[error("it is empty without the prefix")]
+    EmptyKey,
+    /// The file with the value cannot be read.
+    #[error("{0}")]
+    Unreadable(io::Error),
+    /// The type, description or tags of the value are invalid.
+    #[error("{0}")]
+    Annotations(serde_json::Error),
+    /// The value does not have its type.
+    #[error(transparent)]
+    Value(#[from] InvalidValue),
+    /// The value has a number that cannot be kept exactly.
+    #[error("{}", exact_json::LOST)]
+    LongNumber,
+    /// A binary value cannot be decoded.
+    #[error("it is not base64")]
+    NotBase64,
+    /// The type needs a string, and the document has something else.
+    #[error("a value of type {kind} must be a string")]
+    NotString { kind: ValueKind },
+}
+
 impl Source {
     /// Whether a key may have a value. An invalid one can be a directory with more keys.
     pub fn has(&self, key: &ConfigKey) -> bool {
@@ -90,7 +124,7 @@ impl Source {
     }
 
     /// Adds a value, or rejects an invalid or duplicate one.
-    pub fn add(&mut self, at: &str, key: Result<ConfigKey, String>, body: Result<ValueBody, String>) {
+    pub fn add(&mut self, at: &str, key: Result<ConfigKey, EntryError>, body: Result<ValueBody, EntryError>) {
         match (key, body) {
             (Ok(key), Ok(_)) if self.values.contains_key(&key) => {
                 self.rejected.push(InvalidEntry { at: at.to_owned(), why: format!("duplicate key {key}") });
@@ -103,14 +137,14 @@ impl Source {
             }
             (Ok(key), Err(why)) => {
                 self.uncertain.insert(key);
-                self.rejected.push(InvalidEntry { at: at.to_owned(), why });
+                self.rejected.push(InvalidEntry { at: at.to_owned(), why: why.to_string() });
             }
-            (Err(why), _) => self.rejected.push(InvalidEntry { at: at.to_owned(), why }),
+            (Err(why), _) => self.rejected.push(InvalidEntry { at: at.to_owned(), why: why.to_string() }),
         }
     }
 
     /// Adds a value without a type, and without the line end of a single line.
-    pub fn add_untyped(&mut self, at: &str, key: Result<ConfigKey, String>, bytes: &[u8]) {
+    pub fn add_untyped(&mut self, at: &str, key: Result<ConfigKey, EntryError>, bytes: &[u8]) {
         let bytes = without_line_end(bytes);
         self.add_text(at, key, parse_value::detect_kind(bytes), bytes, 0);
     }
@@ -120,17 +154,24 @@ impl Source {
     fn add_text(
         &mut self,
         at: &str,
-        key: Result<ConfigKey, String>,
+        key: Result<ConfigKey, EntryError>,
         kind: ValueKind,
         bytes: &[u8],
         line: usize,
     ) {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
-        let number = Respelled::of(|| at.to_owned(), line, text).filter(|_| kind == ValueKind::String);
-        self.respelled.extend(key.as_ref().ok().cloned().zip(number.map(|number| vec![number])));
-        let body = parse_value::body(kind, bytes).map_err(|error| error.to_string());
-        let body =
-            body.map(|body| ValueBody { kind: body.kind.filter(|kind| *kind == ValueKind::Binary), ..body });
+        if kind == ValueKind::String
+            && let Ok(key) = &key
+            && let Some(number) = Respelled::of(|| at.to_owned(), line, text)
+        {
+            self.respelled.insert(key.clone(), vec![number]);
+        }
+
+        let kept_kind = if kind == ValueKind::Binary { Some(kind) } else { None };
+        let body = match parse_value::body(kind, bytes) {
+            Ok(body) => Ok(ValueBody { kind: kept_kind, ..body }),
+            Err(error) => Err(EntryError::Value(error)),
+        };
         self.add(at, key, body);
     }
 }
@@ -153,7 +194,7 @@ pub fn format_of(path: &Path) -> Option<Format> {
     }
 }
 
-/// Reads a file or directory.
+/// Reads the values in a file or a directory. If `format` is `None`, the format is detected from `path`.
 pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, Failure> {
     let Some(format) = format.or_else(|| format_of(path)) else {
         let what = format!("cannot detect the format of {} from its name", path.display());
@@ -166,23 +207,26 @@ pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, F
     if format == Format::Dir {
         return directory::read(path);
     }
+
+    // A file is larger than the values in it, so allow twice the size of a namespace.
     let bytes = edits::read_file(path, 2 * limits::CONFIG_BYTES.bytes())?;
-    let named =
+    let file_name =
         if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
     let text = String::from_utf8(bytes).map_err(|error| {
-        let what = format!("{named} is not UTF-8 at byte {}", error.utf8_error().valid_up_to());
+        let what = format!("{file_name} is not UTF-8 at byte {}", error.utf8_error().valid_up_to());
         Failure::from(Problem::new(Code::InvalidRequest, what))
     })?;
-    // The byte order mark of some editors.
+
+    // Some editors begin a file with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
     let source = match document_of(format) {
-        Some(format) => document::read(format, text, keys),
+        Some(document_format) => document::read(document_format, text, keys),
         None => dotenv::read(text),
     };
     source.map_err(|fault| {
         let what = match fault.position {
-            Some((line, column)) => format!("{named}:{line}:{column}: {}", fault.what),
-            None => format!("{named}: {}", fault.what),
+            Some((line, column)) => format!("{file_name}:{line}:{column}: {}", fault.what),
+            None => format!("{file_name}: {}", fault.what),
         };
         Failure::from(Problem::new(Code::InvalidValue, what))
     })
@@ -212,8 +256,6 @@ pub struct Written {
 /// # Errors
 /// The format cannot represent them.
 pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
-    let unwritable =
-        |why: holdfast_formats::Unwritable| Failure::usage(why.to_string(), "--format json or yaml");
     match (document_of(format), format) {
         (Some(format), _) => {
             let written = holdfast_formats::write(format, &document::fields(values)).map_err(unwritable)?;
@@ -224,6 +266,10 @@ pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
         }
         (None, _) => dotenv::write(values).map_err(unwritable),
     }
+}
+
+fn unwritable(why: holdfast_formats::Unwritable) -> Failure {
+    Failure::usage(why.to_string(), "--format json or yaml")
 }
 
 /// The type of a value.

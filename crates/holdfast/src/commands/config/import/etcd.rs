@@ -3,7 +3,10 @@
 //! Credentials are those of `etcdctl`: `ETCDCTL_USER` is `name:password`, or the name with `ETCDCTL_PASSWORD`; `ETCDCTL_CERT`
 //! and `ETCDCTL_KEY` are files with a certificate and its key, `ETCDCTL_CACERT` is one with trusted authorities.
 
-use crate::{commands::config::file_formats::Source, failure::Failure};
+use crate::{
+    commands::config::file_formats::{EntryError, Source},
+    failure::Failure,
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::StreamExt as _;
 use holdfast_api::Code;
@@ -53,54 +56,59 @@ struct Etcd {
     token: Option<String>,
 }
 
-/// Reads all keys with a prefix.
+/// Reads all keys that begin with `prefix` from the etcd server at `url`, page by page.
 pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
     let etcd = Etcd::new(url).await?;
-    let end = after(prefix.as_bytes());
-    // An empty key means the first one there is.
-    let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
+    let range_end = prefix_range_end(prefix.as_bytes());
+
+    // etcd does not accept an empty key. A single zero byte sorts before every other key.
+    let mut range_start = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
     let mut source = Source::default();
     let mut revision = None::<String>;
     let mut page_size = ETCD_PAGE;
+
     loop {
-        let ask = json!({
-            "key": STANDARD.encode(&from),
-            "range_end": STANDARD.encode(&end),
+        let request = json!({
+            "key": STANDARD.encode(&range_start),
+            "range_end": STANDARD.encode(&range_end),
             "limit": page_size.to_string(),
             "revision": revision.as_deref().unwrap_or("0"),
         });
-        let page: Range = match etcd.call("/v3/kv/range", &ask).await {
+        let page: Range = match etcd.call("/v3/kv/range", &request).await {
             Ok(page) => page,
-            // The size of a page is its number of keys, and answers are limited in bytes.
+            // The response had too many bytes, so try again with fewer keys per page.
             Err(Refused::TooLarge) if page_size > 1 => {
                 page_size /= 2;
                 continue;
             }
             Err(refused) => return Err(etcd.failure(refused)),
         };
+
         let count = page.count.parse().unwrap_or(0_usize);
         if count > limits::CONFIG_ENTRIES as usize {
             let what = format!("{count} keys of etcd begin with {prefix:?}, more than a namespace holds");
             return Err(Failure::usage(what, "use a longer --prefix, and several namespaces"));
         }
+
         for pair in &page.kvs {
-            let decoded = (STANDARD.decode(&pair.key), STANDARD.decode(&pair.value));
-            let (Ok(key), Ok(value)) = decoded else {
+            let (Ok(key), Ok(value)) = (STANDARD.decode(&pair.key), STANDARD.decode(&pair.value)) else {
                 return Err(etcd.failure(Refused::Other("its keys are not in base64".to_owned())));
             };
             source.add_untyped(&String::from_utf8_lossy(&key), strip_prefix(&key, prefix), &value);
-            from = key;
+            range_start = key;
         }
         if !page.more || page.kvs.is_empty() {
             return Ok(source);
         }
-        from.push(0);
+
+        // Append a zero byte to start right after the last key. Read all later pages at the revision of the first.
+        range_start.push(0);
         revision.get_or_insert(page.header.revision);
     }
 }
 
 /// The first key after a prefix; a zero byte means the last key.
-fn after(prefix: &[u8]) -> Vec<u8> {
+fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
@@ -112,14 +120,14 @@ fn after(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// The key without the prefix and without a leading slash.
-fn strip_prefix(key: &[u8], prefix: &str) -> Result<ConfigKey, String> {
-    let text = std::str::from_utf8(key).map_err(|_| "its key is not UTF-8".to_owned())?;
+fn strip_prefix(key: &[u8], prefix: &str) -> Result<ConfigKey, EntryError> {
+    let text = std::str::from_utf8(key).map_err(|_| EntryError::KeyNotUtf8)?;
     let rest = text.strip_prefix(prefix).unwrap_or(text);
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     if rest.is_empty() {
-        return Err("it is empty without the prefix".to_owned());
+        return Err(EntryError::EmptyKey);
     }
-    rest.parse().map_err(|error: holdfast_types::ParseError| error.to_string())
+    rest.parse().map_err(EntryError::Key)
 }
 
 /// A request has failed.
@@ -129,6 +137,12 @@ enum Refused {
     TooLarge,
     /// Another reason.
     Other(String),
+}
+
+impl Refused {
+    fn transport(error: reqwest::Error) -> Self {
+        Self::Other(error_chain(&error))
+    }
 }
 
 impl Etcd {
@@ -145,34 +159,41 @@ impl Etcd {
         };
         let http = builder.build().map_err(|error| Failure::local(format!("no client for etcd: {error}")))?;
         let mut etcd = Self { http, url: url.trim_end_matches('/').to_owned(), token: None };
+
         if let Some((name, password)) = user() {
-            let ask = json!({ "name": name, "password": password });
-            let got: Result<Authenticated, _> = etcd.call("/v3/auth/authenticate", &ask).await;
-            etcd.token = Some(got.map_err(|refused| etcd.failure(refused))?.token);
+            let request = json!({ "name": name, "password": password });
+            let response = etcd.call::<Authenticated>("/v3/auth/authenticate", &request).await;
+            let authenticated = response.map_err(|refused| etcd.failure(refused))?;
+            etcd.token = Some(authenticated.token);
         }
         Ok(etcd)
     }
 
-    async fn call<T: DeserializeOwned>(&self, path: &str, ask: &Json) -> Result<T, Refused> {
-        let mut request = self.http.post(format!("{}{path}", self.url)).json(ask);
+    /// Posts a request to the JSON gateway, and parses its response.
+    async fn call<T: DeserializeOwned>(&self, path: &str, request_body: &Json) -> Result<T, Refused> {
+        let mut request = self.http.post(format!("{}{path}", self.url)).json(request_body);
         if let Some(token) = &self.token {
             request = request.header("authorization", token);
         }
-        let to_refusal = |error: reqwest::Error| Refused::Other(error_chain(&error));
-        let response = request.send().await.map_err(to_refusal)?;
+        let response = request.send().await.map_err(Refused::transport)?;
         let status = response.status();
-        let mut pieces = response.bytes_stream();
+
+        let mut chunks = response.bytes_stream();
         let mut body = Vec::new();
-        while let Some(piece) = pieces.next().await {
-            body.extend_from_slice(&piece.map_err(to_refusal)?);
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(Refused::transport)?;
+            body.extend_from_slice(&chunk);
             if body.len() > limits::CLIENT_RESPONSE_BYTES {
                 return Err(Refused::TooLarge);
             }
         }
+
         if status.is_success() {
             return serde_json::from_slice(&body)
                 .map_err(|error| Refused::Other(format!("unexpected answer: {error}")));
         }
+
+        // Keep only the start of the error text. It also shows whether etcd has hit its own size limit.
         let text = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
         if text.contains("larger than max") {
             Err(Refused::TooLarge)
@@ -241,15 +262,17 @@ mod tests {
 
     #[test]
     fn computes_prefix_range_end() {
-        assert_eq!(after(b"/shop/"), b"/shop0");
-        assert_eq!(after(&[1, 255]), [2]);
-        assert_eq!(after(&[255]), [0]);
-        assert_eq!(after(b""), [0]);
+        assert_eq!(prefix_range_end(b"/shop/"), b"/shop0");
+        assert_eq!(prefix_range_end(&[1, 255]), [2]);
+        assert_eq!(prefix_range_end(&[255]), [0]);
+        assert_eq!(prefix_range_end(b""), [0]);
     }
 
     #[test]
     fn converts_etcd_key_or_reports_reason() {
-        let mapped = |key: &[u8], prefix: &str| strip_prefix(key, prefix).map(|key| key.to_string());
+        let mapped = |key: &[u8], prefix: &str| {
+            strip_prefix(key, prefix).map(|key| key.to_string()).map_err(|error| error.to_string())
+        };
         assert_eq!(mapped(b"/shop/db/pool", "/shop/"), Ok("db/pool".into()));
         assert_eq!(mapped(b"/shop/db", "/shop"), Ok("db".into()));
         assert_eq!(mapped(b"/shop/db", ""), Ok("shop/db".into()));

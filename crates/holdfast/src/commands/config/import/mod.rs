@@ -16,10 +16,19 @@ use self::{
     writes::{Writes, batches, json_len, max_edit_bytes},
 };
 use super::file_formats::{self, Format, InvalidEntry, Source};
-use crate::{args::YesArgs, context::Context, failure::Failure, output, prompt::confirm};
+use crate::{
+    args::{
+        YesArgs,
+        declarations::{Mode, Uses},
+    },
+    context::Context,
+    failure::Failure,
+    output,
+    prompt::confirm,
+};
 use clap::Args;
 use holdfast_api::{
-    ByWhom, ChangeRow, ChangeStage, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
+    ByWhom, ChangeStage, ChangeView, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
     Whoami,
     config_display::{self, Side},
     operation::PathParams,
@@ -57,6 +66,7 @@ pub struct ImportArgs {
     pub delete: bool,
     /// Only show what would change
     #[arg(long)]
+    #[arg(add = Mode(Uses::READ | Uses::ORG))]
     pub dry_run: bool,
     /// A note for the history, or the title of the changes if changes are reviewed
     #[arg(long, short = 'm', value_name = "TEXT")]
@@ -135,7 +145,7 @@ fn without_secret<S: Serializer>(edit: &EditBody, to: S) -> Result<S::Ok, S::Err
     edit.serialize(to)
 }
 
-/// Reads the source; gives its name too.
+/// Reads the values to import. Returns them with the name of their source.
 async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
     match (&args.from_etcd, &args.source) {
         (Some(url), _) => Ok((etcd::read(url, &args.prefix).await?, format!("{} of {url}", args.prefix))),
@@ -147,74 +157,93 @@ async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
     }
 }
 
-/// Reads, compares, shows, asks, writes.
+/// Imports values into a namespace. Shows how the source differs, and writes the edits after a confirmation.
 pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
-    let (mut source, name) = read(&args).await?;
+    let (mut source, source_name) = read(&args).await?;
     let namespace = &args.namespace;
     if args.delete && source.values.is_empty() {
-        let what = format!("{name} has no values, and --delete would empty {namespace}; nothing was sent");
+        let what =
+            format!("{source_name} has no values, and --delete would empty {namespace}; nothing was sent");
         let hint = format!("check the path or prefix; holdfast config unset {namespace} KEY deletes values");
         return Err(Failure::usage(what, hint));
     }
-    let of: PathParams<'_> = &[&context.org, namespace];
-    let about = context.read(routes::NAMESPACE, of).await?;
-    let rows = context.client.values(of, &ValuesQuery::default()).await.map_err(Failure::of_read)?;
-    let own = preflight::own(namespace, &rows);
+
+    let path: PathParams<'_> = &[&context.org, namespace];
+    let settings = context.read(routes::NAMESPACE, path).await?.effective;
+    let rows = context.client.values(path, &ValuesQuery::default()).await.map_err(Failure::of_read)?;
+    let own_sizes = preflight::own_sizes(namespace, &rows);
+
+    // Most formats do not record types, so take them from the existing values and from the schema.
     if source.is_of_variables {
         source = map_variables(source, &rows);
     }
     keep_secrets(&mut source, &rows);
     let rules = preflight::Rules::of(context, namespace).await?;
     keep_types(&mut source, &rows, rules.as_ref());
-    source.notes.iter().for_each(|note| output::note(&format!("note: {note}")));
+    for note in &source.notes {
+        output::note(&format!("note: {note}"));
+    }
+
     let mut steps = compare(namespace, &source, rows, args.delete);
-    let unchanged = source.values.len() - steps.iter().filter(|step| is_set(&step.edit)).count();
-    source.rejected.extend(rules.map(|rules| rules.remove_invalid(&mut steps)).unwrap_or_default());
-    let note = args.note.clone().unwrap_or_else(|| format!("import of {name}"));
+    let changed = steps.iter().filter(|step| is_set(&step.edit)).count();
+    let unchanged = source.values.len() - changed;
+
+    // Edits that the server would refuse are rejected now, so that they cannot fail a later write.
+    if let Some(rules) = rules {
+        source.rejected.extend(rules.remove_invalid(&mut steps));
+    }
+    let note = args.note.clone().unwrap_or_else(|| format!("import of {source_name}"));
     let max_bytes = max_edit_bytes(&note);
     source.rejected.extend(preflight::remove_oversized(&mut steps, max_bytes));
-    let is_reviewed = about.effective.direct != Some(true);
-    let before = steps.len();
+
+    // If changes need a review, skip the edits that an open change already proposes.
+    let is_reviewed = settings.direct != Some(true);
+    let valid_count = steps.len();
     let mut drafts = Vec::new();
     if is_reviewed && !steps.is_empty() {
         drafts = skip_proposed(context, &args, &mut steps).await?;
     }
-    let proposed = before - steps.len();
-    let mut done = ImportResult {
+
+    let mut result = ImportResult {
         namespace,
         changes: &steps,
         unchanged,
-        proposed,
+        proposed: valid_count - steps.len(),
         left: &source.rejected,
         receipts: Vec::new(),
     };
-    print_changes(context, &done, if args.dry_run { usize::MAX } else { SHOWN });
+    let shown_max = if args.dry_run { usize::MAX } else { SHOWN };
+    print_changes(context, &result, shown_max);
     if args.dry_run {
-        print_result(context, &done, "nothing was written");
+        print_result(context, &result, "nothing was written");
     }
+
     require_valid(&source, &args)?;
     if steps.is_empty() && drafts.is_empty() {
         if !args.dry_run {
-            print_result(context, &done, "nothing to write");
+            print_result(context, &result, "nothing to write");
         }
         return Ok(());
     }
+
+    // A dry run makes these checks too, so that it fails where the import would.
     let batches = batches(&steps, max_bytes);
-    one_request(context, batches.len() + drafts.len())?;
+    check_request_id(context, batches.len() + drafts.len())?;
     if !is_reviewed && batches.len() > 1 {
-        preflight::check_limits(namespace, &about.effective, &own, &batches)?;
+        preflight::check_limits(namespace, &settings, &own_sizes, &batches)?;
         preflight::require_no_stages(context, namespace).await?;
     }
     if args.dry_run {
         return Ok(());
     }
-    let end = confirm_writes(args.yes, is_reviewed, batches.len(), drafts.len())?;
+
+    let outcome = confirm_writes(args.yes, is_reviewed, batches.len(), drafts.len())?;
     let writes = Writes { context, namespace, note, batches: &batches, is_reviewed, submits: args.submit };
     for draft in drafts {
         writes.submit(draft).await.map_err(|failure| writes.explain(0, failure))?;
     }
-    done.receipts = writes.run().await?;
-    print_result(context, &done, end);
+    result.receipts = writes.run().await?;
+    print_result(context, &result, outcome);
     Ok(())
 }
 
@@ -225,53 +254,73 @@ fn confirm_writes(
     batches: usize,
     drafts: usize,
 ) -> Result<&'static str, Failure> {
-    let (action, unit, count, end) = match is_reviewed {
-        true if batches == 0 => ("submit", "draft", drafts, "submitted"),
-        true => ("draft this as", "change", batches, "drafted"),
-        false => ("write this in", "step", batches, "written"),
+    let (question, outcome) = if !is_reviewed {
+        (format!("write this in {}?", counted(batches, "step")), "written")
+    } else if batches == 0 {
+        (format!("submit {}?", counted(drafts, "draft")), "submitted")
+    } else {
+        (format!("draft this as {}?", counted(batches, "change")), "drafted")
     };
-    confirm(yes, &format!("{action} {count} {unit}{}?", if count == 1 { "" } else { "s" }))?;
-    Ok(end)
+    confirm(yes, &question)?;
+    Ok(outcome)
+}
+
+fn counted(count: usize, unit: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {unit}{plural}")
 }
 
 fn is_set(edit: &EditBody) -> bool {
     matches!(edit.put, PutBody::Set(_))
 }
 
-/// The difference between the namespace and the source. Types, descriptions and tags that the source does not have are
-/// unchanged.
+/// Lists the edits that give `namespace` the values of `source`. `rows` are its current values.
+///
+/// A key keeps its type, description and tags unless the source specifies them. With `deletes`, keys that the source
+/// lacks are removed.
 fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, deletes: bool) -> Vec<Step> {
-    let mut now: BTreeMap<ConfigKey, ValueRow> = rows.into_iter().map(|row| (row.key.clone(), row)).collect();
+    let mut stored: BTreeMap<ConfigKey, ValueRow> =
+        rows.into_iter().map(|row| (row.key.clone(), row)).collect();
     let mut steps = Vec::new();
     for (key, body) in &source.values {
-        let row = now.remove(key);
-        if row.as_ref().is_some_and(|row| Side::from(row).has(body.into())) {
+        let row = stored.remove(key);
+        let is_unchanged = row.as_ref().is_some_and(|row| Side::from(row).has(body.into()));
+        if is_unchanged {
             continue;
         }
-        // The version of an inherited value is not one of this namespace.
+
+        // The write must fail if the key has changed since it was read.
         let expect = match &row {
             Some(row) if row.from == *namespace => Some(row.version),
+            // The value is inherited, so its version belongs to another namespace.
             Some(_) => None,
+            // Version zero means that the key must still have no value.
             None => Some(0),
         };
         let shown = config_display::preview(key, row.as_ref().map(Side::from), Some(body.into()));
         let edit = EditBody { key: key.clone(), put: PutBody::Set(body.clone()), expect };
         steps.push(Step { is_guessed: source.guessed.contains(key), ..Step::new(edit, shown) });
     }
-    // Exports have no secrets, so a missing secret is not deleted.
-    let is_deleted = |row: &ValueRow| {
-        deletes && row.from == *namespace && row.kind != ValueKind::Secret && !source.has(&row.key)
-    };
-    let own = now.into_values().filter(is_deleted);
-    steps.extend(own.map(|row| {
+    if !deletes {
+        return steps;
+    }
+
+    // Delete the keys that the source lacks. Secrets stay, because an export never contains them.
+    for row in stored.into_values() {
+        let is_inherited = row.from != *namespace;
+        if is_inherited || row.kind == ValueKind::Secret || source.has(&row.key) {
+            continue;
+        }
         let shown = config_display::preview(&row.key, Some(Side::from(&row)), None);
-        Step::new(EditBody { expect: Some(row.version), key: row.key, put: PutBody::Inherit }, shown)
-    }));
+        let edit = EditBody { expect: Some(row.version), key: row.key, put: PutBody::Inherit };
+        steps.push(Step::new(edit, shown));
+    }
     steps
 }
 
-/// Removes edits that an open change proposes already, so that a repeated import drafts only the rest. Gives drafts that
-/// consist only of such edits, and are still to be submitted.
+/// Removes from `steps` the edits that an open change already proposes, so that a repeated import drafts only the rest.
+///
+/// With `--submit`, returns the user's drafts that consist only of edits of this import. The caller submits them.
 async fn skip_proposed(
     context: &Context,
     args: &ImportArgs,
@@ -279,33 +328,38 @@ async fn skip_proposed(
 ) -> Result<Vec<ChangeId>, Failure> {
     let query =
         ChangesQuery { namespace: Some(args.namespace.clone()), open: true, ..ChangesQuery::default() };
-    let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
-    let who = context.read(routes::WHOAMI, &[]).await?;
-    let is_proposed = |change: &ChangeRow| match change.stage {
-        ChangeStage::Rejected => false,
-        // Drafts of other users may be incomplete.
-        ChangeStage::Draft => !args.submit || is_author(&change.author, &who),
-        _ => true,
-    };
+    let open_changes = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
+    let user = context.read(routes::WHOAMI, &[]).await?;
+
     let mut drafts = Vec::new();
-    for change in open.into_iter().filter(is_proposed) {
-        let view = context.client.change(&context.org, change.id).await.map_err(Failure::of_read)?;
-        let same = |step: &Step| {
-            view.edits.iter().any(|row| row.key == step.edit.key && proposes(&row.proposed, &step.edit.put))
+    for change in open_changes {
+        let is_proposed = match change.stage {
+            ChangeStage::Rejected => false,
+            // With `--submit`, a draft of another user does not count: it may be incomplete, so it is not submitted.
+            ChangeStage::Draft => !args.submit || is_author(&change.author, &user),
+            _ => true,
         };
-        let before = steps.len();
-        steps.retain(|step| !same(step));
-        let count = before - steps.len();
+        if !is_proposed {
+            continue;
+        }
+
+        let view = context.client.change(&context.org, change.id).await.map_err(Failure::of_read)?;
+        let steps_before = steps.len();
+        steps.retain(|step| !has_edit(&view, &step.edit));
+        let count = steps_before - steps.len();
         if count == 0 {
             continue;
         }
+
         if context.form.is_text() {
             let id = change.id;
             let stage = change.stage.as_str();
             let title = &change.title;
             output::note(&format!("{count} keys are already in change {id}, {stage}: {title}"));
         }
-        if args.submit && change.stage == ChangeStage::Draft && count == view.edits.len() {
+
+        let has_only_imported_edits = count == view.edits.len();
+        if args.submit && change.stage == ChangeStage::Draft && has_only_imported_edits {
             drafts.push(change.id);
         }
     }
@@ -317,6 +371,11 @@ fn is_author(author: &ByWhom, who: &Whoami) -> bool {
     let is_member = author.id.parse::<PersonId>().is_ok();
     author.id == who.principal
         || is_member && who.member.as_ref().is_some_and(|member| member.as_str() == author.name)
+}
+
+/// Whether a change proposes this edit.
+fn has_edit(change: &ChangeView, edit: &EditBody) -> bool {
+    change.edits.iter().any(|row| row.key == edit.key && proposes(&row.proposed, &edit.put))
 }
 
 fn proposes(proposed: &PutBody, wanted: &PutBody) -> bool {
@@ -377,7 +436,7 @@ fn require_valid(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
     Err(Failure::new(Code::InvalidValue, what, "the same command with --skip ignores them"))
 }
 
-fn one_request(context: &Context, steps: usize) -> Result<(), Failure> {
+fn check_request_id(context: &Context, steps: usize) -> Result<(), Failure> {
     if steps < 2 || !context.names_request() {
         return Ok(());
     }

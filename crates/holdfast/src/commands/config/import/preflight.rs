@@ -43,15 +43,14 @@ impl Rules {
 
     /// Removes and returns invalid edits.
     pub fn remove_invalid(&self, steps: &mut Vec<Step>) -> Vec<InvalidEntry> {
-        let mut left = Vec::new();
+        let mut invalid = Vec::new();
         steps.retain(|step| {
             let PutBody::Set(body) = &step.edit.put else { return true };
-            let why = self.violation(&step.edit.key, body);
-            let is_allowed = why.is_none();
-            left.extend(why.map(|why| InvalidEntry { at: step.edit.key.to_string(), why }));
-            is_allowed
+            let Some(why) = self.violation(&step.edit.key, body) else { return true };
+            invalid.push(InvalidEntry { at: step.edit.key.to_string(), why });
+            false
         });
-        left
+        invalid
     }
 }
 
@@ -71,45 +70,58 @@ pub fn remove_oversized(steps: &mut Vec<Step>, max_bytes: usize) -> Vec<InvalidE
     left
 }
 
-/// Checks the limits of the namespace after each write.
+/// Checks that the namespace stays within its limits after each of the `batches` is written.
+///
+/// `own_sizes` has the size of each value that the namespace does not inherit, sorted by key.
 ///
 /// # Errors
-/// A write would exceed them.
+/// A batch would exceed the limit on the number of values or on their total size.
 pub fn check_limits(
     namespace: &NamespacePath,
     settings: &NamespaceSettings,
-    own: &[(ConfigKey, u64)],
+    own_sizes: &[(ConfigKey, u64)],
     batches: &[&[Step]],
 ) -> Result<(), Failure> {
-    let mut values = own.len();
-    let mut bytes: u64 = own.iter().map(|(_, size)| size).sum();
+    let mut values = own_sizes.len();
+    let mut bytes: u64 = own_sizes.iter().map(|(_, size)| size).sum();
     for batch in batches {
-        // A write may reduce a namespace that is above its limits.
-        let before = (values, bytes);
+        let values_before = values;
+        let bytes_before = bytes;
         for step in *batch {
-            if let Ok(at) = own.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
+            // An edit removes the old value of its key, and may add a new value.
+            if let Ok(index) = own_sizes.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
+                let (_, old_size) = own_sizes[index];
                 values -= 1;
-                bytes -= own[at].1;
+                bytes -= old_size;
             }
             if let PutBody::Set(body) = &step.edit.put {
                 values += 1;
                 bytes += Side::from(body).bytes().len() as u64;
             }
         }
-        let too_many = settings.entries.filter(|limit| values > before.0.max(*limit as usize));
-        let too_many = too_many.map(|limit| format!("{values} values, and the limit is {limit}"));
-        let large = settings.bytes.filter(|limit| bytes > before.1.max(limit.bytes()));
-        let large = large.map(|limit| format!("{bytes} bytes of values, and the limit is {limit}"));
-        if let Some(what) = too_many.or(large) {
-            let what = format!("{namespace} would have {what}; nothing was sent");
-            return Err(Failure::new(Code::TooMany, what, raise_limits(namespace)));
-        }
+
+        // Only growth is refused, so that a namespace which is already above a limit can still shrink.
+        let excess = if let Some(limit) = settings.entries
+            && values > limit as usize
+            && values > values_before
+        {
+            format!("{values} values, and the limit is {limit}")
+        } else if let Some(limit) = settings.bytes
+            && bytes > limit.bytes()
+            && bytes > bytes_before
+        {
+            format!("{bytes} bytes of values, and the limit is {limit}")
+        } else {
+            continue;
+        };
+        let what = format!("{namespace} would have {excess}; nothing was sent");
+        return Err(Failure::new(Code::TooMany, what, raise_limits(namespace)));
     }
     Ok(())
 }
 
 /// The sizes of the namespace's own values.
-pub fn own(namespace: &NamespacePath, rows: &[ValueRow]) -> Vec<(ConfigKey, u64)> {
+pub fn own_sizes(namespace: &NamespacePath, rows: &[ValueRow]) -> Vec<(ConfigKey, u64)> {
     let own = rows.iter().filter(|row| row.from == *namespace);
     let mut own: Vec<_> = own.map(|row| (row.key.clone(), Side::from(row).bytes().len() as u64)).collect();
     own.sort();

@@ -1,0 +1,265 @@
+//! Copies files into and out of volumes for a client: see [`holdfast_api::volume_copy`].
+//!
+//! A copy out reads a temporary snapshot, so it is of one moment, and works beside an instance and on a fenced volume. Or it
+//! reads an earlier snapshot, or a backup that is restored for it. A copy in has the volume to itself.
+//! Both run in a microVM if a guest may have written the volume.
+
+use super::restore::{WantedBackup, restore_for_reading};
+use crate::{
+    archive::{self, Owners},
+    runtime::one_off::{OneOff, OneOffError, Piped, TOOL},
+    volumes::{Volume, Volumes, job_memory::Work},
+};
+use futures_util::StreamExt;
+use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
+use holdfast_api::{
+    NodeClient,
+    volume_copy::{self, CopyAsk, CopySource, Direction, Frame},
+};
+use holdfast_pool::Image;
+use holdfast_types::{DurationMs, VolumeId};
+use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, Read, Write},
+    path::Path,
+    pin::pin,
+    sync::Arc,
+};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, mpsc},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+/// Copies into or out of volumes that an agent runs at once. One environment gets three.
+const VOLUME_COPIES: usize = 6;
+/// How long a copy in a microVM may pass no data, its boot included. A crafted file system can stop the tool.
+const GUEST_COPY_STALL: DurationMs = DurationMs::from_secs(600);
+
+/// The volumes that are being copied.
+pub(crate) struct Copies {
+    volumes: Arc<Mutex<BTreeSet<VolumeId>>>,
+    slots: TenantPool,
+}
+
+impl Default for Copies {
+    fn default() -> Self {
+        Self { volumes: Arc::default(), slots: TenantPool::new("volume copies", VOLUME_COPIES) }
+    }
+}
+
+/// Why a node does not begin a copy.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("its node does not have the volume yet")]
+    NoVolume,
+    #[error("its node runs {0}; wait for one to finish")]
+    NodeBusy(holdfast_rt::OverShare),
+    #[error("another copy of the volume is running; wait for it")]
+    AlreadyRunning,
+}
+
+/// The one copy of a volume, until it is dropped.
+struct Running {
+    all: Arc<Mutex<BTreeSet<VolumeId>>>,
+    volume: Arc<Volume>,
+    _slot: Slot,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.all.lock().remove(&self.volume.id);
+    }
+}
+
+impl Copies {
+    /// Runs a copy in a task of its own.
+    pub(crate) fn start(&self, volumes: &Volumes, request: CopyAsk) {
+        let Some(client) = volumes.context.link.copies() else { return };
+        let running = self.begin(volumes, request.volume);
+
+        tokio::spawn(async move {
+            let answered = match (running, request.direction) {
+                (Ok(running), Direction::Out) => {
+                    let ask = request.clone();
+                    let tasks = Handle::current();
+                    let cancel = CancellationToken::new();
+                    let _when_the_client_leaves = cancel.clone().drop_guard();
+                    let frames =
+                        volume_copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
+                    client.answer_copy(&request, frames).await
+                }
+
+                // A copy into the volume, and a refusal in either direction, are answered with one frame.
+                (running, _) => {
+                    let (sender, frames) = mpsc::channel(1);
+                    let work = async {
+                        let last_frame = match running {
+                            Ok(running) => copy_in(&running.volume, &client, &request).await,
+                            Err(refusal) => Frame::Refused(refusal.to_string()),
+                        };
+                        let _client_has_left = sender.send(last_frame).await;
+                        drop(sender);
+                    };
+                    let answer = client.answer_copy(&request, volume_copy::encode(frames));
+                    let (answered, ()) = tokio::join!(answer, work);
+                    answered
+                }
+            };
+
+            if let Err(error) = answered {
+                tracing::warn!(volume = %request.volume, %error, "cannot deliver the copy response");
+            }
+        });
+    }
+
+    fn begin(&self, volumes: &Volumes, id: VolumeId) -> Result<Running, Refusal> {
+        let volume = volumes.get(id).ok_or(Refusal::NoVolume)?;
+        let tenant = Tenant::of_volume(&volume.plan.borrow());
+        let slot = self.slots.try_take_nested(tenant.holders()).map_err(Refusal::NodeBusy)?;
+        if !self.volumes.lock().insert(id) {
+            return Err(Refusal::AlreadyRunning);
+        }
+        Ok(Running { all: Arc::clone(&self.volumes), volume, _slot: slot })
+    }
+}
+
+/// In an image from a foreign backup, even the top directory may be a link.
+fn open_top(dir: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(dir, flags, Mode::empty())?.into())
+}
+
+/// Notifies after each read.
+struct Watched<R>(R, Arc<Notify>);
+
+impl<R: Read> Read for Watched<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into).inspect(|_| self.1.notify_one())
+    }
+}
+
+/// Runs a tool in a microVM, and passes its archive: `from` or `to` is the other end of its pipe. Blocks.
+fn in_guest(
+    volume: &Volume,
+    tasks: &Handle,
+    image: Image,
+    piped: Piped,
+    from: impl Read,
+    mut to: impl Write,
+) -> io::Result<()> {
+    let tool = OneOff { piped: Some(piped), ..volume.tool(image, "the copy", &[TOOL, "idle"]) };
+    let one_offs = volume.context.one_offs.clone();
+    let cancel = CancellationToken::new();
+    let reserved = tasks.block_on(volume.reserve(&tool.spec, Work::Transfer, &cancel));
+    let reservation = reserved.map_err(io::Error::other)?;
+
+    let mut from = Watched(from, Arc::new(Notify::new()));
+    let until = cancel.clone();
+    let progress = Arc::clone(&from.1);
+    let ended = tasks.spawn(async move {
+        let mut run = pin!(one_offs.run(tool, reservation, &until));
+        let stalled = async { while timeout(GUEST_COPY_STALL.into(), progress.notified()).await.is_ok() {} };
+        tokio::select! {
+            ended = &mut run => return ended,
+            () = stalled => until.cancel(),
+        }
+        run.await.map_err(|_| OneOffError::Failed(format!("no data has passed for {GUEST_COPY_STALL}")))
+    });
+
+    let passed = match io::copy(&mut from, &mut to) {
+        Ok(_) => Ok(()),
+        // A pipe breaks if the tool has failed, and that says why.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) => Err(error),
+    };
+    drop((from, to));
+    if passed.is_err() {
+        cancel.cancel();
+    }
+
+    let ended = tasks.block_on(ended)?;
+    passed.and(ended.map_err(io::Error::other))
+}
+
+fn copy_out(
+    Running { volume, .. }: &Running,
+    tasks: &Handle,
+    ask: &CopyAsk,
+    cancel: &CancellationToken,
+    to: &mut dyn Write,
+) -> io::Result<()> {
+    let pool = &volume.context.pool;
+    let path = ask.path.as_str();
+    let dir = match &ask.source {
+        None => {
+            let _frozen = tasks.block_on(volume.freeze_in_guest()).map_err(io::Error::other)?;
+            pool.mount_copy(volume.id)
+        }
+        Some(CopySource::Snapshot(number)) => pool.mount_snapshot(volume.id, *number),
+        Some(CopySource::Backup { repository, id }) => {
+            let wanted = WantedBackup { repository, id, cluster: None, replay: None };
+            let restored = restore_for_reading(volume, wanted, cancel);
+            tasks.block_on(restored).map_err(|error| io::Error::other(error.text()))?;
+            pool.mount_restored(volume.id)
+        }
+    };
+
+    let packed = dir.map_err(io::Error::other).and_then(|dir| match dir {
+        Some(dir) => archive::pack(&open_top(&dir)?, path.as_ref(), to),
+        None => {
+            let (from, stdout) = io::pipe()?;
+            let command = [TOOL, "pack", path].map(String::from).into();
+            let piped = Piped { command, stdin: None, stdout: Some(stdout.into()) };
+            in_guest(volume, tasks, Image::Copy(volume.id), piped, from, to)
+        }
+    });
+
+    if let Err(error) = pool.delete(Image::Copy(volume.id)) {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove the copy's snapshot; retrying later");
+    }
+    packed
+}
+
+/// Returns the last frame of the answer.
+async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -> Frame {
+    let claim = match volume.claim_for_copy().await {
+        Ok(claim) => claim,
+        Err(error) => return Frame::Refused(error.to_string()),
+    };
+    let input = match client.copy_input(request).await {
+        Ok(input) => input,
+        Err(error) => return Frame::Refused(error.to_string()),
+    };
+
+    let dir = claim.data();
+    let path = request.path.clone();
+    let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
+    let own = Arc::clone(volume);
+    let tasks = Handle::current();
+    let stored = volume_copy::consume(input.take_until(claim.revoked()), move |from| {
+        if own.context.pool.is_marked(own.id) {
+            let tool = if owners == Owners::Archive { "unpack-with-owners" } else { "unpack" };
+            let (stdin, to) = io::pipe()?;
+            let command = [TOOL, tool, &path].map(String::from).into();
+            let piped = Piped { command, stdin: Some(stdin.into()), stdout: None };
+            return in_guest(&own, &tasks, own.id.into(), piped, from, to);
+        }
+
+        let top = open_top(&dir)?;
+        holdfast_guest::shared::ownership::note_copy(&top);
+        let unpacked = archive::unpack(from, &top, path.as_ref(), owners);
+        unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
+    });
+
+    // A volume that was revoked meanwhile has cut the input short, so that is the error to show.
+    match (stored.await, volume.blocker()) {
+        (_, Some(blocker)) => Frame::Failed(blocker.detail),
+        (Err(why), None) => Frame::Failed(why),
+        (Ok(()), None) => Frame::End,
+    }
+}

@@ -1,0 +1,199 @@
+//! Fills a new volume, or a temporary copy, from a backup.
+
+use super::{
+    background::{background, progress},
+    database_steps::DatabaseSteps,
+    error::Failed,
+    repository::Repository,
+};
+use crate::volumes::Volume;
+use holdfast_agent_host::tenant::Tenant;
+use holdfast_pool::Image;
+use holdfast_types::{
+    database::{Replay, WalBreak},
+    limits,
+    volume::{Backup, Damage, PREFERRED_BACKUP},
+};
+use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
+use tokio_util::sync::CancellationToken;
+
+/// The fields of [`holdfast_types::volume::Origin::Backup`].
+pub(crate) struct WantedBackup<'a> {
+    pub(crate) repository: &'a str,
+    pub(crate) id: &'a str,
+    pub(crate) cluster: Option<&'a str>,
+    pub(crate) replay: Option<Replay>,
+}
+
+/// Creates a volume from a backup, at the size of the backup. It exists only once it is whole.
+///
+/// # Errors
+/// Nothing of the volume is left.
+pub(crate) async fn restore(
+    volume: &Arc<Volume>,
+    wanted: WantedBackup<'_>,
+    database: &dyn DatabaseSteps,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let cancel = cancel.child_token();
+    // The threads also end if this is dropped.
+    let _threads = cancel.clone().drop_guard();
+
+    in_turn(volume, &cancel, restore_volume(volume, &wanted, database, &cancel)).await
+}
+
+/// Restores a backup as the [`Image::Copy`] of a volume, to read files from.
+pub(super) async fn restore_for_reading(
+    volume: &Arc<Volume>,
+    wanted: WantedBackup<'_>,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let cancel = cancel.child_token();
+    // The threads also end if this is dropped.
+    let _threads = cancel.clone().drop_guard();
+
+    let restore = async {
+        let (repository, backup) = find(volume, &wanted, &cancel).await?;
+        fill(volume, &repository, &backup, Image::Copy(volume.id), "restoring").await
+    };
+    in_turn(volume, &cancel, restore).await
+}
+
+/// Runs a restore as soon as the node has a slot for it.
+async fn in_turn(
+    volume: &Volume,
+    cancel: &CancellationToken,
+    restore: impl Future<Output = Result<(), Failed>>,
+) -> Result<(), Failed> {
+    volume.set_activity(Some("waiting for other restores".into()));
+    let tenant = Tenant::of_volume(&volume.plan.borrow());
+    let slot = volume.context.jobs.restores.take(tenant.holders());
+    let restored = match cancel.run_until_cancelled(slot).await {
+        None => Err("cancelled".into()),
+        Some(_slot) => restore.await,
+    };
+    volume.set_activity(None);
+    restored
+}
+
+/// Fills the volume itself. Damage that this meets is reported, so that the next restore takes another copy.
+async fn restore_volume(
+    volume: &Arc<Volume>,
+    wanted: &WantedBackup<'_>,
+    database: &dyn DatabaseSteps,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let mut id = wanted.id.to_owned();
+    let mut series = None;
+    let restored = async {
+        let (repository, backup) = find(volume, wanted, cancel).await?;
+        id.clone_from(&backup.id);
+        series = backup.wal.map(|start| start.series);
+
+        if volume.plan.borrow().database.is_none() {
+            return fill(volume, &repository, &backup, volume.id.into(), "restoring").await;
+        }
+        database.restore(volume, &repository, &backup, wanted.replay, cancel).await
+    };
+    let restored = restored.await;
+
+    let mut damage = Damage::default();
+    match (&restored, series) {
+        (Ok(()), _) => {}
+        (Err(Failed::Repository(_) | Failed::Content(_)), _) => {
+            damage.backups.insert(id);
+        }
+        (Err(Failed::Wal(end, _)), Some(series)) => damage.add_break(WalBreak { series, end: *end }),
+        // What an earlier attempt has found is still true.
+        (Err(_), _) => damage = volume.record().report.damage.clone(),
+    }
+    volume.update(move |record| record.report.damage = damage).await?;
+
+    if volume.plan.borrow().database.is_none() {
+        return restored;
+    }
+    remove_if_failed(volume, restored).await
+}
+
+/// Removes what a failed attempt has left of a volume that was never ready.
+pub(crate) async fn remove_if_failed(volume: &Arc<Volume>, made: Result<(), Failed>) -> Result<(), Failed> {
+    volume.set_activity(None);
+    let Err(failed) = made else { return Ok(()) };
+    let own = Arc::clone(volume);
+    if let Err(error) = background(move || Ok(own.context.pool.delete(Image::Volume(own.id))?)).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove an unfinished database");
+    }
+    Err(failed)
+}
+
+async fn find(
+    volume: &Arc<Volume>,
+    wanted: &WantedBackup<'_>,
+    cancel: &CancellationToken,
+) -> Result<(Repository, Backup), Failed> {
+    volume.set_activity(Some("restoring".into()));
+    let repository =
+        Repository::open(volume, Some(wanted.repository), holdfast_restic::Repository::open, cancel).await?;
+
+    let id = wanted.id.to_owned();
+    let cluster = wanted.cluster.map(str::to_owned);
+    let lookup = repository.call(move |repository| {
+        let backup = match id.as_str() {
+            PREFERRED_BACKUP => repository.find_preferred(cluster.as_deref()),
+            id => repository.find(id, cluster.as_deref()),
+        };
+        match backup {
+            Ok(backup) => Ok(Ok(backup)),
+            // The repository is there, so a backup that it lacks is lost, and not out of reach.
+            Err(error @ holdfast_restic::Error::NoBackup { .. }) => {
+                Ok(Err(Failed::Repository(error.to_string())))
+            }
+            Err(error) => Err(error),
+        }
+    });
+    let backup = lookup.await??;
+    Ok((repository, backup))
+}
+
+/// Restores a backup into a new image of the pool, and checks its hash.
+pub(crate) async fn fill(
+    volume: &Arc<Volume>,
+    repository: &Repository,
+    backup: &Backup,
+    image: Image,
+    activity: &'static str,
+) -> Result<(), Failed> {
+    let size = backup.size;
+    let name = short(&backup.id).to_owned();
+    if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&size) {
+        return Err(format!("backup {name} is not a volume backup: its image has {size}").into());
+    }
+
+    let own = Arc::clone(volume);
+    let backup = backup.clone();
+    let filled = repository.call(move |repository| {
+        // Under an operator's requirement the host reads no backup, whatever its tags say.
+        let is_for_guests = repository.is_guest_written(&backup)? || own.plan.borrow().microvm.is_some();
+        let created = own.context.pool.create_filled(image, size, |file: &File| {
+            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+            if is_for_guests && let Err(error) = holdfast_pool::mark(file) {
+                return Err(holdfast_restic::Error::Image { path, why: error.to_string() });
+            }
+            repository.restore(&backup, Path::new(&path), &progress(&own, activity))
+        });
+
+        // The outer error is that of the repository, and the inner one that of the pool.
+        match created {
+            Ok(restored) => restored.map(Ok),
+            Err(pool_error) => Ok(Err(pool_error)),
+        }
+    });
+
+    let created = filled.await?;
+    created.map_err(|error| format!("cannot restore backup {name} ({size}) on this node: {error}").into())
+}
+
+/// An id as restic shows it.
+pub(super) fn short(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
