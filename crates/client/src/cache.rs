@@ -197,7 +197,7 @@ mod tests {
 
     fn sample() -> Document {
         let mut document = Document { log: "one".into(), ..Document::default() };
-        document.take(whole(7, &[("db/host", json!("h")), ("n", json!(8))])).expect("taken");
+        document.apply(whole(7, &[("db/host", json!("h")), ("n", json!(8))])).expect("taken");
         document
     }
 

@@ -5,7 +5,7 @@ use crate::{
     cache::{Cache, CacheKey, CacheLookup},
     document::{Change, Document},
     follow::CONFIG_CACHE_WRITE_INTERVAL,
-    follow::{Follower, Publisher, confirmed},
+    follow::{Follower, Publisher, last_confirmed_at},
     heartbeat::Heartbeat,
     server::Server,
     server_selector::ServerSelector,
@@ -132,26 +132,30 @@ impl Client {
         // The background tasks below and the `Config` handle communicate through these channels.
         let snapshot = Arc::new(watch::Sender::new(initial));
         let feed = broadcast::Sender::new(CONFIG_READER_BACKLOG_MAX);
-        let trouble = Arc::new(watch::Sender::new(None));
+        let app_error = Arc::new(watch::Sender::new(None));
 
         let heartbeat = Heartbeat {
             client: settings.client.clone(),
-            quiet: settings.quiet,
+            first_delay: settings.quiet,
             servers: servers.clone(),
             snapshot: snapshot.subscribe(),
-            trouble: trouble.subscribe(),
-            stays: settings.stays,
+            app_error: app_error.subscribe(),
+            promises_more_heartbeats: settings.stays,
             last_sent: None,
         };
-        let config =
-            Config { snapshot: snapshot.subscribe(), feed: feed.downgrade(), clock: clock.clone(), trouble };
+        let config = Config {
+            snapshot: snapshot.subscribe(),
+            feed: feed.downgrade(),
+            clock: clock.clone(),
+            app_error,
+        };
         let cache_writer =
             CacheWriter { cache, snapshot: snapshot.subscribe(), clock: clock.clone(), on_disk };
         let staleness_monitor = StalenessMonitor {
             snapshot: snapshot.clone(),
-            bound: settings.stale_after,
+            stale_after: settings.stale_after,
             clock: clock.clone(),
-            call: None,
+            on_freshness: None,
         };
         let follower = Follower {
             selector: ServerSelector::new(servers.len(), Instant::now(), &*random),
@@ -177,7 +181,7 @@ impl Client {
     /// Sets a callback for when the values become stale or fresh again.
     #[must_use]
     pub fn on_freshness(mut self, call: impl FnMut(Freshness) + Send + 'static) -> Self {
-        self.staleness_monitor.call = Some(Box::new(call));
+        self.staleness_monitor.on_freshness = Some(Box::new(call));
         self
     }
 
@@ -304,7 +308,7 @@ impl CacheWriter {
             return;
         }
 
-        let confirmed_at = confirmed(&snapshot, self.clock.now());
+        let confirmed_at = last_confirmed_at(&snapshot, self.clock.now());
         let has_newer_confirmation = confirmed_at > self.on_disk.confirmed;
         let needs_touch = has_newer_confirmation && confirmed_at.since(self.on_disk.confirmed) >= touch_after;
         if self.on_disk.has_values_of(&snapshot.document) && !needs_touch {
@@ -333,14 +337,14 @@ impl CacheWriter {
 /// Reports when the values become stale.
 struct StalenessMonitor {
     snapshot: Arc<watch::Sender<Snapshot>>,
-    bound: DurationMs,
+    stale_after: DurationMs,
     clock: Arc<dyn Clock>,
-    call: Option<OnFreshness>,
+    on_freshness: Option<OnFreshness>,
 }
 
 impl StalenessMonitor {
     /// Reports each time that the values become stale, or fresh again. Values are stale when the client is disconnected
-    /// and no server has confirmed them for `self.bound`.
+    /// and no server has confirmed them for `self.stale_after`.
     async fn run(&mut self) {
         let mut snapshots = self.snapshot.subscribe();
         let mut reported = Freshness::Fresh;
@@ -355,7 +359,7 @@ impl StalenessMonitor {
                 (snapshot.source == Source::Live, snapshot.confirmed)
             };
             let age = self.clock.now().since(confirmed_at);
-            let is_stale = !is_live && age >= self.bound;
+            let is_stale = !is_live && age >= self.stale_after;
 
             let freshness =
                 if is_stale { Freshness::Stale { since: confirmed_at } } else { Freshness::Fresh };
@@ -366,7 +370,7 @@ impl StalenessMonitor {
 
             // Wait for the next snapshot, or until the values of a disconnected client become stale.
             let can_become_stale = !is_live && !is_stale;
-            let remaining_ms = self.bound.as_ms().saturating_sub(age.as_ms());
+            let remaining_ms = self.stale_after.as_ms().saturating_sub(age.as_ms());
             let until_stale = Duration::from_millis(remaining_ms.max(1));
             tokio::select! {
                 // This cannot fail, because `self` holds the sender.
@@ -382,7 +386,7 @@ impl StalenessMonitor {
             snapshot.freshness = freshness;
             has_changed
         });
-        if let Some(call) = &mut self.call {
+        if let Some(call) = &mut self.on_freshness {
             call(freshness);
         }
     }

@@ -54,8 +54,8 @@ impl Document {
     /// # Errors
     /// Fails if a whole update is older than the document, or if a partial update belongs to a different log. The
     /// document is then unchanged.
-    pub(crate) fn take(&mut self, news: ConfigNews) -> Result<Change, OutOfDate> {
-        // Positions can be compared only within one log.
+    pub(crate) fn apply(&mut self, news: ConfigNews) -> Result<Change, OutOfDate> {
+        // Positions can be compared only within one log. An update that names no log counts as one of the same log.
         let is_other_log = !news.log.is_empty() && *news.log != *self.log;
         let is_older = !is_other_log && (news.epoch, news.event) < (self.epoch, self.event);
         if is_older {
@@ -63,7 +63,7 @@ impl Document {
                 return Err(OutOfDate);
             }
             // This partial update was applied already, when another server sent it.
-            return Ok(self.change(Vec::new()));
+            return Ok(self.change_of(Vec::new()));
         }
 
         // A partial update from another log cannot be applied on top of the values from this log.
@@ -104,10 +104,10 @@ impl Document {
         }
 
         changes.sort_by(|left, right| left.key.cmp(&right.key));
-        Ok(self.change(changes))
+        Ok(self.change_of(changes))
     }
 
-    fn change(&self, keys: Vec<KeyChange>) -> Change {
+    fn change_of(&self, keys: Vec<KeyChange>) -> Change {
         Change { event: self.event, release: self.release, keys }
     }
 
@@ -128,7 +128,7 @@ impl Document {
         }
 
         keys.sort_by(|left, right| left.key.cmp(&right.key));
-        self.change(keys)
+        self.change_of(keys)
     }
 
     /// Applies a later change.
@@ -193,12 +193,12 @@ pub(crate) mod tests {
     #[test]
     fn updates_apply_once_from_any_source() {
         let mut document = Document::default();
-        let first = document.take(whole(5, &[("a", json!("1")), ("b", json!("2"))])).expect("taken");
+        let first = document.apply(whole(5, &[("a", json!("1")), ("b", json!("2"))])).expect("taken");
         assert_eq!(keys(&first), ["a", "b"]);
         let second = news(7, &[("b", json!("3"))], &["a"]);
-        assert_eq!(keys(&document.take(second.clone()).expect("taken")), ["a", "b"]);
-        assert_eq!(keys(&document.take(second).expect("taken")), [""; 0], "sent twice, applied once");
-        assert_eq!(keys(&document.take(news(6, &[("a", json!("9"))], &[])).expect("taken")), [""; 0]);
+        assert_eq!(keys(&document.apply(second.clone()).expect("taken")), ["a", "b"]);
+        assert_eq!(keys(&document.apply(second).expect("taken")), [""; 0], "sent twice, applied once");
+        assert_eq!(keys(&document.apply(news(6, &[("a", json!("9"))], &[])).expect("taken")), [""; 0]);
         assert_eq!((document.event, document.values.len()), (EventId::new(7), 1));
     }
 
@@ -210,27 +210,27 @@ pub(crate) mod tests {
             epoch: Epoch::new(epoch),
             ..news
         };
-        document.take(of("one", 1, whole(9, &[("a", json!(1))]))).expect("taken");
-        assert_eq!(document.take(of("one", 1, whole(7, &[]))), Err(OutOfDate), "it lags behind");
+        document.apply(of("one", 1, whole(9, &[("a", json!(1))]))).expect("taken");
+        assert_eq!(document.apply(of("one", 1, whole(7, &[]))), Err(OutOfDate), "it lags behind");
         assert_eq!(
-            document.take(of("two", 1, news(10, &[("b", json!(2))], &[]))),
+            document.apply(of("two", 1, news(10, &[("b", json!(2))], &[]))),
             Err(OutOfDate),
             "of what?"
         );
-        document.take(of("one", 2, whole(8, &[("a", json!(3))]))).expect("its end was lost");
+        document.apply(of("one", 2, whole(8, &[("a", json!(3))]))).expect("its end was lost");
         assert_eq!(document.event, EventId::new(8));
-        document.take(of("two", 1, whole(3, &[("b", json!(2))]))).expect("another log");
+        document.apply(of("two", 1, whole(3, &[("b", json!(2))]))).expect("another log");
         assert_eq!((&*document.log, document.event, document.values.len()), ("two", EventId::new(3), 1));
     }
 
     #[test]
     fn full_update_replaces_everything_unless_older() {
         let mut document = Document::default();
-        document.take(whole(5, &[("a", json!(1)), ("b", json!(2))])).expect("taken");
+        document.apply(whole(5, &[("a", json!(1)), ("b", json!(2))])).expect("taken");
         let before = document.clone();
-        assert_eq!(document.take(whole(4, &[("a", json!(0))])), Err(OutOfDate));
+        assert_eq!(document.apply(whole(4, &[("a", json!(0))])), Err(OutOfDate));
         assert_eq!(document, before);
-        let change = document.take(whole(9, &[("b", json!(2)), ("c", json!(3))])).expect("taken");
+        let change = document.apply(whole(9, &[("b", json!(2)), ("c", json!(3))])).expect("taken");
         // The row of `b` is of another event, so it is another version.
         assert_eq!(keys(&change), ["a", "b", "c"]);
         assert_eq!(document.since(&before), change);

@@ -81,7 +81,7 @@ enum Wait {
 }
 
 /// When the values were last confirmed: a lost connection may go unnoticed for a while.
-pub(crate) fn confirmed(snapshot: &Snapshot, now: Timestamp) -> Timestamp {
+pub(crate) fn last_confirmed_at(snapshot: &Snapshot, now: Timestamp) -> Timestamp {
     match snapshot.source {
         Source::Live => snapshot.confirmed.max(now.minus(limits::STREAM_READ_TIMEOUT)).min(now),
         _ => snapshot.confirmed,
@@ -91,7 +91,7 @@ pub(crate) fn confirmed(snapshot: &Snapshot, now: Timestamp) -> Timestamp {
 /// Marks the values as cached after the connection was lost.
 fn mark_cached(snapshot: &mut Snapshot, now: Timestamp) {
     if snapshot.source == Source::Live {
-        snapshot.confirmed = confirmed(snapshot, now);
+        snapshot.confirmed = last_confirmed_at(snapshot, now);
         snapshot.source = Source::Cached { since: snapshot.confirmed };
     }
 }
@@ -102,7 +102,7 @@ impl Publisher {
     }
 
     /// Replaces the document, and publishes the change if there is one.
-    fn step(&mut self, document: Document, change: Change) {
+    fn publish(&mut self, document: Document, change: Change) {
         let is_new = !change.keys.is_empty();
         let mut step = 0;
         self.snapshot.send_modify(|snapshot| {
@@ -121,7 +121,7 @@ impl Publisher {
 
     /// Handles one message from a server. A large update is split over several messages, which are collected and then
     /// applied together.
-    fn take(&mut self, news: ConfigNews) -> Result<(), FollowError> {
+    fn receive(&mut self, news: ConfigNews) -> Result<(), FollowError> {
         if news.deleted {
             return Err(FollowError::Deleted);
         }
@@ -146,20 +146,21 @@ impl Publisher {
             return Err(FollowError::TooMany);
         }
 
-        if update.more {
+        let has_more_parts = update.more;
+        if has_more_parts {
             self.partial_update = Some(update);
             return Ok(());
         }
 
         let mut document = (*self.document()).clone();
-        let change = document.take(update)?;
-        self.step(document, change);
+        let change = document.apply(update)?;
+        self.publish(document, change);
         Ok(())
     }
 
     /// Applies a page. Values from a server that is cut off are better than none, but other servers may have newer
     /// ones.
-    fn take_page(&mut self, page: ConfigNewsPage) -> Result<(), FollowError> {
+    fn receive_page(&mut self, page: ConfigNewsPage) -> Result<(), FollowError> {
         let age = page.age_ms.map(DurationMs::from_ms);
         let current = self.document();
         // The server's log may have been replaced by the one known here, and a partitioned server would not know.
@@ -168,7 +169,7 @@ impl Publisher {
         }
 
         for news in page.news {
-            self.take(news)?;
+            self.receive(news)?;
         }
         self.confirm(age);
 
@@ -300,7 +301,7 @@ impl Follower {
     async fn page(&mut self, server: &dyn Server, wait: Wait) -> Result<usize, FollowError> {
         let page = server.page(&self.query(wait)).await?;
         let received = page.news.len();
-        self.publisher.take_page(page)?;
+        self.publisher.receive_page(page)?;
         Ok(received)
     }
 
@@ -315,7 +316,7 @@ impl Follower {
             Ok(Ok(news)) => news,
         };
         while let Some(message) = news.next().await {
-            let taken = message.map_err(FollowError::from).and_then(|news| self.publisher.take(news));
+            let taken = message.map_err(FollowError::from).and_then(|news| self.publisher.receive(news));
             if let Err(lost) = taken {
                 return (received, lost);
             }

@@ -21,12 +21,12 @@ pub(crate) struct Heartbeat {
     /// Clients without a name send none.
     pub(crate) client: Option<ClientId>,
     /// The delay before the first heartbeat, unless something is wrong.
-    pub(crate) quiet: DurationMs,
+    pub(crate) first_delay: DurationMs,
     /// Whether servers should expect further heartbeats.
-    pub(crate) stays: bool,
+    pub(crate) promises_more_heartbeats: bool,
     pub(crate) servers: Vec<Arc<dyn Server>>,
     pub(crate) snapshot: watch::Receiver<Snapshot>,
-    pub(crate) trouble: watch::Receiver<Option<String>>,
+    pub(crate) app_error: watch::Receiver<Option<String>>,
     /// What a server has heard last, or may have.
     pub(crate) last_sent: Option<ClientHeartbeat>,
 }
@@ -38,7 +38,7 @@ impl Heartbeat {
             return std::future::pending().await;
         }
         // The heartbeat before a restart is valid until then.
-        drop(timeout(self.quiet.into(), self.trouble.wait_for(Option::is_some)).await);
+        drop(timeout(self.first_delay.into(), self.app_error.wait_for(Option::is_some)).await);
         while self.is_live().await {
             let release = self.send_heartbeat(limits::CONFIG_RESPONSE_TIMEOUT.into()).await;
             // Limits the rate.
@@ -46,7 +46,7 @@ impl Heartbeat {
             let another = self.snapshot.wait_for(|snapshot| snapshot.document.release != release);
             tokio::select! {
                 _ = another => {}
-                Ok(()) = self.trouble.changed() => {}
+                Ok(()) = self.app_error.changed() => {}
                 () = sleep(limits::CONFIG_HEARTBEAT_INTERVAL.into()) => {}
             }
         }
@@ -56,8 +56,8 @@ impl Heartbeat {
     /// Sends a last heartbeat with any problem, unless already reported, so that the client is not reported missing.
     /// The timeout is short because the program is exiting.
     pub(crate) async fn end(&mut self) {
-        self.stays = false;
-        let trouble = self.trouble.borrow().as_deref().map(short);
+        self.promises_more_heartbeats = false;
+        let trouble = self.app_error.borrow().as_deref().map(short);
         let is_reported = match &self.last_sent {
             Some(heartbeat) => !heartbeat.stays && heartbeat.trouble == trouble,
             // The heartbeat before a restart is still valid.
@@ -81,10 +81,11 @@ impl Heartbeat {
         let document = self.snapshot.borrow().document.clone();
         let event = document.event;
         let release = document.release;
-        let trouble = self.trouble.borrow_and_update().as_deref().map(short);
+        let trouble = self.app_error.borrow_and_update().as_deref().map(short);
         let Some(client) = self.client.clone() else { return release };
-        let heartbeat = ClientHeartbeat { client, event, release, trouble, stays: self.stays };
-        if self.stays {
+        let heartbeat =
+            ClientHeartbeat { client, event, release, trouble, stays: self.promises_more_heartbeats };
+        if self.promises_more_heartbeats {
             // From now on servers may expect heartbeats, even if no answer arrives.
             self.last_sent.get_or_insert_with(|| heartbeat.clone());
         }

@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn secret_is_null_in_document_and_omitted_in_other_formats() {
         let mut found = Document::default();
-        found.take(whole(1, &[("db", json!(null)), ("db/pool", json!(5))])).expect("taken");
+        found.apply(whole(1, &[("db", json!(null)), ("db/pool", json!(5))])).expect("taken");
         let written = |found: &Document, format, keys| write(found, format, keys).map(|written| written.text);
         let error =
             written(&found, Format::Json, Keys::Levels).expect_err("two things in one place").to_string();

@@ -106,7 +106,7 @@ pub struct Config {
     /// Only for subscribing. Weak, so that subscribers notice when the client ends.
     pub(crate) feed: broadcast::WeakSender<NumberedChange>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) trouble: Arc<watch::Sender<Option<String>>>,
+    pub(crate) app_error: Arc<watch::Sender<Option<String>>>,
 }
 
 impl Config {
@@ -141,7 +141,7 @@ impl Config {
     /// Reports a problem with the newest release to the servers, or clears it. A rollout pauses if too many clients are
     /// unhealthy. Needs a client id.
     pub fn report_error(&self, trouble: Option<&str>) {
-        self.trouble.send_if_modified(|current| {
+        self.app_error.send_if_modified(|current| {
             let is_new = current.as_deref() != trouble;
             *current = trouble.map(str::to_owned);
             is_new

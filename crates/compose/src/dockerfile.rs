@@ -19,10 +19,10 @@ const PROCESSES_MAX: usize = 256;
 /// has no Dockerfile, one is generated. The process named `web` gets a public route.
 pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     let mut translator = Translator::new(input);
-    // There are no Compose files, so this only reads `.env`.
-    translator.load();
+    // There are no Compose files, so this has no result. It only reads the variables in `.env`.
+    translator.load_compose_files();
     let compose_root = None;
-    let app = translator.app(compose_root);
+    let app = translator.app_name(compose_root);
 
     // Every note and error needs a position. They all point to the first of these files that exists.
     let candidates = ["Dockerfile", "Containerfile"].iter().chain(PROJECT_FILES).chain(&["Procfile"]);
@@ -32,8 +32,9 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let dockerfile_name = if main_file == "Containerfile" { main_file } else { "Dockerfile" };
     let dockerfile = translator.read_if_exists(dockerfile_name);
     let procfile = translator.read_if_exists("Procfile");
+    // A Dockerfile that exists but cannot be read has recorded an error, and must not be replaced by a generated one.
     let should_generate = dockerfile.is_none() && translator.errors.is_empty();
-    let generated = if should_generate { translator.generate(&at) } else { None };
+    let generated = if should_generate { translator.generate_dockerfile(&at) } else { None };
 
     let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
     let port = exposed.unwrap_or(PORT);
@@ -41,11 +42,12 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     // In a generated image, the commands are run with `exec`, so that signals reach the app and not its shell.
     let to_script = if generated.is_some() { with_exec } else { str::to_owned };
     let mut services = match &procfile {
-        Some(text) => translator.procfile(text, to_script),
+        Some(text) => translator.procfile_services(text, to_script),
         None => Vec::new(),
     };
 
-    // Add a `web` process that runs the image's default command, unless the Procfile defines the processes.
+    // Add a `web` process that runs the image's default command, unless the Procfile defines the processes. A generated
+    // image always has a command, so it also gets that process if the Procfile has only tasks.
     let has_only_tasks = services.iter().all(|service| service.is_task);
     let needs_default_process = procfile.is_none() || (generated.is_some() && has_only_tasks);
     if needs_default_process {
@@ -53,7 +55,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     }
 
     // The app is told its port in `PORT`, unless the user's own Dockerfile has both the port and the command.
-    let needs_port_variable = exposed.is_none() || procfile.is_some() || generated.is_some();
+    let has_own_port_and_command = generated.is_none() && exposed.is_some() && procfile.is_none();
 
     let mut tables = Vec::new();
     for service in &mut services {
@@ -70,7 +72,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
 
         if is_web {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
-            if needs_port_variable {
+            if !has_own_port_and_command {
                 service.env.push(Key::new("PORT", Toml::text(port), &at));
             }
             if exposed.is_none() {
@@ -81,7 +83,8 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
         }
     }
 
-    if !translator.variables.from_files.is_empty() {
+    let has_dot_env_variables = !translator.variables.from_files.is_empty();
+    if has_dot_env_variables {
         translator.note(
             &At::new(".env", ""),
             "not used without a Compose file; put variables into `env` of a manifest",
@@ -107,7 +110,7 @@ impl Translator<'_> {
     }
 
     /// The text of a Dockerfile for the folder, if its project is recognised.
-    fn generate(&mut self, at: &At) -> Option<String> {
+    fn generate_dockerfile(&mut self, at: &At) -> Option<String> {
         match generate_dockerfile(self.input.folder, "") {
             Ok(generated) => {
                 self.note(at, format!("recognised {}", generated.description));
@@ -127,7 +130,7 @@ impl Translator<'_> {
     }
 
     /// `script` turns the command of a line into the script for its shell.
-    fn procfile(&mut self, text: &str, script: fn(&str) -> String) -> Vec<Service> {
+    fn procfile_services(&mut self, text: &str, script: fn(&str) -> String) -> Vec<Service> {
         let mut services = Vec::new();
         let lines = text
             .lines()

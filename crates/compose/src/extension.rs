@@ -257,8 +257,12 @@ impl Translator<'_> {
     fn manifest_value(&mut self, node: &Node, path: &[&str]) -> Option<Toml> {
         match &node.value {
             Value::Null => None,
-            // For an invalid value, `plain_text` records the errors and returns `None`.
-            Value::Invalid(_) => self.plain_text(node).map(Toml::Text),
+            Value::Invalid(problems) => {
+                for problem in problems {
+                    self.refuse_value(&node.at, problem);
+                }
+                None
+            }
             // `MARK` shows that the text contains a reference, such as one to a secret.
             Value::Text(text) if text.contains(MARK) => {
                 // The password of a route is written as the name of a secret, and not as a reference.

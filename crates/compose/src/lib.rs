@@ -184,7 +184,7 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
 }
 
 fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
-    let Some(root) = translator.load() else { return Err(translator.errors) };
+    let Some(root) = translator.load_compose_files() else { return Err(translator.errors) };
     let project = translator.select(root);
     // Values that are missing would cause further errors.
     if !translator.errors.is_empty() {
@@ -209,8 +209,8 @@ fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Me
 /// The name that [`translate`] gives the app.
 pub fn app_name(input: &Input<'_>) -> Name {
     let mut translator = Translator::new(input);
-    let root = translator.load();
-    translator.app(root.as_ref())
+    let root = translator.load_compose_files();
+    translator.app_name(root.as_ref())
 }
 
 /// The Compose files that `COMPOSE_FILE` lists in the shell or in the files of variables, relative to the folder.

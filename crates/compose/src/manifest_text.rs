@@ -169,7 +169,8 @@ impl Translator<'_> {
         }
         out.extend(later_tables);
 
-        if !self.variables.names_from_shell.is_empty() && !self.input.folder.is_commit() {
+        let is_local_folder = !self.input.folder.is_commit();
+        if is_local_folder && !self.variables.names_from_shell.is_empty() {
             let names = Vec::from_iter(self.variables.names_from_shell.iter().map(String::as_str)).join(", ");
             self.note(at, format!("taken from the variables of your shell: {names}"));
         }

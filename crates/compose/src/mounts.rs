@@ -59,9 +59,9 @@ struct Extras {
     single_files: Vec<(String, At)>,
     folders: Vec<Key>,
     /// The paths of the service's writable mounts.
-    writable: Vec<String>,
+    writable_targets: Vec<String>,
     /// The paths of the folders that fill volumes.
-    filling: Vec<String>,
+    volume_targets: Vec<String>,
     /// How many files of its folders are in the manifest.
     listed_files: usize,
     /// The size of those files, in bytes.
@@ -70,7 +70,7 @@ struct Extras {
 
 impl Extras {
     /// A later file replaces an earlier one.
-    fn file(&mut self, at: &At, target: &str, content: (&str, Toml), is_executable: bool) {
+    fn add_file(&mut self, at: &At, target: &str, content: (&str, Toml), is_executable: bool) {
         let mut table = vec![("path", Toml::text(target)), content];
         if is_executable {
             table.push(("executable", Toml::raw(true)));
@@ -130,7 +130,7 @@ impl Translator<'_> {
         for item in &items {
             let is_tmpfs = item.node.text_of("type") == Some("tmpfs");
             if !item.is_read_only && !is_tmpfs {
-                extras.writable.push(item.target.clone());
+                extras.writable_targets.push(item.target.clone());
             }
         }
 
@@ -138,9 +138,9 @@ impl Translator<'_> {
         items.sort_by_key(|item| item.target.matches('/').count());
         for item in items {
             if !item.is_read_only {
-                service.targets.insert(item.target.clone(), item.node.at.clone());
+                service.writable_targets.insert(item.target.clone(), item.node.at.clone());
             }
-            if let Some(mount) = self.mount(project, item, context, &mut extras) {
+            if let Some(mount) = self.volume_mount(project, item, context, &mut extras) {
                 service.mounts.push(mount);
             }
         }
@@ -151,7 +151,8 @@ impl Translator<'_> {
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
             let size_option = options.split(',').find_map(|option| option.strip_prefix("size="));
             let size = size_option.and_then(|size| self.ok_or_refuse(&item.at, value_syntax::size(size)));
-            self.add_tmpfs(&item.at, &absolute(path), size.map(|size| size.to_string()), &mut extras);
+            let size_text = size.map(|size| size.to_string());
+            self.add_tmpfs(&item.at, &absolute(path), size_text, &mut extras);
         }
 
         for kind in ["configs", "secrets"] {
@@ -217,7 +218,7 @@ impl Translator<'_> {
     }
 
     /// The mount of a volume that an item becomes. Any other item ends up in `extras`, is needless or is refused.
-    fn mount(
+    fn volume_mount(
         &mut self,
         project: &Project,
         item: Item,
@@ -316,7 +317,7 @@ impl Translator<'_> {
         {
             let text = content.text().unwrap_or_default();
             let can_run = text.starts_with("#!") || is_executable(node);
-            extras.file(at, target, ("content", Toml::Content(text.to_owned())), can_run);
+            extras.add_file(at, target, ("content", Toml::Content(text.to_owned())), can_run);
             return None;
         }
 
@@ -327,7 +328,9 @@ impl Translator<'_> {
 
         // A mount without a source is an anonymous volume.
         if source.is_empty() {
-            if context.is_some() && target.ends_with("/node_modules") {
+            // Compose files mount `node_modules` to keep a bind mount from hiding it. A built image already has it.
+            let is_built_image = context.is_some();
+            if is_built_image && target.ends_with("/node_modules") {
                 self.note(at, format!("{target} is not mounted: the image has it"));
                 return None;
             }
@@ -386,7 +389,7 @@ impl Translator<'_> {
         if let Some(text) = inline_content(project, &item.source) {
             self.charge_or_refuse(at, text.len())?;
             let is_script = text.starts_with("#!");
-            extras.file(at, target, ("content", Toml::Content(text.to_owned())), is_script);
+            extras.add_file(at, target, ("content", Toml::Content(text.to_owned())), is_script);
             return None;
         }
 
@@ -434,7 +437,7 @@ impl Translator<'_> {
         } else {
             ("source", Toml::Text(path))
         };
-        extras.file(at, target, content, is_executable);
+        extras.add_file(at, target, content, is_executable);
     }
 
     /// The name that an item of `configs` or `secrets` refers to, and its declaration.
@@ -501,6 +504,7 @@ impl Translator<'_> {
         } else if let Some(content) = declared.get("content") {
             self.text_with_secrets(content)?
         } else {
+            // The content is external, so it is taken from a secret that the user must set.
             let secret = secret_name(&name);
             self.note(
                 &declared.at,
@@ -514,7 +518,7 @@ impl Translator<'_> {
         // has such a reference already.
         let needs_hiding = is_secret && !text.contains(MARK);
         let content = if needs_hiding { self.secrets.hide(&name, text) } else { text };
-        extras.file(&item.at, &target, ("content", Toml::Content(content)), is_executable(item));
+        extras.add_file(&item.at, &target, ("content", Toml::Content(content)), is_executable(item));
         Some(())
     }
 

@@ -36,9 +36,9 @@ pub(crate) struct Secrets {
     /// The secrets that the manifest names without a reference: the passwords of routes.
     route_passwords: BTreeSet<SecretKey>,
     /// The name that each value was found under. Its key in `values` has a number if another value had that name first.
-    found_as: BTreeMap<SecretKey, SecretKey>,
+    plain_names: BTreeMap<SecretKey, SecretKey>,
     /// The name in the manifest of each key of `values`, once [`Self::settle_names`] has chosen it.
-    settled: BTreeMap<SecretKey, SecretKey>,
+    final_names: BTreeMap<SecretKey, SecretKey>,
 }
 
 /// A text of a service that may refer to secrets.
@@ -167,7 +167,7 @@ impl Secrets {
         };
 
         let hidden = reference(&format!("secrets.{name}"));
-        self.found_as.entry(name.clone()).or_insert(base);
+        self.plain_names.entry(name.clone()).or_insert(base);
         self.values.insert(name, value);
         hidden
     }
@@ -189,7 +189,7 @@ impl Secrets {
         }
         match self.values.get(name) {
             Some(current) => current == value,
-            None => !self.settled.values().any(|settled| settled == name),
+            None => !self.final_names.values().any(|settled| settled == name),
         }
     }
 
@@ -210,7 +210,8 @@ impl Secrets {
         let unused = self.values.keys().filter(|key| !candidates_by_secret.contains_key(*key));
         let mut taken: BTreeSet<SecretKey> = unused.chain(self.generated.keys()).cloned().collect();
 
-        // The keys are numbered in the order of the Compose file, so sort by the candidate names instead.
+        // A secret's provisional key depends on its position in the Compose file. To be independent of that position,
+        // the secrets choose their names in the order of their qualified names, such as `DB_PASSWORD`.
         let mut ordered: Vec<(&SecretKey, &Candidates)> = candidates_by_secret.iter().collect();
         ordered.sort_by(|(_, left), (_, right)| left.qualified.cmp(&right.qualified));
 
@@ -218,25 +219,25 @@ impl Secrets {
         for &(key, candidates) in &ordered {
             if let Some(name) = candidates.deployed.iter().find(|name| !taken.contains(*name)) {
                 taken.insert(name.clone());
-                self.settled.insert(key.clone(), name.clone());
+                self.final_names.insert(key.clone(), name.clone());
             }
         }
 
         for &(key, candidates) in &ordered {
-            if self.settled.contains_key(key) {
+            if self.final_names.contains_key(key) {
                 continue;
             }
 
-            let plain_name = &self.found_as[key];
+            let plain_name = &self.plain_names[key];
             let mut other_keys = candidates_by_secret.keys().filter(|other| *other != key);
-            let is_ambiguous = other_keys.any(|other| self.found_as[other] == *plain_name);
+            let is_ambiguous = other_keys.any(|other| self.plain_names[other] == *plain_name);
             let name = if is_ambiguous || taken.contains(plain_name) {
                 candidates.free_name(plain_name, &taken).unwrap_or_else(|| key.clone())
             } else {
                 plain_name.clone()
             };
             taken.insert(name.clone());
-            self.settled.insert(key.clone(), name);
+            self.final_names.insert(key.clone(), name);
         }
     }
 
@@ -258,7 +259,7 @@ impl Secrets {
                 variable.and_then(|variable| deployed.get(&(service.clone(), variable.to_owned())));
 
             for key in references_in(&text).filter_map(referenced_secret) {
-                let Some(plain_name) = self.found_as.get(&key) else { continue };
+                let Some(plain_name) = self.plain_names.get(&key) else { continue };
                 let suffix = variable.unwrap_or(plain_name.as_str());
                 let qualified_name = secret_name(&format!("{service}_{suffix}"));
                 let preference = match variable {
@@ -282,7 +283,7 @@ impl Secrets {
     /// What a reference of the form `secrets.KEY` is in the manifest.
     pub fn settled_reference(&self, reference: &str) -> String {
         if let Some(key) = referenced_secret(reference)
-            && let Some(name) = self.settled.get(&key)
+            && let Some(name) = self.final_names.get(&key)
         {
             return format!("secrets.{name}");
         }
@@ -291,7 +292,7 @@ impl Secrets {
 
     /// The name in the manifest of a key of `values`.
     fn settled_name<'a>(&'a self, key: &'a SecretKey) -> &'a SecretKey {
-        self.settled.get(key).unwrap_or(key)
+        self.final_names.get(key).unwrap_or(key)
     }
 
     /// The name in the manifest of the secret in a reference, which is the password of a route.
@@ -306,7 +307,7 @@ impl Secrets {
         let named: BTreeSet<SecretKey> = referenced.union(&self.route_passwords).cloned().collect();
         self.generated.retain(|name, _| named.contains(name));
         self.values.retain(|key, _| {
-            let name = self.settled.get(key).unwrap_or(key);
+            let name = self.final_names.get(key).unwrap_or(key);
             named.contains(name) && !self.generated.contains_key(name)
         });
     }

@@ -67,7 +67,7 @@ fn route_usages(services: &[Service]) -> Vec<RouteUsage> {
 /// Whether any service asks for a route with this name of Coolify's.
 fn has_coolify_route(services: &[Service], name: &str) -> bool {
     let mut routes =
-        services.iter().flat_map(|service| &service.ports).filter_map(|port| port.coolify.as_ref());
+        services.iter().flat_map(|service| &service.ports).filter_map(|port| port.coolify_route.as_ref());
     routes.any(|(id, _path)| name_and_port(id).0 == name)
 }
 
@@ -81,7 +81,7 @@ fn name_and_port(id: &str) -> (&str, Option<u16>) {
     (id, None)
 }
 
-fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
+fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.parse::<u16>(), last.parse::<u16>()) {
         (Ok(first), Ok(last)) if first <= last => Ok(first..=last),
@@ -141,7 +141,8 @@ impl Translator<'_> {
             if text.ends_with("/udp") {
                 continue;
             }
-            if let Some(ports) = self.ok_or_refuse(&item.at, range(text.trim_end_matches("/tcp"))) {
+            if let Some(ports) = self.ok_or_refuse(&item.at, parse_port_range(text.trim_end_matches("/tcp")))
+            {
                 service.ports.push(ServicePort::private(&item.at, *ports.start()));
             }
         }
@@ -174,8 +175,8 @@ impl Translator<'_> {
         };
         let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
 
-        let targets = self.ok_or_refuse(&item.at, range(target))?;
-        let publics = self.ok_or_refuse(&item.at, range(public))?;
+        let targets = self.ok_or_refuse(&item.at, parse_port_range(target))?;
+        let publics = self.ok_or_refuse(&item.at, parse_port_range(public))?;
 
         // A range can expand into many routes, so it counts against the size limit of the translation.
         self.charge_or_refuse(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
@@ -253,14 +254,14 @@ impl Translator<'_> {
     fn ask_for_route(&self, id: &str, path: &str, at: &At, service: &mut Service) {
         let (_, target) = name_and_port(id);
         let public = Some(target.or_else(|| self.template_port()).unwrap_or(80));
-        let coolify = Some((id.to_owned(), path.to_owned()));
+        let coolify_route = Some((id.to_owned(), path.to_owned()));
         service.ports.push(ServicePort {
             at: at.clone(),
             target,
             public,
             is_http: true,
             is_udp: false,
-            coolify,
+            coolify_route,
         });
     }
 
@@ -285,7 +286,7 @@ impl Translator<'_> {
         // The comment at the top of a template names the port of its main service. That port is a route's target only
         // if the template has no other route.
         let ports = services.iter_mut().flat_map(|service| &mut service.ports);
-        let mut coolify_ports: Vec<_> = ports.filter(|port| port.coolify.is_some()).collect();
+        let mut coolify_ports: Vec<_> = ports.filter(|port| port.coolify_route.is_some()).collect();
         if let [only] = &mut coolify_ports[..]
             && only.target.is_none()
             && only.public != Some(80)
@@ -344,13 +345,14 @@ impl Translator<'_> {
                 self.input.publish.contains(&public) || self.is_deployed(&service.name, port, listen);
             self.record_address(port, &service.name, Reach::routed_if(is_approved && gets_http_route));
 
+            // A port that is published under several numbers gets only one route.
             let is_duplicate = !seen_targets.insert(port.target);
             if is_duplicate {
                 continue;
             }
 
             // A TCP route cannot listen on 80 or 443, and cannot serve the host name that a Coolify template asks for.
-            let needs_http_route = port.coolify.is_some() || [80, 443].contains(&public);
+            let needs_http_route = port.coolify_route.is_some() || [80, 443].contains(&public);
             if needs_http_route && !gets_http_route {
                 let why = "edges serve HTTP and HTTPS themselves, with one generated name for a process";
                 self.note(
@@ -410,7 +412,7 @@ impl Translator<'_> {
     }
 
     fn record_address(&mut self, port: &ServicePort, process: &Name, reach: Reach) {
-        let Some((id, _)) = &port.coolify else { return };
+        let Some((id, _)) = &port.coolify_route else { return };
         for id in [id, name_and_port(id).0] {
             let address =
                 Address { process: process.clone(), port: port.target.or(port.public).unwrap_or(80), reach };
@@ -439,7 +441,7 @@ impl Translator<'_> {
         if port.is_udp {
             keys.push(("mode", Toml::text("udp")));
         }
-        if let Some((_route_name, path)) = &port.coolify
+        if let Some((_route_name, path)) = &port.coolify_route
             && !path.is_empty()
         {
             keys.push(("path", Toml::text(path)));

@@ -45,17 +45,20 @@ pub(crate) fn inside(directory: &str, path: &str) -> Option<String> {
     Some(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
 }
 
+/// The key path of the top level of a Compose file.
+const ROOT_PATH: &str = "";
+
 impl Translator<'_> {
     /// The merged files, if all can be read.
-    pub(crate) fn load(&mut self) -> Option<Node> {
+    pub(crate) fn load_compose_files(&mut self) -> Option<Node> {
         let input = self.input;
         self.load_variables();
         self.name_project();
         let mut root = None::<Node>;
-        let mut room = FILES_MAX;
+        let mut files_left = FILES_MAX;
         for file in &input.files {
-            let next = self.load_file(&file.text, &At::new(&file.name, &input.directory), &mut room)?;
-            merge(root.get_or_insert_default(), next, "");
+            let next = self.load_file(&file.text, &At::new(&file.name, &input.directory), &mut files_left)?;
+            merge(root.get_or_insert_default(), next, ROOT_PATH);
         }
         root
     }
@@ -84,7 +87,7 @@ impl Translator<'_> {
         let entries = Vec::from_iter(name.map(|name| ("name".to_owned(), name)));
         let mut root = Node::new(&At::default(), Value::Map(entries));
         self.interpolate_file(&mut root, "");
-        self.variables.project_name = Some(self.app(Some(&root)).to_string());
+        self.variables.project_name = Some(self.app_name(Some(&root)).to_string());
     }
 
     /// The paths in `COMPOSE_FILE`, relative to the folder.
@@ -182,15 +185,15 @@ impl Translator<'_> {
     }
 
     /// The text and the start of the file that a value names.
-    fn open(&mut self, node: &Node, room: &mut usize) -> Option<(String, At)> {
-        if *room == 0 {
+    fn read_named_file(&mut self, node: &Node, files_left: &mut usize) -> Option<(String, At)> {
+        if *files_left == 0 {
             self.refuse(
                 &node.at,
                 format!("more than {FILES_MAX} files are included or extended; is there a cycle?"),
             );
             return None;
         }
-        *room -= 1;
+        *files_left -= 1;
 
         let path = self.path(node)?;
         let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
@@ -208,7 +211,7 @@ impl Translator<'_> {
         // The services are changed in place, so `extends` looks up its base service in a copy of the file.
         let original_root = root.clone();
         for service in services_mut(&mut root) {
-            self.extend(service, &original_root, files_left)?;
+            self.apply_extends(service, &original_root, files_left)?;
         }
 
         let mut merged = Node::default();
@@ -218,7 +221,7 @@ impl Translator<'_> {
             // An entry is either a path, or a mapping with one or more paths under `path`.
             let paths = include.get("path").unwrap_or(include);
             for path in paths.items() {
-                let (included_text, included_at) = self.open(path, files_left)?;
+                let (included_text, included_at) = self.read_named_file(path, files_left)?;
 
                 // The `.env` beside the included file supplies defaults for that file only. The outer variables
                 // override those defaults, and are restored afterwards.
@@ -230,21 +233,21 @@ impl Translator<'_> {
 
                 // An included file must not rename the project.
                 included.take("name");
-                merge(&mut merged, included, "");
+                merge(&mut merged, included, ROOT_PATH);
             }
         }
 
         // The file itself is merged last, so that it overrides the files that it includes.
-        merge(&mut merged, root, "");
+        merge(&mut merged, root, ROOT_PATH);
         Some(Node { at: at.clone(), ..merged })
     }
 
-    fn extend(&mut self, service: &mut Node, root: &Node, room: &mut usize) -> Option<()> {
+    fn apply_extends(&mut self, service: &mut Node, root: &Node, files_left: &mut usize) -> Option<()> {
         let mut other_file = None;
         for _ in 0..FILES_MAX {
             let Some(extends) = service.take("extends") else { return Some(()) };
             if let Some(file) = extends.get("file") {
-                let (text, at) = self.open(file, room)?;
+                let (text, at) = self.read_named_file(file, files_left)?;
                 other_file = Some(self.parse(&text, &at)?);
             }
 
@@ -266,7 +269,7 @@ impl Translator<'_> {
         None
     }
 
-    pub(crate) fn app(&mut self, root: Option<&Node>) -> Name {
+    pub(crate) fn app_name(&mut self, root: Option<&Node>) -> Name {
         let named = self.variable("COMPOSE_PROJECT_NAME").ok().flatten().filter(|name| !name.is_empty());
         let named = named.as_deref().or_else(|| root?.text_of("name"));
         self.input.app.clone().unwrap_or_else(|| name_of(named.unwrap_or(&self.input.directory_name)))
@@ -315,9 +318,9 @@ impl Translator<'_> {
         if let Some(version) = root.get("version") {
             self.note(&version.at, "`version` is needless, also for Compose");
         }
-        self.check_keys(&root, "", "name version volumes networks secrets configs");
+        self.check_keys(&root, ROOT_PATH, "name version volumes networks secrets configs");
         self.refuse_invalid(&root);
-        Project { app: self.app(Some(&root)), at: root.at.clone(), services, root }
+        Project { app: self.app_name(Some(&root)), at: root.at.clone(), services, root }
     }
 
     pub(crate) fn refuse_invalid(&mut self, node: &Node) {

@@ -76,8 +76,10 @@ impl Translator<'_> {
         // so two services can end up with the same one.
         let mut taken_names = BTreeSet::new();
         for (name, node) in &project.services {
-            if !taken_names.insert(name_of(name).to_string()) {
-                self.refuse(&node.at, format!("another service becomes {} too; rename one", name_of(name)));
+            let process_name = name_of(name);
+            let is_free = taken_names.insert(process_name.to_string());
+            if !is_free {
+                self.refuse(&node.at, format!("another service becomes {process_name} too; rename one"));
             }
         }
         let hostnames = project.services.iter().filter_map(|(_, node)| node.text_of("hostname"));
@@ -93,7 +95,8 @@ impl Translator<'_> {
             project.services.iter().map(|(name, node)| self.service_with_variables(name, node)).collect();
         for service in &services {
             for text in service.env.iter().flat_map(|key| key.value.templates()) {
-                self.secrets.hide_within(service.name.as_str(), text);
+                // Only the registration matters here. The text is hidden again when the manifest is rendered.
+                let _hidden_text = self.secrets.hide_within(service.name.as_str(), text);
             }
         }
 
@@ -422,52 +425,60 @@ impl Translator<'_> {
 
     /// Translates the `depends_on` and `links` of a service into `depends_on` and `needs_only_started`.
     fn translate_dependencies(&mut self, project: &Project, node: &Node, service: &mut Service) {
-        let declared = self.mapping(node, "depends_on");
-        let mut dependencies: Vec<(&str, &Node)> =
-            declared.entries().iter().map(|(name, options)| (name.as_str(), options)).collect();
-        // A link, which is `SERVICE` or `SERVICE:ALIAS`, is a dependency too.
+        // Each dependency is the name of a service, and the node that declares it. In `depends_on`, that node may have
+        // options. A link is only a text, `SERVICE` or `SERVICE:ALIAS`, so every option has its default.
+        let depends_on = self.mapping(node, "depends_on");
+        let mut declarations: Vec<(&str, &Node)> =
+            depends_on.entries().iter().map(|(name, declaration)| (name.as_str(), declaration)).collect();
         for link in node.items_of("links") {
             if let Some(name) = link.text().and_then(|text| text.split(':').next()) {
-                dependencies.push((name, link));
+                declarations.push((name, link));
             }
         }
 
-        let mut names = BTreeSet::new();
+        let mut dependencies = BTreeSet::new();
         let mut only_started = BTreeSet::new();
-        for (name, options) in dependencies {
-            self.check_keys(options, "depends_on", "condition required restart");
-            if options.get("restart").is_some_and(Node::is_true) {
+        for (compose_name, declaration) in declarations {
+            self.check_keys(declaration, "depends_on", "condition required restart");
+            if declaration.get("restart").is_some_and(Node::is_true) {
                 self.note(
-                    &options.at,
+                    &declaration.at,
                     "`depends_on.restart` is left out: a deploy replaces only what changed",
                 );
             }
 
-            let is_required = options.get("required").is_none_or(Node::is_true);
-            if let Some((_, dependency)) = project.services.iter().find(|(other_name, _)| other_name == name)
-            {
-                let is_first_mention = names.insert(name_of(name).to_string());
-
-                // Compose waits for a dependency's health check only if the `condition` asks for it. Waiting in other
-                // cases could deadlock, because the dependency may need this service to become healthy.
-                let has_health_check =
-                    dependency.get("healthcheck").is_some_and(|check| check.get("test").is_some());
-                let waits_only_for_start = !matches!(options.text_of("condition"), Some(HEALTHY | COMPLETED));
-                if is_first_mention && has_health_check && waits_only_for_start {
-                    only_started.insert(name_of(name).to_string());
+            let Some((_, dependency)) = project.services.iter().find(|(name, _)| name == compose_name) else {
+                let is_required = declaration.get("required").is_none_or(Node::is_true);
+                if is_required {
+                    self.refuse(
+                        &declaration.at,
+                        format!("there is no active service {compose_name}; add its --profile, or `required: false`"),
+                    );
                 }
-            } else if is_required {
-                self.refuse(
-                    &options.at,
-                    format!("there is no active service {name}; add its --profile, or `required: false`"),
-                );
+                continue;
+            };
+
+            // If a service is named twice, the first declaration counts.
+            let process_name = name_of(compose_name).to_string();
+            if dependencies.contains(&process_name) {
+                continue;
             }
+
+            // Compose waits for a dependency's health check only if the `condition` asks for it. Waiting in other cases
+            // could deadlock, because the dependency may need this service to become healthy.
+            let has_health_check =
+                dependency.get("healthcheck").is_some_and(|check| check.get("test").is_some());
+            let waits_only_for_start = !matches!(declaration.text_of("condition"), Some(HEALTHY | COMPLETED));
+            if has_health_check && waits_only_for_start {
+                only_started.insert(process_name.clone());
+            }
+            dependencies.insert(process_name);
         }
 
         let at = &node.get("depends_on").unwrap_or(node).at;
-        for (key, names) in [("depends_on", names), ("needs_only_started", only_started)] {
-            if !names.is_empty() {
-                service.set(key, Toml::List(names.into_iter().map(Toml::Text).collect()), at);
+        for (key, process_names) in [("depends_on", dependencies), ("needs_only_started", only_started)] {
+            if !process_names.is_empty() {
+                service.set(key, Toml::List(process_names.into_iter().map(Toml::Text).collect()), at);
             }
         }
     }
@@ -590,7 +601,8 @@ impl Translator<'_> {
             KnownImage { names: "", port: None, memory: "512Mi", volume_size: service.volume_size };
         let KnownImage { port, memory: default_memory, volume_size, .. } =
             known_image(node).unwrap_or(generic_defaults);
-        if port == Some(holdfast_types::database::PORT) {
+        let is_postgresql = port == Some(holdfast_types::database::PORT);
+        if is_postgresql {
             self.note(
                 &node.at,
                 "Holdfast can run PostgreSQL with restores to any second and with major upgrades. For that, \
@@ -628,12 +640,12 @@ impl Translator<'_> {
         }
 
         let pids = caps.get("pids").or(node.get("pids_limit"));
+        // Only well-known images have a default of more than 1Gi. They need much memory, and also start many threads.
         let is_large_server = !matches!(default_memory, "512Mi" | "1Gi");
         let pids_limit = match self.parse_or_refuse(pids, number) {
             Some(count) if count > 0 => Some(count),
             // In Compose, zero or less means no limit.
             Some(_) => Some(PIDS_LIMIT_HIGH),
-            // The well-known images that need much memory also start many threads.
             None if is_large_server => Some(PIDS_LIMIT_HIGH),
             None => None,
         };

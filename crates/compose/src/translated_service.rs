@@ -16,7 +16,7 @@ pub(crate) struct Service {
     pub env: Vec<Key>,
     pub mounts: Vec<Mount>,
     /// The writable paths in its `volumes`, whatever they become.
-    pub targets: BTreeMap<String, At>,
+    pub writable_targets: BTreeMap<String, At>,
     pub ports: Vec<ServicePort>,
     /// Apart from `ports`, because one that stays private changes nothing of its process.
     pub udp_ports: Vec<ServicePort>,
@@ -35,7 +35,7 @@ impl Service {
             keys: Vec::new(),
             env: Vec::new(),
             mounts: Vec::new(),
-            targets: BTreeMap::new(),
+            writable_targets: BTreeMap::new(),
             ports: Vec::new(),
             udp_ports: Vec::new(),
             routes: Vec::new(),
@@ -98,7 +98,7 @@ pub(crate) struct ServicePort {
     pub is_http: bool,
     pub is_udp: bool,
     /// Coolify's name for its route, and the path.
-    pub coolify: Option<(String, String)>,
+    pub coolify_route: Option<(String, String)>,
 }
 
 impl ServicePort {
@@ -109,7 +109,7 @@ impl ServicePort {
             public: None,
             is_http: false,
             is_udp: false,
-            coolify: None,
+            coolify_route: None,
         }
     }
 }

@@ -209,6 +209,7 @@ impl Translator<'_> {
         let mut line = 1;
         while !rest.is_empty() {
             let at = start.on(line);
+            // A binary file and a file with too many variables get the same error as a line that cannot be parsed.
             let is_refused = is_binary || variables.len() >= ENTRIES_MAX;
             let statement = if is_refused { None } else { next_statement(rest, quoting) };
             let Some(statement) = statement else {

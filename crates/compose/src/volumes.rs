@@ -58,7 +58,8 @@ impl Translator<'_> {
             // A duplicate name is an error. If duplicates were numbered instead, reordering the Compose file could swap
             // the data of two volumes.
             let name = name_of(first.source.text());
-            if !names.insert(name.clone()) {
+            let is_name_free = names.insert(name.clone());
+            if !is_name_free {
                 self.refuse(&first.at, format!("another volume is named {name} too; rename one"));
             }
             tables.push(self.volume_table(project, &name, &volume_mounts, services));
@@ -109,7 +110,7 @@ impl Translator<'_> {
     fn refuse_lost_data(&mut self, project: &Project, services: &[Service], mounts: &[ServiceMount]) {
         for (volume, process, path) in &self.input.deployed.mounts {
             let Some(index) = services.iter().position(|service| service.name == *process) else { continue };
-            let Some(at) = services[index].targets.get(path) else { continue };
+            let Some(at) = services[index].writable_targets.get(path) else { continue };
 
             let mut mounts_at_path =
                 mounts.iter().filter(|user| user.service_index == index && user.mount.target == *path);

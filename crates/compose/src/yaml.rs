@@ -299,7 +299,8 @@ impl Builder {
                 let is_tagged_as_text = tag.as_deref().and_then(Tag::core_suffix) == Some("str");
                 let is_quoted = !matches!(style, ScalarStyle::Plain { .. });
                 let is_verbatim = is_key || is_tagged_as_text || is_quoted;
-                let value = if is_verbatim { Value::Text(value.into_owned()) } else { plain(&value) };
+                let value =
+                    if is_verbatim { Value::Text(value.into_owned()) } else { parse_unquoted(&value) };
 
                 // A scalar can have an anchor and a tag, so it is opened and closed like a list or a mapping.
                 let scalar = Open::new(at, value, anchor_id, tag.as_deref())?;
@@ -323,7 +324,7 @@ impl Builder {
                     return Err(YamlError::RecursiveAlias);
                 };
                 self.count_copy(&node)?;
-                self.put(node)?;
+                self.add_to_parent(node)?;
             }
             _ => {}
         }
@@ -345,7 +346,7 @@ impl Builder {
             self.count_copy(&node)?;
             self.anchors.insert(anchor, node.clone());
         }
-        self.put(node)
+        self.add_to_parent(node)
     }
 
     fn count_copy(&mut self, copy: &Node) -> Result<(), YamlError> {
@@ -355,7 +356,7 @@ impl Builder {
         if is_small { Ok(()) } else { Err(YamlError::TooLarge) }
     }
 
-    fn put(&mut self, node: Node) -> Result<(), YamlError> {
+    fn add_to_parent(&mut self, node: Node) -> Result<(), YamlError> {
         let Some(open) = self.open.last_mut() else {
             self.root = Some(node);
             return Ok(());
@@ -400,7 +401,7 @@ fn merge_key(node: &mut Node, merged: Node) -> Result<(), YamlError> {
 }
 
 /// An unquoted value as Compose passes it on: `0022` is 18, and `1.10` is 1.1.
-fn plain(text: &str) -> Value {
+fn parse_unquoted(text: &str) -> Value {
     let digits = text.replace('_', "");
     let radix = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)];
     let integer = radix

@@ -3,8 +3,8 @@
 use super::{
     error::GenerateError,
     source::{Source, lines},
-    syntax::{Generated, PORT, is_word, start},
-    versions::{numbers, tool_version},
+    syntax::{Generated, PORT, is_word, start_instructions},
+    versions::{tool_version, version_numbers},
 };
 
 /// The oldest Go 1.x that is used. It compiles an older module with the semantics that its `go.mod` declares.
@@ -57,7 +57,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
     let cgo = u8::from(go_mod.contains("github.com/mattn/go-sqlite3"));
 
     let mut assets = String::new();
-    for name in source.present("templates views static public assets migrations") {
+    for name in source.existing_paths("templates views static public assets migrations") {
         assets.push_str(&format!("COPY --chown=app:app {name} {name}\n"));
     }
 
@@ -77,7 +77,7 @@ ENV PORT={PORT} PATH=/app/bin:$PATH
 {assets}COPY --from=build /out/ bin/
 ",
         packages = packages.join(" "),
-        start = start(command),
+        start = start_instructions(command),
     );
     Ok(Generated::new(format!("a Go program, built with Go 1.{minor}"), &stages, Vec::new()))
 }
@@ -94,7 +94,7 @@ fn minor_version(source: &Source<'_>, module: &str) -> Result<u32, GenerateError
     let mut newest = MINOR_MIN;
     for declared in [directive(module, "go "), directive(module, "toolchain go"), tool.as_deref()] {
         if let Some(version) = declared
-            && let Some(&minor) = numbers(version).get(1)
+            && let Some(&minor) = version_numbers(version).get(1)
         {
             newest = newest.max(minor);
         }

@@ -60,7 +60,7 @@ const OTHER_LANGUAGES: &str =
 /// Fails if the kind of project is not recognised. The message says which files were looked for, and what to do.
 pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, GenerateError> {
     let source = Source::open(folder, directory)?;
-    if let Some(file) = source.present(OTHER_LANGUAGES).first() {
+    if let Some(file) = source.existing_paths(OTHER_LANGUAGES).first() {
         return Err(GenerateError::OtherLanguage { file });
     }
 

@@ -13,13 +13,13 @@ pub(super) const MANY_PAGES: &str = "/200.html =404";
 pub(super) struct Site {
     pub directory: String,
     /// The start of the paths whose file names have a hash of their content.
-    pub hashed: Option<&'static str>,
+    pub hashed_prefix: Option<&'static str>,
     pub fallback: &'static str,
 }
 
 pub(super) fn static_folder(source: &Source<'_>) -> Generated {
     let fallback = if source.has("404.html") { MANY_PAGES } else { SINGLE_PAGE };
-    let stage = Site { directory: ".".into(), hashed: None, fallback }.stage("");
+    let stage = Site { directory: ".".into(), hashed_prefix: None, fallback }.stage("");
     let note = "the files in this folder become public, except dotfiles and what .dockerignore lists";
     Generated::new("a static site, served by nginx".into(), &stage, vec![note.into()])
 }
@@ -30,10 +30,10 @@ impl Site {
     /// `origin` is the text that precedes the site's directory in the `COPY` instruction. It is `--from=base /app/` for
     /// a site that an earlier stage has built, and empty for files from the build context.
     pub fn stage(&self, origin: &str) -> String {
-        let Self { directory, hashed, fallback } = self;
+        let Self { directory, hashed_prefix, fallback } = self;
 
         // A file with a content hash in its name never changes, so browsers may cache it for a year.
-        let immutable_rule = match hashed {
+        let immutable_rule = match hashed_prefix {
             Some(path) => format!(r#" ~^{path} "max-age=31536000, immutable";"#),
             None => String::new(),
         };

@@ -5,7 +5,7 @@ use super::{
     nginx::{self, MANY_PAGES, SINGLE_PAGE, Site},
     node_packages::{Installer, Package},
     source::{Source, quoted_after},
-    syntax::{ARGS_COMMENT, Generated, PORT, copy_for_install, is_word, start, system_packages},
+    syntax::{ARGS_COMMENT, Generated, PORT, copy_for_install, is_word, start_instructions, system_packages},
     versions::NODE,
 };
 
@@ -56,7 +56,8 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
         ));
     }
     let uses_npm_12 = installer.setup.contains(" npm@12");
-    if uses_npm_12 && package.0["allowScripts"].is_null() {
+    let lists_allowed_scripts = !package.0["allowScripts"].is_null();
+    if uses_npm_12 && !lists_allowed_scripts {
         notes.push("npm 12 runs only the install scripts that `allowScripts` in package.json lists".into());
     }
     if source.has(".env.production") {
@@ -99,14 +100,14 @@ fn detect_output(
         return Ok(Some(Output::Server(script)));
     }
 
-    // Otherwise follow the framework's conventions. `site` takes the default output directory, and the URL prefix of
-    // the files that have a content hash in their names.
+    // Otherwise follow the framework's conventions. `static_site` takes the default output directory, and the URL
+    // prefix of the files that have a content hash in their names.
     let output = match framework {
-        "next" if is_static_export => site(&config, "out", Some("/_next/static/"), MANY_PAGES)?,
+        "next" if is_static_export => static_site(&config, "out", Some("/_next/static/"), MANY_PAGES)?,
         "next" => Output::Server("next start".into()),
 
         "@sveltejs/kit" if package.has("@sveltejs/adapter-static") => {
-            site(&config, "build", Some("/_app/immutable/"), MANY_PAGES)?
+            static_site(&config, "build", Some("/_app/immutable/"), MANY_PAGES)?
         }
         "@sveltejs/kit" if has_adapter(package, "@sveltejs/adapter-", "node auto") => {
             Output::Server("node build".into())
@@ -119,12 +120,12 @@ fn detect_output(
         "astro" if has_adapter(package, "@astrojs/", "vercel netlify cloudflare") => {
             return Err(GenerateError::AstroAdapter);
         }
-        "astro" => site(&config, "dist", Some("/_astro/"), MANY_PAGES)?,
+        "astro" => static_site(&config, "dist", Some("/_astro/"), MANY_PAGES)?,
 
         "vite" if source.has("index.html") => {
             // Vite copies `public/assets` into `/assets/` too, and those files have no hash in their names.
             let hashed_prefix = if source.has("public/assets") { None } else { Some("/assets/") };
-            site(&config, "dist", hashed_prefix, SINGLE_PAGE)?
+            static_site(&config, "dist", hashed_prefix, SINGLE_PAGE)?
         }
 
         _ => match server_file(source, package) {
@@ -136,17 +137,17 @@ fn detect_output(
 }
 
 /// A site in the directory that the framework's `config` names, or else in the default one.
-fn site(
+fn static_site(
     config: &str,
     default_directory: &str,
-    hashed: Option<&'static str>,
+    hashed_prefix: Option<&'static str>,
     fallback: &'static str,
 ) -> Result<Output, GenerateError> {
     let directory = quoted_after(config, "outDir").unwrap_or(default_directory);
     if !is_word(directory) {
         return Err(GenerateError::InvalidOutDir { directory: directory.to_owned() });
     }
-    Ok(Output::Site(Site { directory: directory.into(), hashed, fallback }))
+    Ok(Output::Site(Site { directory: directory.into(), hashed_prefix, fallback }))
 }
 
 fn has_adapter(package: &Package, prefix: &str, names: &str) -> bool {
@@ -225,7 +226,7 @@ fn app_instructions(
     let proxy = if package.has("@sveltejs/kit") { " PROTOCOL_HEADER=x-forwarded-proto" } else { "" };
     let run = format!(
         "ENV NODE_ENV=production HOST=0.0.0.0 PORT={PORT} PATH=/app/node_modules/.bin:$PATH{proxy}\n{}",
-        start(script)
+        start_instructions(script)
     );
 
     let keeps_dev_dependencies = needs_source || runs_development_tool(source, package, script)?;
@@ -250,11 +251,11 @@ fn app_instructions(
 /// The instructions that copy only what the package manager reads.
 fn copy_install_inputs(source: &Source<'_>, installer: &Installer) -> String {
     let mut files =
-        source.present("package.json .npmrc .yarnrc .yarnrc.yml pnpm-workspace.yaml .pnpmfile.cjs");
+        source.existing_paths("package.json .npmrc .yarnrc .yarnrc.yml pnpm-workspace.yaml .pnpmfile.cjs");
     files.extend(installer.lock_file);
 
     let mut instructions = copy_for_install("node", &files);
-    for path in source.present("patches .yarn/releases .yarn/plugins .yarn/patches") {
+    for path in source.existing_paths("patches .yarn/releases .yarn/plugins .yarn/patches") {
         instructions.push_str(&format!("COPY --chown=node:node {path} {path}\n"));
     }
     instructions

@@ -3,7 +3,7 @@
 use super::{
     error::GenerateError,
     source::Source,
-    versions::{choose, numbers, tool_version},
+    versions::{choose_version, tool_version, version_numbers},
 };
 use serde_json::Value;
 
@@ -74,12 +74,13 @@ impl Installer {
         let Some((program, lock_files)) = LOCK_FILES.into_iter().find(|(program, _)| *program == name) else {
             return Err(GenerateError::UnsupportedPackageManager { name: name.to_owned() });
         };
-        let lock_file = source.present(lock_files).first().copied();
+        let lock_file = source.existing_paths(lock_files).first().copied();
 
         // The lock file only hints at the version, so an unreadable one is treated as empty.
         let lock = lock_file.and_then(|name| source.text(name).ok()).unwrap_or_default();
 
-        // List the major versions of the package manager that suit the project, with the preferred one first.
+        // List the major versions of the package manager that suit the project, with the preferred one first. Only the
+        // lock files of Yarn 2 and later have `__metadata`, and Yarn 3 writes version 6 of that format.
         let suitable_majors = match program {
             "npm" => "11 10 12",
             "yarn" if lock.contains("__metadata:\n  version: 6") => "3",
@@ -92,10 +93,10 @@ impl Installer {
         let tool_file_version = tool_version(source, &[program])?;
         let pinned_version = package.pinned_manager().map(|(_, version)| version);
         let range = pinned_version.or(tool_file_version.as_deref()).or(package.range(program)).unwrap_or("*");
-        let version = choose(range, suitable_majors).ok_or_else(|| {
+        let version = choose_version(range, suitable_majors).ok_or_else(|| {
             GenerateError::UnknownPackageManagerVersion { range: range.to_owned(), program }
         })?;
-        let major = numbers(&version)[0];
+        let major = version_numbers(&version)[0];
 
         let is_open_range = range.starts_with(['*', '>']);
         let setup = match (program, major) {
@@ -144,7 +145,7 @@ fn suitable_pnpm_majors(
     }
 
     // pnpm 11 needs Node.js 22, and no longer reads the settings of pnpm 10.
-    let is_node_too_old = numbers(node_version) < vec![22];
+    let is_node_too_old = version_numbers(node_version) < vec![22];
     let needs_pnpm_10 = is_node_too_old
         || package.0["pnpm"].is_object()
         || source.text("pnpm-workspace.yaml")?.contains("BuiltDependencies");
@@ -161,11 +162,11 @@ fn manager_name<'a>(source: &Source<'_>, package: &'a Package) -> &'a str {
     }
 
     for (name, lock_files) in LOCK_FILES {
-        if !source.present(lock_files).is_empty() {
+        if !source.existing_paths(lock_files).is_empty() {
             return name;
         }
     }
-    if source.present("bun.lock bun.lockb").is_empty() { "npm" } else { "bun" }
+    if source.existing_paths("bun.lock bun.lockb").is_empty() { "npm" } else { "bun" }
 }
 
 fn install_globally(name: &str, version: &str) -> String {

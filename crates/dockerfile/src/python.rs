@@ -3,7 +3,7 @@
 use super::{
     error::GenerateError,
     source::{Source, lines, quoted_after},
-    syntax::{Generated, PORT, copy_for_install, is_word, start, system_packages, write_file},
+    syntax::{Generated, PORT, copy_for_install, is_word, start_instructions, system_packages, write_file},
     versions::PYTHON,
 };
 use serde_json::Value;
@@ -52,10 +52,10 @@ struct Installer {
     /// The instructions that install the listed dependencies.
     install: String,
     /// The command that installs further packages.
-    add: &'static str,
+    add_command: &'static str,
     /// The instructions that follow the copy of the source.
     finish: String,
-    listed: BTreeSet<String>,
+    declared_packages: BTreeSet<String>,
 }
 
 /// Generates a Dockerfile for a Python project.
@@ -63,10 +63,10 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
     let pyproject: Value =
         toml::from_str(&source.text("pyproject.toml")?).map_err(GenerateError::InvalidPyproject)?;
     let version = PYTHON.version(source, pyproject["project"]["requires-python"].as_str())?;
-    let Installer { program, setup, mut install, add: add_command, finish, listed: declared_packages } =
-        installer(source, &pyproject)?;
+    let Installer { program, setup, mut install, add_command, finish, declared_packages } =
+        detect_installer(source, &pyproject)?;
     let App { framework, command, packages: mut extra_packages, instructions, mut notes } =
-        app(source, &declared_packages)?;
+        detect_app(source, &declared_packages)?;
 
     // Also install the packages that the app needs to run, but that the project does not declare.
     for server in ["gunicorn", "uvicorn"] {
@@ -96,13 +96,13 @@ ENV PORT={PORT} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
 {start}{COPY_SOURCE}{finish}",
         image = PYTHON.image(&version),
         system = system_packages(&SYSTEM_PACKAGES, |name| declared_packages.contains(name)),
-        start = start(&command),
+        start = start_instructions(&command),
     );
     Ok(Generated::new(format!("a {framework} app, built with {program} on Python {version}"), &stages, notes))
 }
 
-fn installer(source: &Source<'_>, pyproject: &Value) -> Result<Installer, GenerateError> {
-    let dependency_files = source.present("uv.lock requirements.txt poetry.lock pdm.lock Pipfile");
+fn detect_installer(source: &Source<'_>, pyproject: &Value) -> Result<Installer, GenerateError> {
+    let dependency_files = source.existing_paths("uv.lock requirements.txt poetry.lock pdm.lock Pipfile");
     match dependency_files.first().copied() {
         Some("uv.lock") | None if pyproject["project"].is_object() => Ok(uv(source, pyproject)),
         Some("requirements.txt") | None => pip(source),
@@ -110,9 +110,9 @@ fn installer(source: &Source<'_>, pyproject: &Value) -> Result<Installer, Genera
     }
 }
 
-fn app(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, GenerateError> {
+fn detect_app(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Result<App, GenerateError> {
     if source.text("manage.py")?.contains("django") {
-        return django(source, listed);
+        return django(source, declared_packages);
     }
     match &source.procfile_command {
         Some(command) => Ok(App { framework: "Python", command: command.clone(), ..App::default() }),
@@ -125,13 +125,14 @@ fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
     let settings = &pyproject["tool"]["uv"];
     let needs_source =
         !project["dynamic"].is_null() || !settings["workspace"].is_null() || !settings["sources"].is_null();
-    let files = if needs_source { vec!["."] } else { source.present("pyproject.toml uv.lock uv.toml") };
+    let files =
+        if needs_source { vec!["."] } else { source.existing_paths("pyproject.toml uv.lock uv.toml") };
     let sync = format!("RUN uv sync --no-dev{}", if source.has("uv.lock") { " --locked" } else { "" });
     let is_package = pyproject["build-system"].is_object() || settings["package"] == true;
 
-    let mut listed = BTreeSet::new();
+    let mut declared_packages = BTreeSet::new();
     if let Some(dependencies) = project["dependencies"].as_array() {
-        listed.extend(dependencies.iter().filter_map(Value::as_str).map(package_name));
+        declared_packages.extend(dependencies.iter().filter_map(Value::as_str).map(package_name));
     }
 
     Installer {
@@ -142,9 +143,9 @@ fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
             "{}{sync} --no-install-project --compile-bytecode\n",
             copy_for_install("app", &files)
         ),
-        add: "uv pip install --compile-bytecode",
+        add_command: "uv pip install --compile-bytecode",
         finish: if is_package { format!("{sync} --inexact\n") } else { String::new() },
-        listed,
+        declared_packages,
     }
 }
 
@@ -164,8 +165,15 @@ fn pip(source: &Source<'_>) -> Result<Installer, GenerateError> {
         install = format!("{install}{}RUN {add} -r requirements.txt\n", copy_for_install("app", &[files]));
     }
 
-    let listed = lines(&text).map(package_name).collect();
-    Ok(Installer { program: "pip", setup: "", install, add, finish: String::new(), listed })
+    let declared_packages = lines(&text).map(package_name).collect();
+    Ok(Installer {
+        program: "pip",
+        setup: "",
+        install,
+        add_command: add,
+        finish: String::new(),
+        declared_packages,
+    })
 }
 
 fn refers_to_local_file(requirement: &str) -> bool {
@@ -222,12 +230,10 @@ fn django(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Result<A
         notes.push("to run migrations, add `release: python manage.py migrate` to a Procfile".into());
     }
 
-    // `write_file` makes a shell command that ends with the path. A second command can therefore be appended to the
-    // path.
-    let write_settings = write_file(
-        "/opt/python/holdfast_settings.py && mkdir /opt/python/static",
-        &format!("from {module} import *\n{DJANGO_SETTINGS}"),
-    );
+    // The instruction from `write_file` is a shell command that ends with the path of the file. The `mkdir` is appended
+    // to that path, so that it runs in the same instruction.
+    let path_and_mkdir = "/opt/python/holdfast_settings.py && mkdir /opt/python/static";
+    let write_settings = write_file(path_and_mkdir, &format!("from {module} import *\n{DJANGO_SETTINGS}"));
     let instructions = format!(
         "# These settings add what production needs to those of the project.\n{}\
          ENV PYTHONPATH=/opt/python DJANGO_SETTINGS_MODULE=holdfast_settings\n",

@@ -39,7 +39,7 @@ impl<'a> Source<'a> {
     }
 
     /// The paths that exist, out of a list that is separated by spaces.
-    pub fn present<'p>(&self, paths: &'p str) -> Vec<&'p str> {
+    pub fn existing_paths<'p>(&self, paths: &'p str) -> Vec<&'p str> {
         paths.split_whitespace().filter(|path| self.has(path)).collect()
     }
 

@@ -59,7 +59,7 @@ pub fn with_exec(script: &str) -> String {
 }
 
 /// The instructions that say how the app starts. A shell runs the script only if the script needs one.
-pub(super) fn start(script: &str) -> String {
+pub(super) fn start_instructions(script: &str) -> String {
     let in_shell = with_exec(script);
     let is_plain = in_shell != script && script.split(' ').all(|word| is_word(word.trim_start_matches('-')));
     let words = if is_plain { script.split(' ').collect() } else { vec!["sh", "-c", &in_shell] };

@@ -1,4 +1,4 @@
-use super::{versions::choose, *};
+use super::{versions::choose_version, *};
 use std::collections::BTreeSet;
 
 type Project<'a> = &'a [(&'a str, &'a str)];
@@ -142,12 +142,12 @@ fn ranges_choose_the_preferred_line() {
     for (range, wanted) in
         [(">= 18", "24"), ("^20.19 || ^22.12", "22"), ("18.x", "18"), ("18 - 22", "22"), (">24", "26")]
     {
-        assert_eq!(choose(range, "24 26 22").as_deref(), Some(wanted), "{range}");
+        assert_eq!(choose_version(range, "24 26 22").as_deref(), Some(wanted), "{range}");
     }
     for (range, wanted) in
         [("~=3.11", "3.14"), ("~=3.11.2", "3.11"), ("==3.12.*", "3.12"), (">=3.9,<4", "3.14")]
     {
-        assert_eq!(choose(range, "3.14 3.13").as_deref(), Some(wanted), "{range}");
+        assert_eq!(choose_version(range, "3.14 3.13").as_deref(), Some(wanted), "{range}");
     }
 }
 

@@ -46,7 +46,7 @@ const ALIASES: [(&str, &str); 7] = [
 impl Runtime {
     /// The version to use. A version file wins over the `range` of the project's own manifest.
     pub fn version(&self, source: &Source<'_>, range: Option<&str>) -> Result<String, GenerateError> {
-        let file = match source.present(self.files).first() {
+        let file = match source.existing_paths(self.files).first() {
             Some(name) => source.text(name)?,
             None => String::new(),
         };
@@ -54,7 +54,7 @@ impl Runtime {
         let declared = lines(&file).next().or(tool.as_deref()).or(range).unwrap_or("*");
 
         let range = ALIASES.iter().find(|(name, _)| *name == declared).map_or(declared, |(_, range)| range);
-        choose(range.trim_start_matches("python-"), self.current).ok_or_else(|| {
+        choose_version(range.trim_start_matches("python-"), self.current).ok_or_else(|| {
             let file = self.files.split(' ').next().unwrap_or_default();
             GenerateError::UnknownVersion { image: self.image, declared: declared.to_owned(), file }
         })
@@ -82,21 +82,21 @@ pub(super) fn tool_version(source: &Source<'_>, names: &[&str]) -> Result<Option
 }
 
 /// The exact version that the range names, or else the first release line in it, or else the line at which it begins.
-pub(super) fn choose(range: &str, release_lines: &str) -> Option<String> {
-    let version = numbers(range);
+pub(super) fn choose_version(range: &str, release_lines: &str) -> Option<String> {
+    let version = version_numbers(range);
     let is_exact = version.len() == 3 && range.trim_start_matches(['=', 'v', ' ']) == dotted(&version);
     if is_exact {
         return Some(dotted(&version));
     }
 
     // A release line of Node.js has one number, and one of Python has two.
-    let line_length = numbers(release_lines).len();
+    let line_length = version_numbers(release_lines).len();
     let lowest_line = version.get(..line_length).map(dotted);
     let mut candidates: Vec<&str> = release_lines.split(' ').collect();
     candidates.extend(lowest_line.as_deref());
 
     for line in candidates {
-        if range.split("||").any(|comparisons| allows(comparisons, &numbers(line))) {
+        if range.split("||").any(|comparisons| allows(comparisons, &version_numbers(line))) {
             return Some(line.to_owned());
         }
     }
@@ -108,7 +108,7 @@ fn dotted(numbers: &[u32]) -> String {
 }
 
 /// The numbers of the first version in the text: 3 and 12 for `>=3.12.*`.
-pub(super) fn numbers(text: &str) -> Vec<u32> {
+pub(super) fn version_numbers(text: &str) -> Vec<u32> {
     let mut words =
         text.trim_start_matches(is_operator).split(|char: char| !char.is_ascii_digit() && char != '.');
     words.next().unwrap_or_default().split('.').map_while(|number| number.parse().ok()).collect()
@@ -129,7 +129,7 @@ fn allows(comparisons: &str, line: &[u32]) -> bool {
 }
 
 fn meets(line: &[u32], comparison: &str) -> bool {
-    let bound = numbers(comparison);
+    let bound = version_numbers(comparison);
     if bound.is_empty() {
         return false;
     }

@@ -84,7 +84,7 @@ pub struct OutlineReader {
     /// The line on which the last statement ended; 0 before the first.
     last_line: u64,
     /// The names in the outline, apart from those of roles.
-    names: usize,
+    name_count: usize,
 }
 
 impl Outline {
@@ -145,7 +145,7 @@ impl OutlineReader {
             tolerances: BTreeMap::new(),
             completeness: Completeness::Unknown,
         };
-        Self { lexer: Lexer::default(), outline, open_dumps: 0, last_line: 0, names: 0 }
+        Self { lexer: Lexer::default(), outline, open_dumps: 0, last_line: 0, name_count: 0 }
     }
 
     /// Reads the next bytes. Its memory grows with the size of one chunk, and not with that of the dump.
@@ -181,7 +181,7 @@ impl OutlineReader {
                 Item::Command { text, line } => self.add_command(&text, line),
                 Item::Statement { tokens, line } => self.add_statement(Statement(&tokens), line),
             }
-            if self.names + self.outline.roles.len() > NAMES_MAX {
+            if self.name_count + self.outline.roles.len() > NAMES_MAX {
                 return Err(Refusal::TooManyNames(NAMES_MAX));
             }
         }
@@ -209,9 +209,9 @@ impl OutlineReader {
         }
 
         if let Some(name) = connected_database(text) {
-            self.database(&name);
+            self.ensure_database(&name);
             self.outline.connections.insert(line, name);
-            self.names += 1;
+            self.name_count += 1;
         }
     }
 
@@ -235,7 +235,7 @@ impl OutlineReader {
     /// or `None` if the statement must succeed.
     fn record_statement(&mut self, statement: Statement<'_>, line: u64) -> Option<Tolerance> {
         let database_name = self.outline.database_at(line).to_owned();
-        let database = self.database(&database_name);
+        let database = self.ensure_database(&database_name);
 
         let is_in_left_out_schema =
             statement.subject_schema().is_some_and(|schema| database.left_out_schemas.contains(schema));
@@ -245,7 +245,7 @@ impl OutlineReader {
             if let Some(target) = statement.copy_target() {
                 let table_and_column_names = 1 + target.columns.len();
                 database.stand_ins.push(target);
-                self.names += table_and_column_names;
+                self.name_count += table_and_column_names;
             }
             return Some(Tolerance::Any);
         }
@@ -254,13 +254,13 @@ impl OutlineReader {
             Kind::Privileges | Kind::ServerComment => Some(Tolerance::Any),
             Kind::Database(name) => {
                 if let Some(locale) = statement.locale() {
-                    self.database(name).locale = Some(locale.to_owned());
+                    self.ensure_database(name).locale = Some(locale.to_owned());
                 }
                 Some(Tolerance::Any)
             }
             Kind::DatabaseSetting(name) => {
-                // The lookup adds the database to the outline if it is new.
-                self.database(name);
+                // Only the name of the database is recorded, and not the setting.
+                self.ensure_database(name);
                 Some(Tolerance::Reported)
             }
             Kind::Unsupported => Some(Tolerance::Reported),
@@ -268,7 +268,7 @@ impl OutlineReader {
             Kind::Drop if !database.has_content => Some(Tolerance::Any),
             Kind::Drop => Some(Tolerance::Undefined),
             Kind::CreateSchema => Some(Tolerance::DuplicateSchema),
-            Kind::CreateExtension { name, schema } => self.note_extension(&database_name, name, schema),
+            Kind::CreateExtension { name, schema } => self.record_extension(&database_name, name, schema),
             Kind::Content => {
                 database.has_content = true;
                 None
@@ -277,10 +277,10 @@ impl OutlineReader {
         }
     }
 
-    fn note_extension(&mut self, connected: &str, name: &str, schema: Option<&str>) -> Option<Tolerance> {
-        self.names += 2;
+    fn record_extension(&mut self, connected: &str, name: &str, schema: Option<&str>) -> Option<Tolerance> {
+        self.name_count += 2;
         let left_out_schemas = platforms::schemas_left_out_with(name, &self.outline.declared_extensions);
-        let database = self.database(connected);
+        let database = self.ensure_database(connected);
         database.extensions.insert(name.to_owned());
 
         let Some(left_out_schemas) = left_out_schemas else {
@@ -291,9 +291,9 @@ impl OutlineReader {
         Some(Tolerance::Any)
     }
 
-    fn database(&mut self, name: &str) -> &mut Database {
+    fn ensure_database(&mut self, name: &str) -> &mut Database {
         if !self.outline.databases.contains_key(name) {
-            self.names += 1;
+            self.name_count += 1;
         }
         self.outline.databases.entry(name.to_owned()).or_default()
     }

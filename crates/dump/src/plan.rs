@@ -128,7 +128,8 @@ impl Plan {
         };
 
         // Only one database of the dump is imported. The others are reported as left out.
-        for name in source.outline.choices() {
+        let importable_databases = source.outline.choices();
+        for name in importable_databases {
             if name != source.name {
                 plan.left_out.push(LeftOut::Database(name));
             }
@@ -191,16 +192,17 @@ impl Plan {
         let mut names: BTreeSet<&String> = source.database.extensions.iter().collect();
         names.extend(extensions.iter().map(|extension| &extension.name));
         for name in names {
-            let is_left_out = platforms::schemas_left_out_with(name, declared).is_some();
-            if is_left_out && !declared.contains(name) {
+            let belongs_to_platform = platforms::schemas_left_out_with(name, declared).is_some();
+            // If the manifest declares pg_cron, it is created anew, so it is not reported.
+            if belongs_to_platform && !declared.contains(name) {
                 self.left_out.push(LeftOut::Extension(name.clone()));
             }
         }
 
         for extension in extensions {
             let LoadedExtension { name, schema, schema_oid, tables } = extension;
-            let is_left_out = platforms::schemas_left_out_with(&name, declared).is_some();
-            if is_left_out {
+            let belongs_to_platform = platforms::schemas_left_out_with(&name, declared).is_some();
+            if belongs_to_platform {
                 for table in tables {
                     self.exclude_rows(table);
                 }

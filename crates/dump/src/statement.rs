@@ -67,8 +67,8 @@ impl<'a> Statement<'a> {
             ("create" | "alter", "publication" | "subscription") | ("security", "label") => Kind::Unsupported,
 
             // `pg_dump --clean` drops one object in each statement. It removes large objects with `lo_unlink`.
-            ("drop", _) if !self.has_list() => Kind::Drop,
-            ("alter", _) if self.has_outer_word("drop") && !self.has_list() => Kind::Drop,
+            ("drop", _) if !self.has_several_targets() => Kind::Drop,
+            ("alter", _) if self.has_outer_word("drop") && !self.has_several_targets() => Kind::Drop,
             ("select", _) if self.0.iter().any(|token| token.is_word("lo_unlink")) => Kind::Drop,
 
             // A `CREATE SCHEMA` that contains further `CREATE`s counts as content below.
@@ -174,12 +174,12 @@ impl<'a> Statement<'a> {
 
     fn sets_owner(self) -> bool {
         matches!(self.0, [.., owner, to, _] if owner.is_word("owner") && to.is_word("to"))
-            && !self.has_list()
+            && !self.has_several_targets()
             && !self.outer_tokens().any(|token| token.is_word("rename"))
     }
 
     /// Whether it has several objects or actions. If one of them fails, the others are not done either.
-    fn has_list(self) -> bool {
+    fn has_several_targets(self) -> bool {
         self.outer_tokens().any(|token| *token == Token::Symbol(b','))
     }
 

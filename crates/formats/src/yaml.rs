@@ -76,7 +76,7 @@ impl Builder {
                 let is_unquoted = matches!(style, ScalarStyle::Plain { .. });
 
                 // If the enclosing mapping expects a key, this scalar is that key.
-                if let Some(key_slot) = self.wanted_key() {
+                if let Some(key_slot) = self.next_key_slot() {
                     let is_merge = is_unquoted && value == "<<";
                     *key_slot = Some(if is_merge { Key::Merge } else { Key::Name(value.into_owned()) });
                     return self.check_key();
@@ -87,8 +87,8 @@ impl Builder {
                     Some(name) => name == "str",
                     None => !is_unquoted,
                 };
-                let value = if is_text { value.into_owned().into() } else { self.plain(&value, at) };
-                self.put(value, anchor_id)?;
+                let value = if is_text { value.into_owned().into() } else { self.parse_unquoted(&value, at) };
+                self.add_to_parent(value, anchor_id)?;
             }
             Event::SequenceStart { anchor_id, tag, .. } => {
                 check_tag(tag.as_deref())?;
@@ -101,7 +101,7 @@ impl Builder {
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Open { anchor, inner } = self.open.pop().expect("what ends has begun");
-                self.put(inner.value()?, anchor)?;
+                self.add_to_parent(inner.into_json()?, anchor)?;
             }
             Event::Alias { anchor_id, .. } => self.put_copy_of(anchor_id)?,
             _ => {}
@@ -115,11 +115,11 @@ impl Builder {
         if self.copied_bytes > limits::CONFIG_BYTES.bytes() as usize {
             return Err("it exceeds the namespace size limit once its aliases are expanded".into());
         }
-        self.put(value.clone(), NO_ANCHOR)
+        self.add_to_parent(value.clone(), NO_ANCHOR)
     }
 
     /// The slot for the next key, if a key comes next.
-    fn wanted_key(&mut self) -> Option<&mut Option<Key>> {
+    fn next_key_slot(&mut self) -> Option<&mut Option<Key>> {
         match &mut self.open.last_mut()?.inner {
             Inner::Mapping { key, .. } if key.is_none() => Some(key),
             _ => None,
@@ -137,7 +137,7 @@ impl Builder {
     }
 
     fn begin(&mut self, anchor: usize, inner: Inner) -> Result<(), String> {
-        match self.wanted_key() {
+        match self.next_key_slot() {
             Some(_) => Err("a list or mapping cannot be a key".into()),
             None => {
                 self.open.push(Open { anchor, inner });
@@ -146,7 +146,7 @@ impl Builder {
         }
     }
 
-    fn put(&mut self, value: Json, anchor: usize) -> Result<(), String> {
+    fn add_to_parent(&mut self, value: Json, anchor: usize) -> Result<(), String> {
         if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, value.clone());
         }
@@ -168,7 +168,7 @@ impl Builder {
     }
 
     /// Reads an unquoted scalar.
-    fn plain(&mut self, text: &str, at: Marker) -> Json {
+    fn parse_unquoted(&mut self, text: &str, at: Marker) -> Json {
         match text {
             "" | "~" | "null" | "Null" | "NULL" => return Json::Null,
             "true" | "True" | "TRUE" => return true.into(),
@@ -177,8 +177,8 @@ impl Builder {
         }
 
         // Some numbers are written in another spelling than JSON has, and those are read back as numbers too.
-        let number =
-            number(text).or_else(|| crate::number::parsed(text).filter(|number| spelled(number) == text));
+        let number = number(text)
+            .or_else(|| crate::number::parsed(text).filter(|number| format_number(number) == text));
         if let Some(number) = number {
             return number.into();
         }
@@ -200,7 +200,7 @@ fn key_path(open: &[Open]) -> String {
 }
 
 impl Inner {
-    fn value(self) -> Result<Json, String> {
+    fn into_json(self) -> Result<Json, String> {
         let (mut fields, merged) = match self {
             Self::List(items) => return Ok(items.into()),
             Self::Mapping { fields, merged, .. } => (fields, merged),
@@ -246,14 +246,14 @@ pub(crate) fn write(fields: &Fields) -> String {
     if fields.is_empty() {
         out.push_str("{}\n")
     } else {
-        mapping(&mut out, fields, 0)
+        write_mapping(&mut out, fields, 0)
     }
     out
 }
 
-fn mapping(out: &mut String, fields: &Fields, indent: usize) {
+fn write_mapping(out: &mut String, fields: &Fields, indent: usize) {
     for (name, value) in fields {
-        let name = text(name);
+        let name = quote_if_needed(name);
         let _infallible = if name.len() > SIMPLE_KEY_BYTES {
             write!(out, "{:indent$}? {name}\n{:indent$}:", "", "")
         } else {
@@ -269,7 +269,7 @@ fn write_value(out: &mut String, value: &Json, indent: usize) {
     match value {
         Json::Object(fields) if !fields.is_empty() => {
             out.push('\n');
-            mapping(out, fields, indent);
+            write_mapping(out, fields, indent);
         }
         Json::Array(items) if !items.is_empty() => {
             out.push('\n');
@@ -291,15 +291,15 @@ fn write_value(out: &mut String, value: &Json, indent: usize) {
                     if line.is_empty() { writeln!(out) } else { writeln!(out, "{:indent$}{line}", "") };
             }
         }
-        Json::String(value) => out.extend([" ", &text(value), "\n"]),
-        Json::Number(value) => out.extend([" ", &spelled(value), "\n"]),
+        Json::String(value) => out.extend([" ", &quote_if_needed(value), "\n"]),
+        Json::Number(value) => out.extend([" ", &format_number(value), "\n"]),
         // Booleans, null and empty collections are written as in JSON.
         value => out.extend([" ", &value.to_string(), "\n"]),
     }
 }
 
 /// A number for all parsers: YAML 1.1 needs a point and a sign before an exponent.
-fn spelled(number: &Number) -> String {
+fn format_number(number: &Number) -> String {
     let text = number.to_string();
     let Some((front, exponent)) = text.split_once('e') else { return text };
     let point = if front.contains('.') { "" } else { ".0" };
@@ -326,7 +326,7 @@ fn is_printed(letter: char) -> bool {
 }
 
 /// A text, quoted unless all parsers read it as text without quotes.
-fn text(text: &str) -> Cow<'_, str> {
+fn quote_if_needed(text: &str) -> Cow<'_, str> {
     let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" _./@%+,=:-".contains(&byte))
         && !text.ends_with([' ', ':'])

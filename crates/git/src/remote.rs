@@ -273,8 +273,10 @@ impl Remote {
         // Only these repositories get the credentials. `None` means all repositories on the host.
         let allowed_repositories = self.listed_repositories(checkout);
 
+        // To tell repositories apart, Git must pass their paths to the credential helper.
+        let is_restricted = allowed_repositories.is_some();
         let mut settings = self.settings();
-        settings.push(("credential.useHttpPath".to_owned(), allowed_repositories.is_some().to_string()));
+        settings.push(("credential.useHttpPath".to_owned(), is_restricted.to_string()));
         // Without an SSH key, submodules with SSH URLs on the same host are fetched over HTTP instead.
         if !self.url.is_ssh() {
             settings.push((format!("url.{origin}/.insteadOf"), format!("git@{}:", self.url.host())));
@@ -282,7 +284,8 @@ impl Remote {
 
         // `FETCH` is a shell script. It gets its helper scripts and its settings in environment variables.
         let mut command = self.command(FETCH, &settings);
-        let object_format = if checkout.commit.len() == 64 { "sha256" } else { "sha1" };
+        let is_sha256_commit = checkout.commit.len() == 64;
+        let object_format = if is_sha256_commit { "sha256" } else { "sha1" };
         command
             .args([&checkout.commit, object_format])
             .args(&checkout.source.paths)

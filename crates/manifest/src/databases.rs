@@ -23,8 +23,10 @@ const STOP_GRACE: &str = "60s";
 pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
     let Some(section) = take(root, "databases") else { return };
     let Some(databases) = section.get_ref().as_table().filter(|databases| has_valid_shape(databases)) else {
-        return report
-            .at(&section.span(), format!("expected up to {DATABASES_MAX} tables, as in [databases.db]"));
+        return report.add_problem(
+            &section.span(),
+            format!("expected up to {DATABASES_MAX} tables, as in [databases.db]"),
+        );
     };
 
     let mut used_variables = BTreeSet::new();
@@ -33,34 +35,34 @@ pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
         let name = match key.get_ref().parse::<Name>() {
             Ok(name) => name,
             Err(error) => {
-                report.at(&at, error.to_string());
+                report.add_problem(&at, error.to_string());
                 continue;
             }
         };
         let is_process_name =
             get(root, "processes").and_then(|processes| get(processes, name.as_str())).is_some();
         if is_process_name {
-            report.at(&at, format!("a process is named {name} too; choose another name"));
+            report.add_problem(&at, format!("a process is named {name} too; choose another name"));
             continue;
         }
 
         // The name of the variable must be a string that no earlier database uses.
         let variable = take(&mut database, "variable").unwrap_or_else(|| text(&at, "DATABASE_URL"));
-        if let Some(variable_name) = variable.get_ref().as_str()
-            && used_variables.insert(variable_name.to_owned())
-        {
+        let free_name = variable.get_ref().as_str().filter(|name| !used_variables.contains(*name));
+        if let Some(variable_name) = free_name {
+            used_variables.insert(variable_name.to_owned());
             connect_clients(root, &name, variable_name, &at);
         } else {
             let problem = "each database needs its own variable, as in variable = \"OTHER_DATABASE_URL\"";
-            report.at(&variable.span(), problem.to_owned());
+            report.add_problem(&variable.span(), problem.to_owned());
         }
 
         generate_login(root, &name, &at);
 
-        // `volume` removes the keys that belong to the volume from `database`. The remaining keys go to the process.
-        let volume = volume(&name, &mut database, &at);
+        // The keys that belong to the volume are taken out of `database`. The remaining keys go to the process.
+        let volume = take_volume(&name, &mut database, &at);
         push(root, "volumes", volume);
-        let process = process(&name, database, &at, report.text);
+        let process = into_process(&name, database, &at, report.text);
         insert(child(root, "processes", &at), name.as_str(), process);
     }
 }
@@ -78,13 +80,13 @@ fn generate_login(root: &mut Value<'_>, name: &Name, at: &Range<usize>) {
     }
 }
 
-fn volume<'a>(name: &Name, database: &mut Value<'a>, at: &Range<usize>) -> Value<'a> {
+fn take_volume<'a>(name: &Name, database: &mut Value<'a>, at: &Range<usize>) -> Value<'a> {
     let defaults =
         [("name", name.as_str()), ("process", name.as_str()), ("path", VOLUME_PATH), ("size", DATABASE_SIZE)];
     part(database, at, &defaults, &DATABASE_VOLUME_KEYS)
 }
 
-fn process<'a>(name: &Name, mut database: Value<'a>, at: &Range<usize>, source: &str) -> Value<'a> {
+fn into_process<'a>(name: &Name, mut database: Value<'a>, at: &Range<usize>, source: &str) -> Value<'a> {
     let image = Database::default_image(crate::tree::number_at(&database, "version").unwrap_or_default());
     let defaults = [("image", image.as_str()), ("memory", DATABASE_MEMORY), ("stop_grace", STOP_GRACE)];
     let mut process = part(&mut database, at, &defaults, &DATABASE_PROCESS_KEYS);

@@ -138,20 +138,20 @@ impl<'a> Report<'a> {
     }
 
     /// Reports an error of serde about the value at `span`.
-    pub(super) fn shape(&mut self, span: &Range<usize>, message: &str) {
+    pub(super) fn add_serde_error(&mut self, span: &Range<usize>, message: &str) {
         let path = self.spans.path_at(span).map(str::to_owned);
         let explained = explain(message, path.as_deref());
         self.add(Some(span), path, message, explained);
     }
 
     /// Reports a problem of the value at `span`.
-    pub(super) fn at(&mut self, span: &Range<usize>, problem: String) {
+    pub(super) fn add_problem(&mut self, span: &Range<usize>, problem: String) {
         // Finding the path takes a pass over the whole tree.
         if self.is_full() {
             return;
         }
         let path = self.spans.path_at(span).unwrap_or_default().to_owned();
-        self.rule(Some(span.clone()), &ValidationError { path, problem });
+        self.add_broken_rule(Some(span.clone()), &ValidationError { path, problem });
     }
 
     /// The path of what is written at a position.
@@ -160,7 +160,7 @@ impl<'a> Report<'a> {
     }
 
     /// Reports a rule that the manifest breaks.
-    pub(super) fn rule(&mut self, span: Option<Range<usize>>, error: &ValidationError) {
+    pub(super) fn add_broken_rule(&mut self, span: Option<Range<usize>>, error: &ValidationError) {
         let explanation = Explanation { what: error.to_string(), next: None };
         self.add(span.as_ref(), Some(error.path.clone()), &error.problem, explanation);
     }
@@ -245,15 +245,16 @@ fn explain(message: &str, path: Option<&str>) -> Explanation {
         let (actual, expected) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
         let next = match unit_example(key) {
             Some(example) => format!("expected a whole number and a unit in quotes, as in {example}"),
-            None => format!("expected {}", plain(expected)),
+            None => format!("expected {}", in_toml_terms(expected)),
         };
-        return Explanation { what: format!("{prefix}is {}", plain(actual)), next: Some(next) };
+        return Explanation { what: format!("{prefix}is {}", in_toml_terms(actual)), next: Some(next) };
     }
 
     if let Some(rest) = message.strip_prefix("invalid value: ") {
         let (actual, expected) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
-        let next = format!("expected {}", range(key, expected).unwrap_or_else(|| plain(expected)));
-        return Explanation { what: format!("{prefix}is {}", plain(actual)), next: Some(next) };
+        let next =
+            format!("expected {}", valid_range(key, expected).unwrap_or_else(|| in_toml_terms(expected)));
+        return Explanation { what: format!("{prefix}is {}", in_toml_terms(actual)), next: Some(next) };
     }
 
     // Compose allows underscores in the name of a service, but a manifest does not allow them in the name of a process.
@@ -285,7 +286,7 @@ fn table_of<'a>(path: Option<&'a str>, key: &str) -> Option<&'a str> {
 }
 
 /// The valid range of a number; the parser knows only its type.
-fn range(key: &str, wanted: &str) -> Option<String> {
+fn valid_range(key: &str, wanted: &str) -> Option<String> {
     match (key, wanted) {
         ("port" | "listen", "u16") => Some("a whole number from 1 to 65535".to_owned()),
         ("replicas", "u32") => Some(format!("a whole number from 0 to {}", limits::REPLICAS)),
@@ -297,7 +298,7 @@ fn range(key: &str, wanted: &str) -> Option<String> {
 }
 
 /// Serde's names of types in terms of TOML.
-fn plain(words: &str) -> String {
+fn in_toml_terms(words: &str) -> String {
     let renamed = match words {
         "a string" | "a borrowed string" => "text in quotes",
         "u16" | "u32" | "u64" | "usize" => "a whole number",

@@ -81,7 +81,7 @@ pub(super) fn take_environments<'a>(
     let mut overlays = BTreeMap::new();
     let Some(all) = take(root, "environments") else { return overlays };
     let Some(table) = all.get_ref().as_table().filter(|table| table.len() <= ENVIRONMENTS_MAX) else {
-        report.at(
+        report.add_problem(
             &all.span(),
             format!("expected up to {ENVIRONMENTS_MAX} tables, as in [environments.staging]"),
         );
@@ -90,15 +90,15 @@ pub(super) fn take_environments<'a>(
 
     for (name, mut overlay) in table.clone() {
         if let Err(error) = name.get_ref().parse::<Name>() {
-            report.at(&name.span(), error.to_string());
+            report.add_problem(&name.span(), error.to_string());
         }
         for fixed in NOT_PER_ENVIRONMENT.iter().filter_map(|key| take(&mut overlay, key)) {
-            report.at(&fixed.span(), "cannot differ between environments; remove it".to_owned());
+            report.add_problem(&fixed.span(), "cannot differ between environments; remove it".to_owned());
         }
         if overlay.get_ref().is_table() {
             overlays.insert(name.get_ref().to_string(), overlay);
         } else {
-            report.at(&overlay.span(), "expected a table with the keys that differ".to_owned());
+            report.add_problem(&overlay.span(), "expected a table with the keys that differ".to_owned());
         }
     }
     overlays
@@ -126,6 +126,7 @@ pub(super) fn expand<'a>(
     for (task, source) in sources {
         pass_volumes(&mut root, &task, &source, report);
     }
+    // `volumes_from = false` only prevents the step above, and is not part of the full form.
     for task in entries(get(&mut root, "tasks")) {
         remove_if_false(task, VOLUMES_FROM);
     }
@@ -169,7 +170,10 @@ fn remove_if_false(table: &mut Value<'_>, name: &str) {
 fn expand_image(image: &mut Value<'_>, builds: &mut Builds, report: &mut Report<'_>) {
     let Some(mut build) = take(image, "build") else { return };
     if let Some((key, _)) = table(image).and_then(|others| others.iter().next()) {
-        report.at(&key.span(), "an image that is built has no other key; remove this or `build`".to_owned());
+        report.add_problem(
+            &key.span(),
+            "an image that is built has no other key; remove this or `build`".to_owned(),
+        );
     }
 
     if build.get_ref().is_str() {
@@ -182,11 +186,11 @@ fn expand_image(image: &mut Value<'_>, builds: &mut Builds, report: &mut Report<
     // After an error, a stand-in lets the rest of the manifest be checked.
     let span = build.span();
     let build = Build::deserialize(build.into_deserializer()).unwrap_or_else(|error| {
-        report.shape(&error.span().unwrap_or(span.clone()), error.message());
+        report.add_serde_error(&error.span().unwrap_or(span.clone()), error.message());
         Build::default()
     });
     let reference = builds.add(build).unwrap_or_else(|problem| {
-        report.at(&span, problem.to_string());
+        report.add_problem(&span, problem.to_string());
         "invalid".to_owned()
     });
     *image.get_mut() = DeValue::String(reference.into());
@@ -368,7 +372,7 @@ fn pass_volumes(root: &mut Value<'_>, task_name: &str, source: &VolumeSource, re
             "{task_name} is like {process}, which has a volume; write volumes_from = \"{process}\" to stop {process} for \
              each run and use its volumes, or volumes_from = false to run without them"
         );
-        report.at(&task.span(), problem);
+        report.add_problem(&task.span(), problem);
     } else if has_exclusive && task.get_ref().get(VOLUMES_FROM).is_none() {
         insert_text(task, VOLUMES_FROM, process);
     } else if !has_exclusive && has_shared {
@@ -407,7 +411,7 @@ fn inherit_into<'a>(
     while let Some(link) = like {
         let mut inherited = match ancestor(declared, &link, &mut chain) {
             Ok(inherited) => inherited,
-            Err(Some(problem)) => return report.at(&link.span(), problem),
+            Err(Some(problem)) => return report.add_problem(&link.span(), problem),
             Err(None) => return,
         };
         like = take(&mut inherited, "like");
@@ -528,7 +532,7 @@ fn expand_tmpfs(workload: &mut Value<'_>, report: &mut Report<'_>) {
             let size = Value::new(span.clone(), DeValue::String(TMPFS_SIZE.into()));
             sizes.insert(Spanned::new(span, path.clone()), size);
         } else {
-            report.at(
+            report.add_problem(
                 &span,
                 "expected a path in quotes; with sizes: tmpfs = { \"/tmp\" = \"64Mi\" }".to_owned(),
             );
@@ -548,7 +552,7 @@ fn read_source(file: &mut Value<'_>, read: ReadFile<'_>, room: &mut usize, repor
     };
 
     let content = result.unwrap_or_else(|problem| {
-        report.at(&source.span(), problem.to_string());
+        report.add_problem(&source.span(), problem.to_string());
         String::new()
     });
     *room -= content.len();

@@ -85,9 +85,9 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
 
         // If this loop has removed a required key, serde now reports that key as missing. The user must not see that.
         let follows_from_removal =
-            error.message().starts_with("missing field") && removed.tables.contains(&span);
+            error.message().starts_with("missing field") && removed.tables_that_lost_keys.contains(&span);
         if !follows_from_removal {
-            report.shape(&span, error.message());
+            report.add_serde_error(&span, error.message());
         }
 
         if error.message() == "missing field `app`" {
@@ -116,14 +116,14 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
         }
 
         // A table in `[databases]` was expanded into a process. Report the error at the table that the user wrote.
-        let span = spans.around(&path);
+        let span = spans.nearest_span(&path);
         if let Some(span) = &span
             && let Some(written_path) = report.path_at(span)
             && written_path.contains("databases.")
         {
             path = written_path;
         }
-        report.rule(span, &ValidationError { path, problem: error.problem });
+        report.add_broken_rule(span, &ValidationError { path, problem: error.problem });
     }
     Some(manifest)
 }
@@ -159,7 +159,7 @@ fn reference_errors(manifest: &Manifest) -> Vec<ValidationError> {
 #[derive(Default)]
 struct Removed {
     /// The positions of the tables that lost a key.
-    tables: Vec<Range<usize>>,
+    tables_that_lost_keys: Vec<Range<usize>>,
     /// The positions of the values of those keys.
     values: Vec<Range<usize>>,
     /// The paths of the lists that lost an element, with its index at that time.
@@ -193,7 +193,7 @@ impl Removed {
                 return true;
             }
 
-            self.tables.push(table_span.clone());
+            self.tables_that_lost_keys.push(table_span.clone());
             self.values.push(value.span());
             // An unknown key may be a misspelled `ports` or `processes`.
             let is_collection = value.get_ref().is_array() || value.get_ref().is_table();
@@ -237,8 +237,8 @@ impl Removed {
     /// Whether a rule at this path may be broken only because something was removed.
     fn may_cause(&self, spans: &Spans, path: &str) -> bool {
         let is_reference = [".process", ".port", ".depends_on"].iter().any(|key| path.ends_with(key));
-        let is_damaged = spans.enclosing(path).any(|table| self.tables.contains(&table));
-        let is_removed = spans.around(path).is_some_and(|span| self.values.contains(&span));
+        let is_damaged = spans.enclosing(path).any(|table| self.tables_that_lost_keys.contains(&table));
+        let is_removed = spans.nearest_span(path).is_some_and(|span| self.values.contains(&span));
         let has_lost_element = self.elements.iter().any(|(list, _)| list.strip_suffix('[') == Some(path));
         is_removed
             || has_lost_element

@@ -49,7 +49,7 @@ pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Man
         if is_on_disk || image.starts_with("build:") {
             let problem = format!("the console builds no image and reads none from a disk; {USE_APPLY}");
             let error = ValidationError { path: manifest.image_path(name), problem };
-            report.rule(spans.around(&error.path), &error);
+            report.add_broken_rule(spans.nearest_span(&error.path), &error);
         }
     }
     report.finish().map(|()| manifest)

@@ -75,7 +75,7 @@ impl Spans {
     }
 
     /// The position of the value at this path or, if there is none, of the nearest key above it.
-    pub(super) fn around(&self, path: &str) -> Option<Range<usize>> {
+    pub(super) fn nearest_span(&self, path: &str) -> Option<Range<usize>> {
         if let Some(position) = self.all.get(path) {
             return Some(position.value.clone());
         }

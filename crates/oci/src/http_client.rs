@@ -36,7 +36,7 @@ pub(crate) struct Endpoint {
     /// The URL of the repository.
     base: Url,
     /// Registries on this machine can use plain HTTP or TLS.
-    is_loopback: bool,
+    may_switch_to_tls: bool,
     uses_tls: AtomicBool,
     client: Client,
     registries: Registries,
@@ -98,10 +98,12 @@ impl Endpoint {
             )
         })?;
 
-        // For a registry on this machine, `send_first` tries plain HTTP and then falls back to TLS. No fallback is
-        // needed if the registry is configured for HTTP. If it has a certificate authority, TLS is used from the start.
-        let is_loopback = name.is_loopback() && !setting.http;
-        let uses_tls = is_loopback && !setting.authorities.is_empty();
+        // A registry on this machine may speak plain HTTP or TLS, so the client tries both, unless the settings say
+        // that it speaks HTTP. If they have a certificate authority for it, the client uses TLS from the start.
+        let may_switch_to_tls = name.is_loopback() && !setting.http;
+        let uses_tls = may_switch_to_tls && !setting.authorities.is_empty();
+
+        // A URL that the policy names may be reached even if it is in a private network.
         let policy = match trust {
             Trust::Trusted => registries.policy.clone().naming(&base),
             Trust::Untrusted => registries.policy.clone(),
@@ -113,7 +115,7 @@ impl Endpoint {
             name: registry_name(&name.registry),
             repository: name.repository.clone(),
             base,
-            is_loopback,
+            may_switch_to_tls,
             uses_tls: uses_tls.into(),
             client,
             registries: registries.clone(),
@@ -146,7 +148,7 @@ impl Endpoint {
             name: registry_name(&host),
             repository,
             base,
-            is_loopback: false,
+            may_switch_to_tls: false,
             uses_tls: AtomicBool::new(false),
             client,
             registries: registries.clone(),
@@ -182,7 +184,7 @@ impl Endpoint {
         match response.status() {
             StatusCode::OK => Ok(response),
             StatusCode::PARTIAL_CONTENT if wanted.part.is_some() => Ok(response),
-            _ => Err(self.refusal(wanted.reference, &response)),
+            _ => Err(self.error_from_response(wanted.reference, &response)),
         }
     }
 
@@ -190,7 +192,7 @@ impl Endpoint {
     pub(crate) async fn check(&self) -> Result<(), FetchError> {
         let response =
             self.send_authorized("/v2/", Request { accept: "*/*", ..Default::default() }, None).await?;
-        if response.status().is_success() { Ok(()) } else { Err(self.refusal("", &response)) }
+        if response.status().is_success() { Ok(()) } else { Err(self.error_from_response("", &response)) }
     }
 
     /// Sends a request to the registry. If the registry answers 401, this authenticates for `scope` and sends the
@@ -203,13 +205,14 @@ impl Endpoint {
     ) -> Result<Response, FetchError> {
         // Send nothing while the registry is rate-limiting this account.
         let account = self.account().await;
-        if let Some(until) = self.registries.paused(&account) {
-            return Err(self.limited(until));
+        if let Some(until) = self.registries.paused_until(&account) {
+            return Err(self.rate_limit_error(until));
         }
 
         let cache_key = (account, scope.unwrap_or_default().to_owned());
         let cached = self.registries.authorization(&cache_key);
-        let response = self.send_first(path, Request { authorization: cached.as_ref(), ..request }).await?;
+        let response =
+            self.send_detecting_tls(path, Request { authorization: cached.as_ref(), ..request }).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
@@ -229,7 +232,7 @@ impl Endpoint {
 
         let authorized = Request { authorization: Some(&authorization), ..request };
         let redirected_by = None;
-        let repeated = self.follow(&self.url(path), authorized, redirected_by).await?;
+        let repeated = self.send_following_redirects(&self.url(path), authorized, redirected_by).await?;
         if repeated.status() != StatusCode::UNAUTHORIZED {
             self.registries.store_authorization(cache_key, authorization, lifetime);
         }
@@ -263,19 +266,19 @@ impl Endpoint {
     }
 
     /// Sends a request to the registry. On this machine TLS is tried if plain HTTP fails.
-    async fn send_first(&self, path: &str, request: Request<'_>) -> Result<Response, FetchError> {
-        let plain = self.follow(&self.url(path), request, None).await;
+    async fn send_detecting_tls(&self, path: &str, request: Request<'_>) -> Result<Response, FetchError> {
+        let plain = self.send_following_redirects(&self.url(path), request, None).await;
         let is_valid = match &plain {
             Ok(response) => response.status() != StatusCode::BAD_REQUEST,
             Err(error) => !matches!(error, FetchError::Unreachable { .. }),
         };
-        if !self.is_loopback || is_valid || self.uses_tls.load(Ordering::Relaxed) {
+        if !self.may_switch_to_tls || is_valid || self.uses_tls.load(Ordering::Relaxed) {
             return plain;
         }
 
         let mut url = self.url(path);
         url.set_scheme("https").expect("both are for the web");
-        let encrypted = self.follow(&url, request, None).await;
+        let encrypted = self.send_following_redirects(&url, request, None).await;
         let is_tls = match &encrypted {
             Ok(_) => true,
             Err(error) => matches!(error, FetchError::Untrusted { .. }),
@@ -285,7 +288,7 @@ impl Endpoint {
     }
 
     /// Sends a request and follows allowed redirects.
-    async fn follow(
+    async fn send_following_redirects(
         &self,
         url: &Url,
         request: Request<'_>,
@@ -375,11 +378,14 @@ impl Endpoint {
             part: None,
         };
 
-        let response = self.follow(&url, request, Some(challenge)).await?;
+        let response = self.send_following_redirects(&url, request, Some(challenge)).await?;
         match response.status().as_u16() {
             200 => {}
             // A rate limit or a server error is not a denial, so it is returned as an error.
-            429 | 500..=599 => return Err(self.refusal("", &response)),
+            429 | 500..=599 => {
+                let no_image_reference = "";
+                return Err(self.error_from_response(no_image_reference, &response));
+            }
             _ => return Ok(None),
         }
 
@@ -407,7 +413,7 @@ impl Endpoint {
         format!("{}{mark}{reference}", self.repository)
     }
 
-    fn refusal(&self, reference: &str, response: &Response) -> FetchError {
+    fn error_from_response(&self, reference: &str, response: &Response) -> FetchError {
         let status = response.status();
         let location = &self.location;
         let what = self.what(reference);
@@ -420,7 +426,7 @@ impl Endpoint {
                 let until = retry_after(response).unwrap_or_else(|| now().plus(REGISTRY_BACKOFF));
                 let until = until.min(now().plus(REGISTRY_BACKOFF_MAX));
                 self.registries.pause(self.current_account(), until);
-                self.limited(until)
+                self.rate_limit_error(until)
             }
             408 | 300..=399 | 500..=599 => self.unreachable(&format!("it returned {status}")),
             _ => FetchError::invalid(location, what, format_args!("unexpected status {status}")),
@@ -451,7 +457,7 @@ impl Endpoint {
         FetchError::Unauthorized { location: self.location.clone(), status: status.as_u16(), why }
     }
 
-    fn limited(&self, until: Timestamp) -> FetchError {
+    fn rate_limit_error(&self, until: Timestamp) -> FetchError {
         let hint = match self.credential() {
             None if self.name == DOCKER_HUB => {
                 "; log in for a higher limit: holdfast registries login docker.io --username NAME"

@@ -132,7 +132,7 @@ impl Registries {
     }
 
     /// The end of the current pause, if there is one.
-    pub(crate) fn paused(&self, account: &Account) -> Option<Timestamp> {
+    pub(crate) fn paused_until(&self, account: &Account) -> Option<Timestamp> {
         self.sessions.paused.lock().get(account).copied().filter(|until| now() < *until)
     }
 

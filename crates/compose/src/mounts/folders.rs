@@ -86,7 +86,7 @@ impl Translator<'_> {
         // A small folder of text files is written into the manifest. Any other folder is sent as an image layer.
         let mut listing = Listing::default();
         let root_depth = 0;
-        let fits_in_manifest = self.list(root, root_depth, extras, &mut listing).is_some();
+        let fits_in_manifest = self.add_to_listing(root, root_depth, extras, &mut listing).is_some();
         let is_empty = fits_in_manifest && listing.is_empty();
         if fits_in_manifest {
             self.add_listed(item, root, listing, extras);
@@ -101,12 +101,12 @@ impl Translator<'_> {
         }
 
         // A folder that no service writes to stays read-only, and needs no volume.
-        let root = volume_root?;
-        extras.filling.push(item.target.clone());
+        let volume_root = volume_root?;
+        extras.volume_targets.push(item.target.clone());
         if !is_empty {
             let text = format!(
-                "{root} becomes a volume, which its files fill once; if the app only reads them, mount it with :ro, \
-                 so that every apply delivers your changes"
+                "{volume_root} becomes a volume, which its files fill once; if the app only reads them, mount it \
+                 with :ro, so that every apply delivers your changes"
             );
             self.note(at, text);
         }
@@ -132,14 +132,16 @@ impl Translator<'_> {
         );
         self.note(at, text);
         self.add_listed(item, &path, Listing::default(), extras);
-        extras.filling.push(item.target.clone());
+        extras.volume_targets.push(item.target.clone());
         Some(Source::Folder(path))
     }
 
     /// Refuses a file that is mounted into a folder which is a volume. It would pass for a file of that folder.
     pub(super) fn refuse_files_in_volumes(&mut self, extras: &Extras) {
         for (path, at) in &extras.single_files {
-            if let Some(volume) = extras.filling.iter().find(|volume| path_below(path, volume).is_some()) {
+            if let Some(volume) =
+                extras.volume_targets.iter().find(|volume| path_below(path, volume).is_some())
+            {
                 let text = format!(
                     "a volume is at {volume}, and a file cannot be mounted in one; move the file into that folder, or \
                      mount the folder with :ro"
@@ -158,7 +160,8 @@ impl Translator<'_> {
         // An empty, writable folder inside another writable mount needs no mount of its own. Files that the app writes
         // there end up in the outer volume.
         let is_empty_and_writable = listing.is_empty() && !item.is_read_only;
-        let is_in_writable_mount = extras.writable.iter().any(|outer| is_strictly_below(target, outer));
+        let is_in_writable_mount =
+            extras.writable_targets.iter().any(|outer| is_strictly_below(target, outer));
         if is_empty_and_writable && is_in_writable_mount {
             return;
         }
@@ -190,7 +193,13 @@ impl Translator<'_> {
     ///
     /// Returns `None` if the folder cannot be written into the manifest, because it is unreadable, too large or too
     /// deep, or has a file that is not text.
-    fn list(&mut self, path: &str, depth: usize, extras: &Extras, listing: &mut Listing) -> Option<()> {
+    fn add_to_listing(
+        &mut self,
+        path: &str,
+        depth: usize,
+        extras: &Extras,
+        listing: &mut Listing,
+    ) -> Option<()> {
         let is_mounted_folder = depth == 0;
         match self.read(path).ok()? {
             // As in Compose, a mounted folder that does not exist counts as empty.
@@ -214,7 +223,7 @@ impl Translator<'_> {
                     if child_path.len() > PATH_BYTES_MAX || name.contains(char::is_control) {
                         return None;
                     }
-                    self.list(&child_path, depth + 1, extras, listing)?;
+                    self.add_to_listing(&child_path, depth + 1, extras, listing)?;
                 }
             }
         }
