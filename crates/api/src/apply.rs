@@ -2,8 +2,9 @@
 
 use crate::{Outcome, SecretText};
 use holdfast_types::{
-    AppId, ChangeId, DeployId, Digest, EnvId, EventId, InstanceId, Name, NamespaceId, NodeId, ReleaseId,
-    RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage, project::ProjectId,
+    AppId, ChangeId, DeployId, Digest, EnvId, EventId, EventKind, InstanceId, Name, NamespaceId, NodeId,
+    ReleaseId, RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
+    project::ProjectId,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -286,20 +287,28 @@ pub struct Receipt {
 impl Receipt {
     /// What the write has only started, and the command that shows its end; none if the write is all there is to it.
     pub fn started(&self) -> Option<(&'static str, &'static str)> {
-        self.events.iter().find_map(|event| match event.kind.as_str() {
-            "deploy.started" => Some(("the deploy", "holdfast status")),
-            "run.created" => Some(("the run", "holdfast tasks runs")),
-            "run.withdrawn" if self.events.iter().all(|other| other.kind != "run.judged") => {
+        self.events.iter().find_map(|event| match event.known_kind()? {
+            EventKind::DeployStarted => Some(("the deploy", "holdfast status")),
+            EventKind::RunCreated => Some(("the run", "holdfast tasks runs")),
+            EventKind::RunWithdrawn if !self.has_event(EventKind::RunJudged) => {
                 Some(("stopping the run", "holdfast tasks runs"))
             }
-            "volume.created" | "volume.resized" | "volume.restore_started" | "volume.task_requested" => {
+            EventKind::VolumeCreated
+            | EventKind::VolumeResized
+            | EventKind::VolumeRestoreStarted
+            | EventKind::VolumeTaskRequested => {
                 Some(("the work on the volume", "holdfast volumes show VOLUME"))
             }
-            "certificate.requested" => Some(("the order", "holdfast certs")),
-            "node.draining" => Some(("the drain", "holdfast nodes")),
-            "node.key_retired" => Some(("the change of its key", "holdfast nodes links")),
+            EventKind::CertificateRequested => Some(("the order", "holdfast certs")),
+            EventKind::NodeDraining => Some(("the drain", "holdfast nodes")),
+            EventKind::NodeKeyRetired => Some(("the change of its key", "holdfast nodes links")),
             _ => None,
         })
+    }
+
+    /// Whether the request caused an event of this kind.
+    pub fn has_event(&self, kind: EventKind) -> bool {
+        self.events.iter().any(|event| event.is(kind))
     }
 }
 
@@ -312,6 +321,18 @@ pub struct EventSummary {
     pub kind: String,
     /// The id of the resource that the event is about.
     pub subject: String,
+}
+
+impl EventSummary {
+    /// Whether the event is of this kind.
+    pub fn is(&self, kind: EventKind) -> bool {
+        self.kind == kind.as_str()
+    }
+
+    /// The kind of the event, if it is one that clients act on.
+    fn known_kind(&self) -> Option<EventKind> {
+        EventKind::ALL.into_iter().find(|kind| self.is(*kind))
+    }
 }
 
 /// The objects that a write created or changed. Fields that do not apply are absent.

@@ -63,7 +63,7 @@ pub(crate) async fn check_manifest(
     names: &VolumeNames,
 ) -> Result<()> {
     for volume in &manifest.volumes {
-        let name = names.present(&volume.name);
+        let name = names.current_name(&volume.name);
         let Some((org, last)) = last_release(http, env, name) else { continue };
         let next = images_mounting(manifest, images, &volume.name);
         let mut exposed = release_images_mounting(&last, name);
@@ -95,7 +95,7 @@ pub(crate) async fn check_fallback(
     for volume in &manifest.volumes {
         // A volume can be renamed, so its current name may differ from the one that the manifest declares.
         let declared_name = &volume.name;
-        let current_name = names.present(declared_name);
+        let current_name = names.current_name(declared_name);
 
         let mounting_images = images_mounting(manifest, images, declared_name);
         let (developer_images, operator_images): (Vec<_>, Vec<_>) =

@@ -192,7 +192,7 @@ async fn check_deploy(
     }
 
     for volume in &manifest.volumes {
-        for release in releases_with_volume(&state, env, volume_names.present(&volume.name)) {
+        for release in releases_with_volume(&state, env, volume_names.current_name(&volume.name)) {
             check_namespaces(&state, caller, &release)?;
         }
     }
@@ -423,7 +423,7 @@ impl<'a> Targets<'a> {
                 && let Some(holder) = release.manifest.volume_holder(name)
             {
                 for volume in release.manifest.volumes_of(holder) {
-                    self.add(env, Through::Volume(release.volume_names.present(&volume.name)));
+                    self.add(env, Through::Volume(release.volume_names.current_name(&volume.name)));
                 }
             }
         }

@@ -18,6 +18,7 @@ pub mod database;
 pub mod env_fault;
 mod env_health;
 mod error_cause;
+mod event_kind;
 pub mod git;
 pub mod hex;
 mod id;
@@ -65,6 +66,7 @@ pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, jso
 pub use counter::{Epoch, EventId, Generation, Index, Term};
 pub use env_health::EnvHealth;
 pub use error_cause::find_cause;
+pub use event_kind::EventKind;
 pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
     ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId, short_id,

@@ -192,7 +192,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
         for volume in &manifest.volumes {
             for replica in 0..volume.count(&counts) {
                 // A volume may have been renamed since this release declared it.
-                let name = release.volume_names.present(&volume.name);
+                let name = release.volume_names.current_name(&volume.name);
                 let size = planned.entry((name, replica)).or_default();
                 *size = volume.size.bytes().max(*size);
             }

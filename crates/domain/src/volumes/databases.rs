@@ -240,7 +240,7 @@ fn name_in_source<'a>(state: &'a State, preview: EnvId, source: EnvId, name: &Na
     let release = state.release_of(state.envs.get(&source)?.target())?;
     let renamed =
         release.manifest.volumes.iter().find(|volume| volume.renamed_from.as_ref() == Some(name))?;
-    Some(release.volume_names.present(&renamed.name))
+    Some(release.volume_names.current_name(&renamed.name))
 }
 
 /// Decides `apply`, which creates an environment, and fills its database from the one that `restore` names.
@@ -352,7 +352,7 @@ impl State {
 
         let mut offers = String::new();
         for (name, _) in release.manifest.databases() {
-            let name = release.volume_names.present(name);
+            let name = release.volume_names.current_name(name);
             let Some((id, _)) = self.volumes.named(deploy.env, name, 0) else { continue };
             if self.history(id, &Rooms::default()).has_base_before(point) {
                 let from = DatabaseSource::BeforeRelease(release.number);

@@ -122,7 +122,8 @@ impl State {
             return false;
         }
 
-        let mut present = serving.manifest.volumes.iter().map(|it| serving.volume_names.present(&it.name));
+        let mut present =
+            serving.manifest.volumes.iter().map(|it| serving.volume_names.current_name(&it.name));
         match self.envs.get(&env).and_then(|env| self.releases.get(env.volume_releases.get(name)?)) {
             Some(last) => present.any(|other| last.declared_volume(other).is_none()),
             // No release has had it under this name, as after `undelete --as`. Ids sort by their time.
@@ -147,5 +148,5 @@ fn declares(manifest: &Manifest, name: &Name) -> bool {
 fn displaced_by<'a>(release: &'a Release, new: &manifest::Volume) -> Option<&'a Name> {
     let mut volumes = release.manifest.volumes.iter();
     let old = volumes.find(|old| old.users().any(|mount| new.users().any(|other| other == mount)))?;
-    Some(release.volume_names.present(&old.name))
+    Some(release.volume_names.current_name(&old.name))
 }

@@ -103,7 +103,7 @@ pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -
 
     let mut mounts = Vec::new();
     for (path, MountedVolume { name, owner, sharing }) in mounted(manifest, &record.process) {
-        let present_name = release.map_or(name, |release| release.volume_names.present(name));
+        let present_name = release.map_or(name, |release| release.volume_names.current_name(name));
         if let Some((volume, _)) =
             state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *present_name)
         {

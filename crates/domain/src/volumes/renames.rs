@@ -30,7 +30,7 @@ pub struct VolumeNames(BTreeMap<Name, Name>);
 
 impl VolumeNames {
     /// The name that a declared volume has now.
-    pub fn present<'a>(&'a self, declared: &'a Name) -> &'a Name {
+    pub fn current_name<'a>(&'a self, declared: &'a Name) -> &'a Name {
         self.0.get(declared).unwrap_or(declared)
     }
 
@@ -50,15 +50,15 @@ impl VolumeNames {
 impl Release {
     /// What the release declares of the volume that has this name now. The declaration may have another name.
     pub fn declared_volume(&self, name: &Name) -> Option<&manifest::Volume> {
-        self.manifest.volumes.iter().find(|declared| self.volume_names.present(&declared.name) == name)
+        self.manifest.volumes.iter().find(|declared| self.volume_names.current_name(&declared.name) == name)
     }
 
     /// Whether the names that a process mounts mean the same data in another release.
     pub(crate) fn means_same_volumes(&self, other: &Self, process: &Name) -> bool {
         let mounts = mounted(&self.manifest, process);
-        mounts
-            .values()
-            .all(|mount| self.volume_names.present(mount.name) == other.volume_names.present(mount.name))
+        mounts.values().all(|mount| {
+            self.volume_names.current_name(mount.name) == other.volume_names.current_name(mount.name)
+        })
     }
 }
 
@@ -146,7 +146,8 @@ impl State {
             DeployKind::Restart | DeployKind::Secrets => return,
         };
 
-        let mounted = release.manifest.volumes.iter().map(|volume| (names.present(&volume.name).clone(), id));
+        let mounted =
+            release.manifest.volumes.iter().map(|volume| (names.current_name(&volume.name).clone(), id));
         self.with_env(env, envelope, |env| env.volume_releases.extend(mounted));
         self.set_volume_names(id, names);
     }
@@ -158,7 +159,7 @@ impl State {
 
         for declared in release.volume_names.0.keys() {
             // An earlier exchange may have changed the present name.
-            let present = self.releases[&id].volume_names.present(declared).clone();
+            let present = self.releases[&id].volume_names.current_name(declared).clone();
             nodes.extend(self.exchange_names(release.env, declared, &present));
         }
         nodes

@@ -596,6 +596,14 @@ fn kinds_that_version_1_0_lacks_need_a_feature() {
 
 /// `UPDATE_GOLDEN=1` adds the samples of new events to the file.
 #[test]
+fn clients_look_only_for_kinds_that_exist() {
+    let envelopes = envelopes();
+    for kind in holdfast_types::EventKind::ALL {
+        assert!(envelopes.iter().any(|envelope| envelope.event.kind() == kind.as_str()), "{kind}");
+    }
+}
+
+#[test]
 fn stored_events_match_the_golden_file() {
     let line = |envelope: &Envelope| {
         format!("{} {}\n", envelope.event.kind(), holdfast_types::hex::encode(codec::encode(envelope)))

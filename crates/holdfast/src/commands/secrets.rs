@@ -17,7 +17,7 @@ use holdfast_formats::{
     dotenv::{self, Variable},
     without_line_end,
 };
-use holdfast_types::{Name, SecretKey, limits};
+use holdfast_types::{EventKind, Name, SecretKey, limits};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -171,7 +171,7 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
 async fn note_new_version(context: &Context, env: &EnvironmentName, done: &write::Executed) {
     let client = context.client.clone().at_least(done.receipt.event);
     if context.form.is_text()
-        && done.receipt.events.iter().any(|event| event.kind == "secrets.version_made")
+        && done.receipt.has_event(EventKind::SecretsVersionMade)
         && let Ok(versions) = client.rows(routes::SECRETS_VERSIONS, &env.names()).await
         && let Some(newest) = SecretsChange::of(&versions).first()
     {
@@ -256,7 +256,7 @@ pub(super) async fn change(
     let event = done.receipt.event;
 
     // The write creates a missing environment. That is reported, so that a misspelled name does not go unnoticed.
-    if done.receipt.events.iter().any(|event| event.kind == "environment.created") {
+    if done.receipt.has_event(EventKind::EnvironmentCreated) {
         context.form.note(&format!(
             "Created {env}, which has no release yet. Its first deploy will use these values."
         ));

@@ -14,7 +14,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{DurationMs, EventId, RequestId, ResourceKind, limits};
+use holdfast_types::{DurationMs, EventId, EventKind, RequestId, ResourceKind, limits};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -174,13 +174,13 @@ async fn recovered(server: &Client, state: RequestState, since: Instant) -> Exec
             ResourceKind::Namespace => result.namespace = subject.parse().ok(),
             ResourceKind::Change => result.change = subject.parse().ok(),
             ResourceKind::Volume => result.volume = subject.parse().ok(),
-            ResourceKind::Instance if event.kind == "run.created" => result.run = subject.parse().ok(),
+            ResourceKind::Instance if event.is(EventKind::RunCreated) => result.run = subject.parse().ok(),
             ResourceKind::Token => result.token = subject.parse().ok(),
             _ => {}
         }
 
         // A token's secret is not in the log. Say so in `unchanged`, which is printed with the receipt.
-        if event.kind == "token.created" {
+        if event.is(EventKind::TokenCreated) {
             result.unchanged = Some(
                 "executed; the response with its secret was lost, and the secret cannot be recovered"
                     .to_owned(),

@@ -17,7 +17,7 @@ use futures_util::{Stream, StreamExt as _, future::OptionFuture};
 use holdfast_api::{
     ClientError, Code, DeployRow, DeployState, DeployStep, EnvStatus, Outcome, Problem, Receipt, routes,
 };
-use holdfast_types::{DeployId, DurationMs, EventId, limits};
+use holdfast_types::{DeployId, DurationMs, EventId, EventKind, limits};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -220,7 +220,7 @@ async fn wait_for_deploy(context: &Context, env: &EnvironmentName, executed: &Ex
 }
 
 fn has_started_rollout(receipt: &Receipt) -> bool {
-    receipt.events.iter().any(|event| event.kind == "rollout.started")
+    receipt.has_event(EventKind::RolloutStarted)
 }
 
 /// What a write has done. A failed deploy is reported when the command ends.

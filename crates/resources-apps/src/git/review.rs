@@ -194,7 +194,7 @@ fn volume_question(state: &State, env: EnvId, before: &Volume, new: &Manifest) -
     let name = &before.name;
     let names = state.volume_names_for(env, new);
 
-    let Some(after) = new.volumes.iter().find(|volume| names.present(&volume.name) == name) else {
+    let Some(after) = new.volumes.iter().find(|volume| names.current_name(&volume.name) == name) else {
         return if before.disposable { None } else { Some(format!("it stops using the volume {name}")) };
     };
     if after.disposable && !before.disposable {

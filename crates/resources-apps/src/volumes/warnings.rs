@@ -156,7 +156,7 @@ fn size_warnings(volume: &manifest::Volume, existing_sizes: &[ByteSize]) -> Vec<
 fn detach_warnings(current: &Release, manifest: &Manifest) -> Vec<String> {
     let mut warnings = Vec::new();
     for old in &current.manifest.volumes {
-        let name = current.volume_names.present(&old.name);
+        let name = current.volume_names.current_name(&old.name);
         if declared(manifest, name).is_none() {
             warnings.push(format!(
                 "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
@@ -195,7 +195,7 @@ fn downtime_warnings(state: &State, current: &Release, manifest: &Manifest, imag
 fn renames(state: &State, env: EnvId, manifest: &Manifest, names: &VolumeNames) -> Vec<String> {
     let mut warnings = Vec::new();
     for manifest::Volume { name, .. } in &manifest.volumes {
-        let old = names.present(name);
+        let old = names.current_name(name);
         if old == name || !state.has_volume(env, old) {
             continue;
         }

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use holdfast_api::{
     ClientRow, Code, RolloutAct, RolloutAnswer, RolloutRequest, RolloutRow, StageRow, StagesRequest, routes,
 };
-use holdfast_types::{DurationMs, NamespacePath, Stages};
+use holdfast_types::{DurationMs, EventKind, NamespacePath, Stages};
 use std::cmp::Ordering;
 
 #[derive(Debug, Subcommand)]
@@ -70,7 +70,7 @@ pub enum RolloutVerb {
 
 /// Whether a write has started a rollout.
 pub fn has_started(done: &Executed) -> bool {
-    done.receipt.events.iter().any(|event| event.kind == "rollout.started")
+    done.receipt.has_event(EventKind::RolloutStarted)
 }
 
 /// Runs a subcommand of `config rollout`.
