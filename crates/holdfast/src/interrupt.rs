@@ -80,9 +80,9 @@ fn handle(ready: SyncSender<()>) {
         return;
     }
 
-    // The lock is held until the exit, so the command can no longer change what is reported.
-    let pending = pending_failure();
-    let Some((failure, form)) = pending.as_ref() else { std::process::exit(INTERRUPTED) };
+    // This guard is held until the exit, so the command can no longer change what is reported.
+    let failure_guard = pending_failure();
+    let Some((failure, form)) = failure_guard.as_ref() else { std::process::exit(INTERRUPTED) };
 
     // Lock stderr, so that a redraw of the progress display cannot erase the message.
     let _stderr = std::io::stderr().lock();

@@ -50,7 +50,7 @@ fn main() -> ExitCode {
     let (mut cli, matches) = match hide_passwords::parse(&arguments, cli::parse) {
         Ok(parsed) => parsed,
         #[cfg(not(feature = "roles"))]
-        Err(error) if let Some(failure) = commands::without_roles::absent(&error) => {
+        Err(error) if let Some(failure) = commands::without_roles::absent_command_failure(&error) => {
             return failure.report(error_form);
         }
         // Clap returns `--help` and `--version` as errors that go to stdout. Those are never printed as JSON.
@@ -58,7 +58,7 @@ fn main() -> ExitCode {
         Err(error) => return Failure::usage_of(&error).report(Form::Json),
     };
 
-    cli.global.note_typed(&matches);
+    cli.global.record_typed_flags(&matches);
     let form = cli.global.form();
     output::set_detail(output::Detail { verbose: cli.global.verbose, wide: cli.global.wide });
 

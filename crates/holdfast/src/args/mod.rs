@@ -90,7 +90,7 @@ pub struct TypedScope {
 
 impl Global {
     /// Takes note of which options were typed, and which come from variables.
-    pub fn note_typed(&mut self, matches: &ArgMatches) {
+    pub fn record_typed_flags(&mut self, matches: &ArgMatches) {
         self.typed = TypedScope {
             org: if is_typed(matches, "org") { self.org.clone() } else { None },
             app: if is_typed(matches, "app") { self.app.clone() } else { None },

@@ -2,11 +2,11 @@
 
 use super::{
     compose_notes::Notes,
-    consent::{AllowArgs, settle, settle_loaded},
+    consent::{AllowArgs, require_consent, require_consent_for_manifest},
     data_questions, deploy_result,
     init_from_compose::{self, PortConsent, Secrets},
     preview_manifest,
-    registries::with_import,
+    registries::with_registry_login_hint,
     urls::{self, Serving, WithUrls},
     write_progress,
 };
@@ -125,7 +125,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     grants.typed.extend(args.secret.iter().map(ToString::to_string));
 
     // A Compose file or a Dockerfile is translated into a manifest. A manifest is not translated, and is read below.
-    let translated = init_from_compose::translated(
+    let translated = init_from_compose::translate_unless_manifest(
         context,
         &args.file,
         &args.compose,
@@ -136,7 +136,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     )
     .await?;
 
-    let project = manifest::project_id::of(files::parent(file));
+    let project = manifest::project_id::of_folder(files::parent(file));
     let is_named_by_folder =
         init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
     let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };
@@ -146,7 +146,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         None => {
             let consent = Rc::new(Consent::new(files::parent(file), &grants));
             let read_result = manifest::read(file, target, &consent).map_err(Failure::from);
-            let loaded = settle_loaded(context, &consent, read_result).await?;
+            let loaded = require_consent_for_manifest(context, &consent, read_result).await?;
             (loaded, Secrets::new(), Notes::default())
         }
     };
@@ -168,7 +168,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
 
     let sources = Sources::find(context, &loaded).await?;
     // Ask for consent again, because the manifest of a preview may read more than the user has allowed so far.
-    settle(&loaded.consent)?;
+    require_consent(&loaded.consent)?;
 
     let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
     let manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;
@@ -257,13 +257,14 @@ async fn apply_manifest(
     request.digests = plan.images.iter().map(|(name, image)| (name.clone(), image.digest.clone())).collect();
 
     // A request with `--request-id` is sent even if it changes nothing, so that its outcome can be looked up.
-    if plan.changes.is_empty() && !context.names_request() {
+    if plan.changes.is_empty() && !context.has_given_request_id() {
         show_warnings(context, &env, &plan);
 
-        // Other users have changed the environment, and the manifest already matches their changes. Apply it anyway
-        // to record that. An app that is only named after its folder may belong to another project, and is left alone.
+        // An app that is only named after its folder may belong to another project, and must then be left alone.
         let may_be_other_app =
             plan.is_of_other_project && matches!(mode, ApplyMode::Apply(_, Naming::ByFolder));
+
+        // If other users have made changes that the manifest already matches, apply it anyway to mark them as seen.
         if plan.has_unseen_changes && !may_be_other_app {
             context.write(routes::APPLY, &[&env.org], &request).await?;
         }
@@ -299,7 +300,7 @@ async fn read_plan(
     let can_ask = matches!(mode, ApplyMode::Apply(yes, _) if !yes.yes)
         && has_terminal()
         && context.wait
-        && !context.names_request();
+        && !context.has_given_request_id();
     let is_conflict = plan.as_ref().is_err_and(|error| error.code() == Some(Code::Conflict));
     if can_ask && is_conflict && manifest.databases().next().is_some() {
         super::db::upgrade::offer(context, env, manifest).await?;
@@ -309,7 +310,7 @@ async fn read_plan(
     plan.map_err(|error| {
         let failure = Failure::of_read(error);
         let image = refused_image(manifest, &failure);
-        context.advised(Some(&env.app), with_import(failure, image))
+        context.with_advice(Some(&env.app), with_registry_login_hint(failure, image))
     })
 }
 
@@ -403,7 +404,7 @@ async fn follow_running_deploy(
     context.form.note(&format!("{env}: no changes; following {name}, which is in progress"));
     let row = write_progress::deploy_to_end(context, env, deploy, EventId::ZERO)
         .await
-        .map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
+        .map_err(|ended| ended.into_read_failure(&env.wait_deploy(deploy)))?;
 
     let failure = deploy_result::failure(context, env, &row).await;
     let serving = if failure.is_none() { urls::read(context, env).await } else { Serving::default() };
@@ -418,7 +419,7 @@ async fn follow_running_deploy(
     urls::print(context, &serving);
 
     match failure {
-        Some(failure) => Err(context.advised(Some(&env.app), failure)),
+        Some(failure) => Err(context.with_advice(Some(&env.app), failure)),
         None => Ok(()),
     }
 }
@@ -510,11 +511,11 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
 
     // Check that a process would get the image, and show the change before asking for a confirmation.
     let process = args.process.as_ref();
-    check_receiver(&current_release, process, &args.image)?;
+    check_image_has_process(&current_release, process, &args.image)?;
     if context.form.is_text() {
         difference(&env, &[image_change(&current_release, process, &image)], output::note);
         if let Some(process) = process
-            && let Some(warning) = left_behind(&current_release.images, process)
+            && let Some(warning) = old_image_warning(&current_release.images, process)
         {
             output::note(&context.advice(&warning));
         }
@@ -525,7 +526,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
     let done = context
         .write(routes::DEPLOY, &env.names(), &request)
         .await
-        .map_err(|failure| with_import(failure, &request.image))?;
+        .map_err(|failure| with_registry_login_hint(failure, &request.image))?;
     write_progress::finish(context, Some(&env), done).await
 }
 
@@ -541,7 +542,7 @@ fn image_change(release: &ReleaseRow, process: Option<&Name>, image: &str) -> Di
 }
 
 /// Refuses an image that no process would get, before a plan is shown for it.
-fn check_receiver(release: &ReleaseRow, process: Option<&Name>, image: &str) -> Result<(), Failure> {
+fn check_image_has_process(release: &ReleaseRow, process: Option<&Name>, image: &str) -> Result<(), Failure> {
     let names = release.images.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let (code, what) = match process {
         None if release.has_only_own_images => (
@@ -560,7 +561,7 @@ fn check_receiver(release: &ReleaseRow, process: Option<&Name>, image: &str) -> 
 }
 
 /// The warning if others have the image that one process gives up: a migration would run in the old one.
-fn left_behind(images: &BTreeMap<Name, PinnedImage>, process: &Name) -> Option<String> {
+fn old_image_warning(images: &BTreeMap<Name, PinnedImage>, process: &Name) -> Option<String> {
     let own = images.get(process)?;
     let others = images.iter().filter(|(name, image)| *name != process && *image == own);
     let others = others.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
@@ -603,7 +604,9 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
     let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
         // A conflict ends the command here. With `--request-id` the rollback is sent anyway, so that its outcome can
         // be looked up.
-        Err(ClientError::Problem(problem)) if problem.code == Code::Conflict && !context.names_request() => {
+        Err(ClientError::Problem(problem))
+            if problem.code == Code::Conflict && !context.has_given_request_id() =>
+        {
             return Err(Failure::of_read(ClientError::Problem(problem)));
         }
         // The plan is only for display. After any other error, go on and let the rollback itself report the problem.
@@ -645,7 +648,7 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
     // Pin the release that the plan has shown. With `--request-id` it is not pinned, because a repeated request must
     // have the same body, and its plan could show another release.
     let shown_release = match plan {
-        Some(plan) if !context.names_request() => Some(plan.release.id.to_string()),
+        Some(plan) if !context.has_given_request_id() => Some(plan.release.id.to_string()),
         _ => None,
     };
     let request = RollbackRequest { release: release.or(shown_release), with_secrets };
@@ -694,9 +697,9 @@ mod tests {
         let images = BTreeMap::from(images.map(|(process, reference)| (name(process), image(reference))));
         assert_wording!(
             "image stays in another process",
-            left_behind(&images, &name("web")).expect("a reason")
+            old_image_warning(&images, &name("web")).expect("a reason")
         );
-        assert_eq!(left_behind(&images, &name("db")), None);
+        assert_eq!(old_image_warning(&images, &name("db")), None);
     }
 
     #[test]
@@ -719,7 +722,7 @@ mod tests {
             current: true,
         };
         let refusal = |release: &ReleaseRow, process: Option<&Name>| {
-            check_receiver(release, process, "shop:2").err().map(|failure| failure.problem.code)
+            check_image_has_process(release, process, "shop:2").err().map(|failure| failure.problem.code)
         };
         assert_eq!(refusal(&release, None), Some(Code::InvalidRequest));
         assert_eq!(refusal(&release, Some(&web)), Some(Code::NoSuchProcess));

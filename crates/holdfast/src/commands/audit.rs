@@ -98,8 +98,9 @@ async fn print_pages(
     limit: usize,
     printer: &mut Printer,
 ) -> Result<(), Failure> {
-    // A query for the last rows is answered with a single page, so it cannot ask for more rows than a page holds.
-    if limit > limits::PAGE_ROWS && query.last.is_some() {
+    // A query for the newest rows is answered with a single page, so it cannot ask for more rows than a page holds.
+    let wants_newest_rows = query.last.is_some();
+    if wants_newest_rows && limit > limits::PAGE_ROWS {
         let what = format!("at most {} rows are shown at once", limits::PAGE_ROWS);
         return Err(Failure::usage(what, "holdfast audit --all"));
     }
@@ -113,6 +114,7 @@ async fn print_pages(
         printer.journals(&page.journals, context.client.time());
         has_earlier_rows |= page.earlier;
 
+        // Stop at the last page, and also if the cursor has not moved, which would repeat the same page forever.
         let has_advanced = query.cursor.as_ref() != Some(&page.cursor);
         if !page.more || !has_advanced {
             break;
@@ -276,11 +278,15 @@ async fn verify(context: &Context) -> Result<(), Failure> {
     let mut damaged_names = Vec::new();
     let mut unreadable_names = Vec::new();
     for journal in &journals {
-        if journal.differs.is_some() {
+        let is_damaged = journal.differs.is_some();
+        if is_damaged {
             damaged_names.push(journal.name.as_str());
         }
+
         // The journal of a removed server cannot be verified any more, which is no failure.
-        if journal.unread.is_some() && journal.removed.is_none() {
+        let is_unreadable = journal.unread.is_some();
+        let is_server_removed = journal.removed.is_some();
+        if is_unreadable && !is_server_removed {
             unreadable_names.push(journal.name.as_str());
         }
     }

@@ -140,7 +140,7 @@ impl Names {
         let parser = Global::augment_args(Command::new("holdfast").no_binary_name(true));
         let matches = parser.try_get_matches_from(typed_flags(&words, self.scope())).ok()?;
         let mut global = Global::from_arg_matches(&matches).ok()?;
-        global.note_typed(&matches);
+        global.record_typed_flags(&matches);
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let names = holdfast_rt::block_on(&runtime, async {

@@ -139,7 +139,7 @@ pub async fn act(
     mut action: Action,
     args: ConfirmArgs,
 ) -> Result<Option<EventId>, Failure> {
-    let id = context.intent();
+    let id = context.write_request_id();
 
     // With `--confirm`, the user already has the token from an earlier explanation.
     if let Some(token) = &args.confirm {
@@ -152,8 +152,10 @@ pub async fn act(
     let mut explained =
         context.client.explain_act(&action.path, id, &action.body).await.map_err(Failure::of_read)?;
     holdfast_rt::Failpoint::CallExplained.reached();
-    if explained.token.is_empty() && !args.explain {
-        // The server issues no token for an action that destroys nothing, so no confirmation is needed.
+
+    // The server issues no token for an action that destroys nothing.
+    let needs_confirmation = !explained.token.is_empty();
+    if !needs_confirmation && !args.explain {
         return send(context, &action, id, None).await;
     }
 
@@ -275,8 +277,8 @@ fn confirming_command(context: &Context, action: &Action, explained: &Explained)
     let server = context.client.server();
     let mut command =
         format!("holdfast {}{} --server {}", action.command, context.context_flag(), quoted(&server));
-    if context.names_request() {
-        command.push_str(&format!(" --request-id {}", context.intent()));
+    if context.has_given_request_id() {
+        command.push_str(&format!(" --request-id {}", context.write_request_id()));
     }
     format!("{command}{} --confirm {}", placeholders(explained), explained.token)
 }
@@ -344,14 +346,16 @@ async fn send(
         async |client: &Client| client.run_act::<ActDone>(&action.path, id, confirmation, &action.body).await;
 
     let result = match action.resolve {
-        Resolve::Request => match write::once(context, id, &context.resolves(id), run_action).await {
-            Ok(WriteResult::Answered(done)) => Ok(done),
-            Ok(WriteResult::Recovered { state, .. }) => Ok(ActDone {
-                event: state.event,
-                ..ActDone::executed("the log confirms that it was executed")
-            }),
-            Err(failure) => Err(failure),
-        },
+        Resolve::Request => {
+            match write::once(context, id, &context.outcome_lookup_hint(id), run_action).await {
+                Ok(WriteResult::Answered(done)) => Ok(done),
+                Ok(WriteResult::Recovered { state, .. }) => Ok(ActDone {
+                    event: state.event,
+                    ..ActDone::executed("the log confirms that it was executed")
+                }),
+                Err(failure) => Err(failure),
+            }
+        }
         Resolve::Status => {
             let interrupted =
                 unknown("interrupted before the server responded", id, &context.shows_cluster());

@@ -132,8 +132,8 @@ fn real_folder(folder: &Path) -> Result<PathBuf, Failure> {
 /// quote a value that the project must not have.
 ///
 /// # Errors
-/// As for [`settle`], or the error of `loaded`.
-pub async fn settle_loaded(
+/// As for [`require_consent`], or the error of `loaded`.
+pub async fn require_consent_for_manifest(
     context: &Context,
     consent: &Consent,
     loaded: Result<Loaded, Failure>,
@@ -142,7 +142,7 @@ pub async fn settle_loaded(
         Ok(loaded) => Sources::find(context, &loaded).await.map(|_| loaded),
         Err(failure) => Err(failure),
     };
-    settle(consent)?;
+    require_consent(consent)?;
     result
 }
 
@@ -151,7 +151,7 @@ pub async fn settle_loaded(
 /// # Errors
 /// Fails with `confirmation_required` if the user declines or there is no terminal. The hint names the flags that give
 /// the consent.
-pub fn settle(consent: &Consent) -> Result<(), Failure> {
+pub fn require_consent(consent: &Consent) -> Result<(), Failure> {
     loop {
         let missing = consent.missing();
         if missing.is_empty() {

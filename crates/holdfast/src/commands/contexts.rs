@@ -133,7 +133,7 @@ fn add(saved: &mut SavedContexts, name: Option<Name>, global: &Global) -> Result
         (name, token) => {
             let name = name.unwrap_or_else(|| saved.name_for(server));
             require_unused_name(saved, &name)?;
-            saved.begin(name);
+            saved.create_and_select(name);
             saved.server = Some(server.clone());
             saved.token = token.clone();
         }

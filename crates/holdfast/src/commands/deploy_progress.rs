@@ -85,7 +85,8 @@ impl Table {
             let activity = match state {
                 RunState::Succeeded => Activity::Done,
                 RunState::Starting => {
-                    let detail = self.starting(task.as_str(), deploy, &[InstanceState::Starting]);
+                    let detail =
+                        self.newest_instance_detail(task.as_str(), deploy, &[InstanceState::Starting]);
                     Activity::Busy(detail.unwrap_or_else(|| state.to_string()))
                 }
                 _ => Activity::Busy(state.to_string()),
@@ -109,16 +110,18 @@ impl Table {
         // Show the processes only if their status was read for the release that is being deployed.
         if self.release == Some(deploy.release) {
             for process in &self.processes {
-                states.push((process.process.as_str(), self.state(process, deploy)));
+                states.push((process.process.as_str(), self.process_activity(process, deploy)));
             }
         }
         states
     }
 
-    fn state(&self, process: &ProcessStatus, deploy: &DeployRow) -> Activity {
+    fn process_activity(&self, process: &ProcessStatus, deploy: &DeployRow) -> Activity {
         let ProcessStatus { process: name, desired, current, placed, why, waits, .. } = process;
         let activity = if current < desired {
-            let activity = self.starting(name.as_str(), deploy, &STARTING).or_else(|| process_waits(waits));
+            let activity = self
+                .newest_instance_detail(name.as_str(), deploy, &STARTING)
+                .or_else(|| process_waits(waits));
             Some(activity.unwrap_or_else(|| "waiting".to_owned()))
         } else if placed > current {
             Some(format!("{} old to stop", placed - current))
@@ -136,7 +139,12 @@ impl Table {
     }
 
     /// What the newest instance of a process or task in one of these states does.
-    fn starting(&self, name: &str, deploy: &DeployRow, states: &[InstanceState]) -> Option<String> {
+    fn newest_instance_detail(
+        &self,
+        name: &str,
+        deploy: &DeployRow,
+        states: &[InstanceState],
+    ) -> Option<String> {
         let own =
             self.instances.iter().filter(|row| row.process.as_str() == name && row.release == deploy.release);
         let newest = own.filter(|row| states.contains(&row.state)).max_by_key(|row| row.id)?;
@@ -263,7 +271,10 @@ pub mod tests {
             ([2, 2, 2], &[][..], None, "done"),
         ] {
             let table = Table { instances: instance.into_iter().collect(), ..Table::default() };
-            assert_eq!(table.state(&process("web", counts, waits), &rolling).to_string(), expected);
+            assert_eq!(
+                table.process_activity(&process("web", counts, waits), &rolling).to_string(),
+                expected
+            );
         }
     }
 

@@ -116,7 +116,8 @@ fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
     }
 
     if let Some(release) = &status.release {
-        if release.images.is_empty() {
+        let has_single_image = release.images.is_empty();
+        if has_single_image {
             lines.push(format!("Release {} uses the image {}.", release.number, image_text(&release.image)));
         } else {
             lines.push(format!("Release {} uses these images:", release.number));

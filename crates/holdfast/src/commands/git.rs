@@ -128,7 +128,7 @@ pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure
     match verb {
         GitVerb::Show => git.show().await,
         GitVerb::Connect(args) => {
-            git.connect(*args).await.map_err(|failure| context.advised(Some(&env.app), failure))
+            git.connect(*args).await.map_err(|failure| context.with_advice(Some(&env.app), failure))
         }
         GitVerb::Logs { commit, follow } => {
             git.logs(commit.as_deref(), logs::LogsArgs { follow, ..Default::default() }).await
@@ -156,6 +156,7 @@ async fn environment_to_connect(context: &Context, args: &ConnectArgs) -> Result
         _ => return context.environment(),
     };
 
+    // A clone of the whole repository is the project of the selected environment.
     if let Ok(env) = context.environment()
         && args.dir.is_none()
         && project_id::is_clone(".".as_ref(), url)
@@ -492,8 +493,7 @@ impl Git<'_> {
             self.note(&format!("The SSH server's key is pinned as {fingerprint}"));
         }
 
-        // The server could not read the repository. A user at a terminal can add the deploy key while this command
-        // waits.
+        // If the server could not read the repository, show the deploy key that it needs, or else its problems.
         let has_read_repository = status.checked.is_some();
         if !has_read_repository {
             match &status.deploy_key {
@@ -506,6 +506,7 @@ impl Git<'_> {
                 None => context.form.result(&status, || status.problems.join("; ")),
             }
 
+            // A user at a terminal can add the deploy key while this command waits.
             let can_add_key_now =
                 status.deploy_key.is_some() && context.form.is_text() && prompt::has_terminal();
             if !can_add_key_now {
@@ -569,7 +570,7 @@ impl Git<'_> {
             progress.show(&line);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         }
-        Err(executed(Code::StillGoing, "stopped waiting for the commit".to_owned(), None))
+        Err(failure_after_write(Code::StillGoing, "stopped waiting for the commit".to_owned(), None))
     }
 
     /// Waits for the newest push to be built and deployed, and prints the result.
@@ -580,7 +581,7 @@ impl Git<'_> {
         let context = self.context;
         let status = self.wait_for_build(pull, at_least).await?;
         let Some(push) = newest_push(&status, pull) else {
-            return Err(executed(Code::StillGoing, "no commit was seen".to_owned(), None));
+            return Err(failure_after_write(Code::StillGoing, "no commit was seen".to_owned(), None));
         };
         let target = self.target(push);
         for note in &push.notes {
@@ -592,7 +593,7 @@ impl Git<'_> {
                 self.note(&format!("Built {}", push.commit));
                 let row = write_progress::deploy_to_end(context, &target, deploy, at_least)
                     .await
-                    .map_err(|error| error.of_read(&target.wait_deploy(deploy)))?;
+                    .map_err(|error| error.into_read_failure(&target.wait_deploy(deploy)))?;
                 context.form.print(&row, || {
                     let duration = None;
                     deploy_result::print_followed(&row, &deploy_result::live(&row, duration))
@@ -607,11 +608,11 @@ impl Git<'_> {
                 if context.form.is_text() && push.deploy.is_none() {
                     logs::show_last(context, &target, |log| Some(log.instance) == push.run).await;
                 }
-                return Err(executed(Code::BuildFailed, sentence(push), next_step(push)));
+                return Err(failure_after_write(Code::BuildFailed, sentence(push), next_step(push)));
             }
             _ => {
                 let next = next_step(push).or_else(|| status.paused.clone());
-                return Err(executed(Code::StillGoing, sentence(push), next));
+                return Err(failure_after_write(Code::StillGoing, sentence(push), next));
             }
         }
 
@@ -621,7 +622,7 @@ impl Git<'_> {
     }
 }
 
-fn executed(code: Code, what: String, next: Option<String>) -> Failure {
+fn failure_after_write(code: Code, what: String, next: Option<String>) -> Failure {
     Problem::new(code, what)
         .with_outcome(Outcome::Executed)
         .with_hint(next.as_deref().unwrap_or("holdfast git"))

@@ -2,7 +2,7 @@
 
 use super::{
     compose_notes::Notes,
-    consent::{AllowArgs, settle, settle_loaded},
+    consent::{AllowArgs, require_consent, require_consent_for_manifest},
 };
 use crate::{
     args::Global,
@@ -79,7 +79,7 @@ pub type Secrets = BTreeMap<SecretKey, SecretText>;
 /// notes about the translation.
 ///
 /// Returns `None` if `files` already name a manifest.
-pub async fn translated(
+pub async fn translate_unless_manifest(
     context: &Context,
     files: &[PathBuf],
     args: &ComposeArgs,
@@ -103,7 +103,7 @@ pub async fn translated(
     let project = open(files, args, grants)?;
     let mut input = input_of(&project, args, global);
     let first_attempt = translate(&project, &input, target).map(|(_, loaded)| loaded);
-    let app = settle_loaded(context, &project.consent, first_attempt).await?.manifest.app;
+    let app = require_consent_for_manifest(context, &project.consent, first_attempt).await?.manifest.app;
 
     // Translate again, this time taking into account what the app has deployed.
     let path: PathParams<'_> = &[&context.org, &app, &context.env];
@@ -281,7 +281,7 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     // Ask for consent before reporting an error, because the error may quote a file that the project must not read.
     let mut input = input_of(&project, &args.compose, global);
     let first_attempt = translate(&project, &input, "prod".into());
-    settle(&project.consent)?;
+    require_consent(&project.consent)?;
     let (first_translation, loaded) = first_attempt?;
     let app = &loaded.manifest.app;
 
@@ -340,7 +340,7 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 /// Saves the generated Dockerfile, and its ignore file unless the project has one.
 fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
     let generated = holdfast_dockerfile::generate_dockerfile(consent, "");
-    settle(consent)?;
+    require_consent(consent)?;
     let generated = generated.map_err(|why| Failure::of_manifest(vec![why.to_string()]))?;
 
     write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
@@ -365,8 +365,8 @@ fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Projec
                 "name a Compose file with -f, and check the paths of --env-file",
             )
         })?;
-    if let Some(problem) = &project.problem {
-        settle(&project.consent)?;
+    if let Some(problem) = &project.deferred_error {
+        require_consent(&project.consent)?;
         return Err(Failure::usage(problem.to_string(), "correct COMPOSE_FILE, or name the files with -f"));
     }
     Ok(project)
@@ -415,7 +415,8 @@ fn translate_with_port_consent(
     }
 
     // A user who has passed `--publish` has already chosen the ports.
-    let should_ask = consent != PortConsent::FlagsOnly && input.publish.is_empty() && has_terminal();
+    let has_chosen_ports = !input.publish.is_empty();
+    let should_ask = consent != PortConsent::FlagsOnly && !has_chosen_ports && has_terminal();
     if !should_ask {
         return Ok((translation, loaded));
     }

@@ -58,6 +58,8 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
     } else {
         context.write(routes::JOIN_TOKENS, &[], &JoinTokenRequest { expires_in, roles, labels }).await?
     };
+
+    // Without a secret, or with JSON output, there is no command to build.
     let secret = match &mut done.receipt.result.secret {
         Some(secret) if context.form.is_text() => secret,
         _ => return write_progress::print_receipt(context, done).await,

@@ -45,12 +45,13 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
         return Err(Failure::usage("no config file to save the token in", hint));
     };
     let mut saved = SavedContexts::load(Some(&path))?;
-    saved.choose(global)?;
+    saved.select_context(global)?;
 
     // Start a new context for a login to another server, so that the saved token is not overwritten.
     let is_other_server = saved.servers().join(",") != context.servers();
     if saved.token.is_some() && is_other_server {
-        saved.begin(saved.name_for(&context.servers()));
+        let new_context_name = saved.name_for(&context.servers());
+        saved.create_and_select(new_context_name);
     }
 
     // The context that is now selected may have a token too. Overwrite that only with `--replace`.
@@ -84,7 +85,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     // Close the session before checking the response, so that it is closed even if no token was created.
     let token_request =
         OwnTokenRequest { name: args.token_name, role: args.role, expires_in: args.expires_in };
-    let id = context.intent();
+    let id = context.write_request_id();
     let token_response = session.create_token(id, &token_request).await;
     let user = session.answer.clone();
     if let Err(error) = session.logout().await {
@@ -147,7 +148,7 @@ pub async fn logout(context: &Context, global: &Global) -> Result<(), Failure> {
     if let Some(path) = saved_path() {
         let mut saved = SavedContexts::load(Some(&path))?;
         let before = saved.name();
-        let _ = saved.choose(global)?;
+        let _ = saved.select_context(global)?;
         saved.token = None;
         saved.select(&before)?;
         saved.save(&path).map_err(|error| {

@@ -490,14 +490,14 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
         context.client = context.client.without_failover();
     }
     let is_login = matches!(command, Daily::Login(_));
-    let list_command = next_step::lists(&command);
+    let list_command = next_step::list_command(&command);
 
     let result = dispatch(command, &context, global).await;
     context.finish();
 
     // Warn if the server has answered from data that may be stale.
-    if let Some(age_text) = context.client.age() {
-        let staleness = match age_text.parse().map(DurationMs::from_ms) {
+    if let Some(age_ms_text) = context.client.age() {
+        let staleness = match age_ms_text.parse().map(DurationMs::from_ms) {
             Ok(age) => format!("may be up to {age} old"),
             Err(_) => "is of unknown age".to_owned(),
         };
@@ -507,10 +507,10 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let Err(failure) = result else { return Ok(()) };
     let failure = next_step::with_step(failure, &context, list_command);
     let app = None;
-    let failure = context.advised(app, failure);
+    let failure = context.with_advice(app, failure);
 
     // A refused login means a wrong password, so the explanation about tokens does not apply.
-    if is_login { Err(failure) } else { Err(context.explained(failure)) }
+    if is_login { Err(failure) } else { Err(context.with_login_explanation(failure)) }
 }
 
 /// Whether a command may wait for a deploy, and so can show its progress live.
@@ -604,7 +604,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Cluster(verb) => cluster::run(context, verb).await,
         Daily::Config(verb) => config::run(context, *verb).await,
         Daily::Views(OptionalVerb { verb }) => views::run(context, verb).await,
-        Daily::Setup(args) => setup::run(context, global, &args.sorted()?).await,
+        Daily::Setup(args) => setup::run(context, global, &args.with_sorted_positionals()?).await,
         Daily::Upgrade(args) => upgrade::run(context, *args).await,
         Daily::Whoami => tokens_whoami::whoami(context).await,
         Daily::Version => version::run(context).await,

@@ -10,7 +10,7 @@ use holdfast_api::Code;
 const APPS: &str = "holdfast apps list";
 
 /// The command that lists what a command is about: there are the names that it can take, and those that are taken.
-pub const fn lists(command: &Daily) -> &'static str {
+pub const fn list_command(command: &Daily) -> &'static str {
     match command {
         Daily::Nodes(_) => "holdfast nodes list",
         Daily::Routes(_) | Daily::Domain(_) => "holdfast routes list",
@@ -41,7 +41,9 @@ pub fn with_step(mut failure: Failure, context: &Context, lists: &str) -> Failur
 
     // These steps replace the server's hint, because the server does not know the command line.
     let step = match problem.code {
-        Code::RequestIdReused | Code::RequestVoided | Code::RequestAhead if context.names_request() => {
+        Code::RequestIdReused | Code::RequestVoided | Code::RequestAhead
+            if context.has_given_request_id() =>
+        {
             Some("the same command without --request-id")
         }
         Code::NotAWriter => Some("ask one of them to run the same command"),

@@ -48,7 +48,8 @@ pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure
                     let what = format!("node {node} is no longer draining");
                     return Err(Failure::new(Code::Conflict, what, "holdfast nodes"));
                 };
-                if drain.left == 0 {
+                let instances_left = drain.left;
+                if instances_left == 0 {
                     progress.clear();
                     context.form.note(&format!("{node}: {drain}"));
                     return Ok(());

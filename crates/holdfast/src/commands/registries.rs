@@ -116,7 +116,7 @@ fn unusable(error: holdfast_oci::DockerConfigError) -> Failure {
 }
 
 /// If a registry has refused access to an image, says how to log in to it, or how to import Docker's login for it.
-pub fn with_import(mut failure: Failure, image: &str) -> Failure {
+pub fn with_registry_login_hint(mut failure: Failure, image: &str) -> Failure {
     if failure.problem.code != Code::RegistryUnauthorized {
         return failure;
     }

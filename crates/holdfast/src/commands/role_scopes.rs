@@ -28,7 +28,7 @@ impl ScopeArgs {
     ///
     /// An org, app or environment that comes from an environment variable, the saved context or the manifest does not
     /// become a scope.
-    pub async fn typed(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
+    pub async fn given_scopes(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
         let TypedScope { org, app, env } = global.typed.clone();
         if app.is_none() && env.is_some() {
             return Err(Failure::usage("a role on an environment needs its app", "add --app NAME"));
@@ -51,8 +51,8 @@ impl ScopeArgs {
             if let Some(org) = org {
                 scopes.push(RoleScope::Org(org));
             } else if global.org.is_some() && !self.cluster {
-                // The org comes from HOLDFAST_ORG, which does not limit the role. Fail if it is not the user's own
-                // org, because the user would then wrongly expect the role to apply there.
+                // An org is selected without `--org`, so it comes from HOLDFAST_ORG and does not become a scope. If it
+                // is not the user's own org, fail, because the user would wrongly expect the role to apply there.
                 require_own_org(context).await?;
             }
             return Ok(scopes);
@@ -75,8 +75,12 @@ impl ScopeArgs {
     }
 
     /// Returns the scopes that the command line names, and fails if it names none.
-    pub async fn required(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
-        let scopes = self.typed(context, global).await?;
+    pub async fn required_scopes(
+        self,
+        context: &Context,
+        global: &Global,
+    ) -> Result<Vec<RoleScope>, Failure> {
+        let scopes = self.given_scopes(context, global).await?;
         if scopes.is_empty() {
             let hint = "add --org, --app, --app with --env or --previews, --namespace or --cluster";
             return Err(Failure::usage("name the scope of the role", hint));

@@ -45,7 +45,7 @@ pub async fn scale(
         to.iter().filter_map(|(process, count)| Some((process.clone(), (*count)?))).collect();
 
     if let Some(cap) = memory {
-        if !counts.is_empty() && (context.names_request() || !context.form.is_text()) {
+        if !counts.is_empty() && (context.has_given_request_id() || !context.form.is_text()) {
             let what = "a cap and a number are two requests, and --request-id and --json are for one; nothing was done";
             return Err(Failure::usage(what, "one command for the cap, and one for the number"));
         }

@@ -161,7 +161,7 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
         SecretsVerb::Show { name } => {
             let request = RevealRequest { name };
             let done = context.write(routes::SECRETS_REVEAL, &env.names(), &request).await?;
-            shown(context, done).await
+            print_revealed(context, done).await
         }
         SecretsVerb::RotateKey => unreachable!("answered above"),
     }
@@ -180,7 +180,7 @@ async fn note_new_version(context: &Context, env: &EnvironmentName, done: &write
 }
 
 /// Prints only the revealed secret, so that it can be redirected.
-pub async fn shown(context: &Context, done: write::Executed) -> Result<(), Failure> {
+pub async fn print_revealed(context: &Context, done: write::Executed) -> Result<(), Failure> {
     match (context.form, &done.receipt.result.secret) {
         (Form::Text, Some(text)) => {
             output::value(text);

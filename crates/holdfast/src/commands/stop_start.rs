@@ -64,7 +64,7 @@ pub(super) async fn finish(
 ) -> Result<(), Failure> {
     const ACCEPTED: &str = "The change was accepted. See its progress with: holdfast status";
     let receipt = &done.receipt;
-    if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
+    if !context.wait || receipt.result.deploy.is_some() || done.read_error.is_some() {
         return write_progress::finish_with(context, Some(env), done, ACCEPTED).await;
     }
 
@@ -72,7 +72,7 @@ pub(super) async fn finish(
     match write_progress::until(context, env, receipt.event, goal, is_reached).await {
         Ok(_) => write_progress::finish_with(context, Some(env), done, summary).await,
         Err(ended) => {
-            let failure = ended.of_write(receipt, &env.wait_converged());
+            let failure = ended.into_write_failure(receipt, &env.wait_converged());
             write_progress::finish_with(context, Some(env), done, ACCEPTED).await?;
             Err(failure)
         }

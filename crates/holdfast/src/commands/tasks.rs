@@ -1,6 +1,11 @@
 //! `holdfast tasks`: tasks and their runs.
 
-use super::{logs, process_name, short_ids::IdArg, write::Executed, write_progress};
+use super::{
+    logs, process_name,
+    short_ids::IdArg,
+    write::Executed,
+    write_progress::{self, PollError},
+};
 use crate::{
     args::declarations::Uses,
     context::{Context, EnvironmentName, WAIT_DEFAULT},
@@ -200,7 +205,7 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
     }
     let Some(id) = done.receipt.result.run else {
         write_progress::print_receipt(context, done).await?;
-        return Err(executed(Code::StillGoing, "its run could not be read".to_owned(), runs(env)));
+        return Err(failure_after_write(Code::StillGoing, "its run could not be read".to_owned(), runs(env)));
     };
 
     let row = until(context, env, id, done.receipt.event, |row| row.state.has_ended()).await?;
@@ -216,7 +221,7 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
     let what = format!("run {short} of {}: {}: {}", row.name, row.state, row.detail.unwrap_or_default());
     let next =
         if row.started.is_some() { format!("holdfast tasks logs {short}{}", env.flags()) } else { runs(env) };
-    Err(executed(Code::RunFailed, what, next))
+    Err(failure_after_write(Code::RunFailed, what, next))
 }
 
 /// How long a run may wait for a host before a command without live progress says why.
@@ -256,8 +261,8 @@ pub async fn until(
         let row = match write_progress::retry_until(&read_run, deadline, &mut progress).await {
             Ok(row) if is_reached(&row) => return Ok(row),
             Ok(row) => row,
-            Err(Some(error)) => break error.to_string(),
-            Err(None) => break "no answer".to_owned(),
+            Err(PollError::Failed(error)) => break error.to_string(),
+            Err(PollError::NoAnswer) => break "no answer".to_owned(),
         };
         let state = match row.detail {
             Some(detail) => format!("{}: {detail}", row.state),
@@ -274,9 +279,13 @@ pub async fn until(
         progress.show(&state);
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     };
-    Err(executed(Code::StillGoing, format!("timed out waiting for run {id}: {last_status}"), runs(env)))
+    Err(failure_after_write(
+        Code::StillGoing,
+        format!("timed out waiting for run {id}: {last_status}"),
+        runs(env),
+    ))
 }
 
-fn executed(code: Code, what: String, next: String) -> Failure {
+fn failure_after_write(code: Code, what: String, next: String) -> Failure {
     Problem::new(code, what).with_outcome(Outcome::Executed).with_hint(next).into()
 }

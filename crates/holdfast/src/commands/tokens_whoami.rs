@@ -68,13 +68,13 @@ pub async fn run(context: &Context, global: &Global, verb: Option<TokensVerb>) -
     let done = match verb.unwrap_or(TokensVerb::List) {
         TokensVerb::List => return context.list(routes::TOKENS, &[]).await,
         TokensVerb::Create { name, role, on, expires_in, service, scope } => {
-            let on = on.typed(context, global).await?;
+            let on = on.given_scopes(context, global).await?;
             let scopes = (service || !scope.is_empty()).then_some(scope);
             let request = TokenRequest { name, role, on, org: None, expires_in, scopes };
             context.write(routes::TOKEN_CREATE, &[], &request).await?
         }
         TokensVerb::Grant { token, role, on } => {
-            let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
+            let request = GrantRequest { role: Some(role), on: on.required_scopes(context, global).await? };
             let token = whole_id(context, token).await?;
             context.write(routes::TOKEN_GRANT, &[&token], &request).await?
         }

@@ -52,7 +52,7 @@ pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Resu
         }
         return Ok(());
     };
-    let target = qualified(context, &rows, target);
+    let target = full_name(context, &rows, target);
 
     if args.purge {
         let command = format!("undelete {} --purge --org {org}", quoted(&target));
@@ -67,7 +67,8 @@ pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Resu
 
     // A restored app starts a deploy for each of its environments. The receipt names one of these deploys.
     let deploys = started_deploys(org, &rows, &request, &done.receipt);
-    let Some(first) = deploys.iter().find(|deploy| Some(deploy.id) == done.receipt.result.deploy) else {
+    let id_in_receipt = done.receipt.result.deploy;
+    let Some(first) = deploys.iter().find(|deploy| Some(deploy.id) == id_in_receipt) else {
         return write_progress::finish(context, None, done).await;
     };
 
@@ -85,7 +86,7 @@ pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Resu
 }
 
 /// The whole name of a deleted environment or volume of the selected app, if the user has typed only its last part.
-fn qualified(context: &Context, rows: &[DeletedRow], target: &str) -> String {
+fn full_name(context: &Context, rows: &[DeletedRow], target: &str) -> String {
     let Ok(selected) = context.environment() else { return target.to_owned() };
     if rows.iter().any(|row| row.app.as_str() == target) {
         return target.to_owned();
@@ -126,7 +127,7 @@ fn started_deploys(
 async fn wait_for(context: &Context, deploy: &StartedDeploy, receipt: &Receipt) -> Result<(), Failure> {
     let StartedDeploy { env, id } = deploy;
     let ended = write_progress::deploy_to_end(context, env, *id, receipt.event).await;
-    let row = ended.map_err(|ended| ended.of_write(receipt, &env.wait_deploy(*id)))?;
+    let row = ended.map_err(|ended| ended.into_write_failure(receipt, &env.wait_deploy(*id)))?;
     if let Some(failure) = deploy_result::failure(context, env, &row).await {
         return Err(failure);
     }

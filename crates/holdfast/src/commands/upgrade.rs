@@ -163,10 +163,11 @@ async fn watch(context: &Context) -> Result<(), Failure> {
                     }
                 }
 
+                // Stop watching as soon as no upgrade is running.
                 let state = status.upgrade.as_ref().map(|upgrade| &upgrade.state);
                 let Some(UpgradeState::Running { waits_for }) = state else {
                     progress.clear();
-                    return ended(context, &status);
+                    return report_result(context, &status);
                 };
                 progress.show(&format!("Waiting for {waits_for}"));
             }
@@ -201,7 +202,7 @@ fn steps(upgrade: &UpgradeProgress) -> Vec<String> {
     backup.chain(upgrade.upgraded.iter().map(|host| format!("{host} runs {}.", upgrade.to))).collect()
 }
 
-fn ended(context: &Context, status: &UpgradeStatus) -> Result<(), Failure> {
+fn report_result(context: &Context, status: &UpgradeStatus) -> Result<(), Failure> {
     let text = context.advice(&summary(status));
     if let Some(UpgradeProgress { state: UpgradeState::Stopped { why }, to, .. }) = &status.upgrade {
         let problem = Problem::new(Code::Conflict, format!("the upgrade to {to} has stopped. {why}"));

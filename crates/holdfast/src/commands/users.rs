@@ -107,7 +107,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
     let done = match verb.unwrap_or(UsersVerb::List) {
         UsersVerb::List => return context.list(routes::MEMBERS, &[]).await,
         UsersVerb::Create { name, role, on: scope_args, no_password } => {
-            let scopes = scope_args.typed(context, global).await?;
+            let scopes = scope_args.given_scopes(context, global).await?;
             let password =
                 if no_password { None } else { Some(password::ask_new(&format!("password of {name}: "))?) };
             let request = PersonRequest { name, role, on: scopes, password };
@@ -126,7 +126,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
         }
 
         UsersVerb::Grant { name, role, on } => {
-            let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
+            let request = GrantRequest { role: Some(role), on: on.required_scopes(context, global).await? };
             let done = context.write(routes::MEMBER_GRANT, &[&name], &request).await?;
             context.form.note(&format!(
                 "Earlier logins do not gain the role. To use it, {name} logs in again: holdfast login {name} --replace"
@@ -135,7 +135,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
         }
         UsersVerb::Revoke { name, on } => {
             // Granting no role removes the role that the user has in these scopes.
-            let request = GrantRequest { role: None, on: on.required(context, global).await? };
+            let request = GrantRequest { role: None, on: on.required_scopes(context, global).await? };
             context.write(routes::MEMBER_GRANT, &[&name], &request).await?
         }
         UsersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,

@@ -1,6 +1,10 @@
 //! `wait`: for a converged or healthy environment, the end of a deploy, a ready server or an event
 
-use super::{deploy_result, envs_status::verdict_lines, write_progress};
+use super::{
+    deploy_result,
+    envs_status::verdict_lines,
+    write_progress::{self, PollError},
+};
 use crate::{
     context::{Context, WAIT_DEFAULT},
     failure::Failure,
@@ -39,7 +43,7 @@ async fn wait_for_env(
         is_reached(status) || blocking_deploy(status).is_some()
     })
     .await
-    .map_err(|ended| ended.of_read("holdfast explain"))?;
+    .map_err(|ended| ended.into_read_failure("holdfast explain"))?;
 
     if !is_reached(&status)
         && let Some(deploy) = blocking_deploy(&status)
@@ -66,7 +70,7 @@ fn blocking_deploy(status: &EnvStatus) -> Option<&DeployRow> {
 async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Failure> {
     let env = context.environment()?;
     let row = write_progress::deploy_to_end(context, &env, deploy, EventId::ZERO).await;
-    let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
+    let row = row.map_err(|ended| ended.into_read_failure(&env.wait_deploy(deploy)))?;
     match context.form {
         Form::Json => output::outcome_json(&row),
         Form::Text => deploy_result::print_followed(&row, &deploy_result::succeeded(&row)),
@@ -83,8 +87,8 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
     let ready = loop {
         let error = match write_progress::retry_until(&read_health, deadline, &mut progress).await {
             Ok(ready) => break ready,
-            Err(Some(error)) => error,
-            Err(None) => return Err(too_long("the server is not ready")),
+            Err(PollError::Failed(error)) => error,
+            Err(PollError::NoAnswer) => return Err(too_long("the server is not ready")),
         };
 
         // `retry_until` gives up when the cluster has no quorum, but this command waits for a quorum too.
@@ -128,9 +132,9 @@ async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure
                 return Ok(());
             }
             Ok(page) => format!("the log is at event {}", page.head),
-            Err(Some(ClientError::Problem(problem))) if is_ahead(&problem) => problem.detail,
-            Err(Some(error)) => return Err(Failure::of_read(error)),
-            Err(None) => return Err(too_long("the event was not reached")),
+            Err(PollError::Failed(ClientError::Problem(problem))) if is_ahead(&problem) => problem.detail,
+            Err(PollError::Failed(error)) => return Err(Failure::of_read(error)),
+            Err(PollError::NoAnswer) => return Err(too_long("the event was not reached")),
         };
 
         progress.show(&log_state);

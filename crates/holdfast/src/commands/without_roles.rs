@@ -24,7 +24,7 @@ pub fn check(command: &Daily) -> Result<(), Failure> {
 }
 
 /// The failure for a command line that names an absent command.
-pub fn absent(error: &clap::Error) -> Option<Failure> {
+pub fn absent_command_failure(error: &clap::Error) -> Option<Failure> {
     let word = error.get(ContextKind::InvalidSubcommand)?.to_string();
     let is_absent =
         error.kind() == ErrorKind::InvalidSubcommand && ABSENT.split(' ').any(|name| name == word);

@@ -1,6 +1,6 @@
 //! Sends a write once and reports its outcome, also if it is interrupted; see [`holdfast_api::WriteAttempt`].
 
-use super::write_progress;
+use super::write_progress::{self, PollError};
 use crate::{
     context::Context,
     failure::Failure,
@@ -27,11 +27,11 @@ pub struct Executed {
     /// What it did, as far as known.
     pub receipt: Receipt,
     /// Why the events and the result of the receipt are unknown: its answer was lost, and its events could not be read.
-    pub unread: Option<String>,
+    pub read_error: Option<String>,
     /// Whether its answer was lost, and with it any secret: the receipt is made from the log.
     pub is_recovered: bool,
     /// When it was sent.
-    pub since: Instant,
+    pub sent_at: Instant,
 }
 
 impl Context {
@@ -42,15 +42,17 @@ impl Context {
         path: PathParams<'_>,
         body: &I,
     ) -> Result<Executed, Failure> {
-        let id = self.intent();
-        let since = Instant::now();
-        let result = once(self, id, &self.resolves(id), async |client: &Client| {
+        let id = self.write_request_id();
+        let sent_at = Instant::now();
+        let result = once(self, id, &self.outcome_lookup_hint(id), async |client: &Client| {
             client.write(operation, path, id, body).await
         })
         .await?;
         let executed = match result {
-            WriteResult::Answered(receipt) => Executed { receipt, unread: None, is_recovered: false, since },
-            WriteResult::Recovered { state, by } => recovered(&by, *state, since).await,
+            WriteResult::Answered(receipt) => {
+                Executed { receipt, read_error: None, is_recovered: false, sent_at }
+            }
+            WriteResult::Recovered { state, by } => recover_receipt(&by, *state, sent_at).await,
         };
         interrupt::set_failure(self.stopped_waiting(&executed.receipt), self.form);
         Ok(executed)
@@ -91,12 +93,13 @@ pub async fn once<T>(
     interrupt::set_failure(interrupted.into(), context.form);
 
     // The id lets a user find the request if this process is killed. Scripts pass the id themselves.
-    if context.form.is_text() && !context.names_request() && output::is_verbose() {
+    if context.form.is_text() && !context.has_given_request_id() && output::is_verbose() {
         output::note(&format!("request {id}"));
     }
 
     let lookup_timeout = OUTCOME_POLL_TIMEOUT.into();
-    let attempt = WriteAttempt { id, to: &context.client, others: &context.others, lookup_timeout, next };
+    let attempt =
+        WriteAttempt { id, to: &context.client, others: &context.other_clients, lookup_timeout, next };
     Failpoint::CallBegun.reached();
     let response =
         attempt.once(call, |error: &ClientError| note_lost_response(context.form, id, error)).await;
@@ -118,7 +121,7 @@ fn note_lost_response(form: Form, id: RequestId, error: &ClientError) {
 fn with_earlier_attempt(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
     let is_expired = problem.code == Code::RequestExpired;
     let is_inconclusive = is_expired || problem.exit_code() == 6;
-    if context.names_request()
+    if context.has_given_request_id()
         && is_inconclusive
         && let Some(id) = problem.request_id
     {
@@ -135,7 +138,7 @@ fn with_earlier_attempt(context: &Context, mut problem: Box<Problem>) -> Box<Pro
 }
 
 /// Reads the events that one command can have caused if its last one is `last`. The error is `None` after a timeout.
-async fn events_up_to(server: &Client, last: EventId) -> Result<Vec<EventRow>, Option<ClientError>> {
+async fn events_up_to(server: &Client, last: EventId) -> Result<Vec<EventRow>, PollError> {
     let client = server.clone().with_timeout(OUTCOME_POLL_TIMEOUT.into());
     let deadline = Instant::now() + OUTCOME_POLL_TIMEOUT.into();
     let after = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
@@ -149,15 +152,15 @@ async fn events_up_to(server: &Client, last: EventId) -> Result<Vec<EventRow>, O
 }
 
 /// Rebuilds the receipt of an executed request from the events in the log, after its response was lost.
-async fn recovered(server: &Client, state: RequestState, since: Instant) -> Executed {
+async fn recover_receipt(server: &Client, state: RequestState, sent_at: Instant) -> Executed {
     let id = state.request_id;
     let last_event = state.event.unwrap_or(EventId::ZERO);
 
     // If the events cannot be read, the receipt has no events, and `read_error` says why.
     let (page, read_error) = match events_up_to(server, last_event).await {
         Ok(page) => (page, None),
-        Err(Some(error)) => (Vec::new(), Some(error.to_string())),
-        Err(None) => (Vec::new(), Some("no answer in time".to_owned())),
+        Err(PollError::Failed(error)) => (Vec::new(), Some(error.to_string())),
+        Err(PollError::NoAnswer) => (Vec::new(), Some("no answer in time".to_owned())),
     };
 
     // The subjects of the events are the resources that the request has created or changed.
@@ -190,5 +193,5 @@ async fn recovered(server: &Client, state: RequestState, since: Instant) -> Exec
     }
 
     let receipt = Receipt { request_id: id, outcome: Outcome::Executed, event: last_event, events, result };
-    Executed { receipt, unread: read_error, is_recovered: true, since }
+    Executed { receipt, read_error, is_recovered: true, sent_at }
 }

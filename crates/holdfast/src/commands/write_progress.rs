@@ -56,12 +56,12 @@ impl<'a> Done<'a> {
     }
 
     /// The write's outcome in one word.
-    fn word(&self) -> String {
+    fn outcome_word(&self) -> String {
         if self.pending { "started".to_owned() } else { self.receipt.outcome.to_string() }
     }
 
     /// What is still under way. A deploy has a line of its own.
-    fn under_way(&self) -> Option<String> {
+    fn pending_work_line(&self) -> Option<String> {
         if self.receipt.result.deploy.is_some() {
             return None;
         }
@@ -72,9 +72,9 @@ impl<'a> Done<'a> {
 
 /// Waiting has failed.
 #[derive(Debug)]
-pub struct Ended {
+pub struct WaitError {
     /// The awaited condition, as the end of "it is not known whether …".
-    whether: String,
+    goal: String,
     why: Cause,
 }
 
@@ -88,32 +88,44 @@ enum Cause {
     Unread(ClientError),
 }
 
-impl From<Option<ClientError>> for Cause {
-    fn from(error: Option<ClientError>) -> Self {
-        error.map_or(Self::NoAnswer, Self::Unread)
+/// Why [`retry_until`] has given up.
+#[derive(Debug)]
+pub enum PollError {
+    /// A read has failed for good, or this was the last error before the deadline.
+    Failed(ClientError),
+    /// The first read got no answer before the deadline.
+    NoAnswer,
+}
+
+impl From<PollError> for Cause {
+    fn from(error: PollError) -> Self {
+        match error {
+            PollError::Failed(error) => Self::Unread(error),
+            PollError::NoAnswer => Self::NoAnswer,
+        }
     }
 }
 
-impl Ended {
+impl WaitError {
     fn unknown(whether: &str, why: impl std::fmt::Display) -> String {
         format!("it is not known whether {whether}: {why}")
     }
 
     /// For a command that only reads: a failed read is its failure.
-    pub fn of_read(self, next: &str) -> Failure {
+    pub fn into_read_failure(self, next: &str) -> Failure {
         let what = match self.why {
             Cause::Unread(error) => return Failure::of_read(error),
-            Cause::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
+            Cause::NoAnswer => Self::unknown(&self.goal, "timed out waiting for a response"),
             Cause::NotYet(why) => why,
         };
         Failure::new(Code::StillGoing, what, next)
     }
 
     /// For an executed write: a failed read does not change its outcome.
-    pub fn of_write(self, receipt: &Receipt, next: &str) -> Failure {
+    pub fn into_write_failure(self, receipt: &Receipt, next: &str) -> Failure {
         let what = match self.why {
-            Cause::Unread(error) => Self::unknown(&self.whether, error),
-            Cause::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
+            Cause::Unread(error) => Self::unknown(&self.goal, error),
+            Cause::NoAnswer => Self::unknown(&self.goal, "timed out waiting for a response"),
             Cause::NotYet(why) => why,
         };
         begun(receipt, &what, next)
@@ -153,9 +165,9 @@ pub async fn finish_with(
         Some(env) if context.wait => wait_for_deploy(context, env, &executed).await,
         _ => DeployEnd::default(),
     };
-    let Executed { receipt, unread, since, is_recovered } = executed;
-    let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let done = Done::new(&receipt, unread.as_deref(), deploy.as_ref(), took_ms);
+    let Executed { receipt, read_error, sent_at, is_recovered } = executed;
+    let took_ms = u64::try_from(sent_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let done = Done::new(&receipt, read_error.as_deref(), deploy.as_ref(), took_ms);
 
     // Read what the environment serves now. Its URLs are shown only if the write has created a release.
     let has_release = receipt.result.release.is_some();
@@ -170,8 +182,9 @@ pub async fn finish_with(
 
     // Print the full receipt if a part of the result is missing, because the receipt says which part. Also print it for
     // `--verbose` and `--request-id`.
-    let is_incomplete = unread.is_some() || (is_recovered && receipt.result.unchanged.is_some());
-    let wants_receipt = is_incomplete || output::is_verbose() || context.names_request();
+    let has_lost_secret = is_recovered && receipt.result.unchanged.is_some();
+    let is_incomplete = read_error.is_some() || has_lost_secret;
+    let wants_receipt = is_incomplete || output::is_verbose() || context.has_given_request_id();
 
     let app = env.map(|env| &env.app);
     if context.form.is_text() {
@@ -183,7 +196,7 @@ pub async fn finish_with(
     urls::print(context, &serving);
 
     match failure {
-        Some(failure) => Err(context.advised(app, failure)),
+        Some(failure) => Err(context.with_advice(app, failure)),
         None => Ok(()),
     }
 }
@@ -199,7 +212,7 @@ struct DeployEnd {
 
 async fn wait_for_deploy(context: &Context, env: &EnvironmentName, executed: &Executed) -> DeployEnd {
     let receipt = &executed.receipt;
-    if let Some(why) = &executed.unread {
+    if let Some(why) = &executed.read_error {
         let what = format!("its progress could not be read: {why}");
         return DeployEnd { deploy: None, failure: Some(begun(receipt, &what, &env.wait_converged())) };
     }
@@ -214,7 +227,7 @@ async fn wait_for_deploy(context: &Context, env: &EnvironmentName, executed: &Ex
             DeployEnd { deploy: Some(deploy), failure }
         }
         Err(ended) => {
-            DeployEnd { deploy: None, failure: Some(ended.of_write(receipt, &env.wait_deploy(id))) }
+            DeployEnd { deploy: None, failure: Some(ended.into_write_failure(receipt, &env.wait_deploy(id))) }
         }
     }
 }
@@ -244,7 +257,7 @@ fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
     if has_started_rollout(done.receipt) {
         lines.push("The release goes out in stages.".to_owned());
     }
-    lines.extend(done.under_way());
+    lines.extend(done.pending_work_line());
     lines.extend(result.secret.clone());
     lines.into_iter().map(|line| line + "\n").collect()
 }
@@ -252,15 +265,16 @@ fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
 /// Formats the full receipt of a write as text: its events, the resources that it has created, and its deploy.
 fn outcome_text(done: &Done<'_>) -> String {
     let receipt = done.receipt;
-    let events = match (done.unread, receipt.events.as_slice()) {
-        (Some(_), _) => format!("as of event {}; its own events could not be read", receipt.event),
-        (None, []) => format!("nothing changed; as of event {}", receipt.event),
-        (None, [only]) => format!("event {} ({})", only.id, only.kind),
-        (None, [first, .., last]) => {
+    let are_events_unknown = done.unread.is_some();
+    let events = match receipt.events.as_slice() {
+        _ if are_events_unknown => format!("as of event {}; its own events could not be read", receipt.event),
+        [] => format!("nothing changed; as of event {}", receipt.event),
+        [only] => format!("event {} ({})", only.id, only.kind),
+        [first, .., last] => {
             format!("events {}–{} ({}, …, {})", first.id, last.id, first.kind, last.kind)
         }
     };
-    let mut lines = vec![format!("{}  request {}  {events}", done.word(), receipt.request_id)];
+    let mut lines = vec![format!("{}  request {}  {events}", done.outcome_word(), receipt.request_id)];
 
     let result = &receipt.result;
     if let Some(why) = &result.unchanged {
@@ -285,7 +299,7 @@ fn outcome_text(done: &Done<'_>) -> String {
     lines.extend(result.change.map(|change| format!("change {change}")));
     lines.extend(result.run.map(|run| format!("run {run}")));
     lines.extend(result.secret.clone());
-    lines.extend(done.under_way());
+    lines.extend(done.pending_work_line());
 
     // `done.deploy` is the deploy as it was after the wait. Without it, the receipt only has the id of the deploy.
     match (done.deploy, result.deploy) {
@@ -311,7 +325,7 @@ pub async fn deploy_to_end(
     env: &EnvironmentName,
     deploy: DeployId,
     at_least: EventId,
-) -> Result<DeployRow, Ended> {
+) -> Result<DeployRow, WaitError> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
@@ -330,7 +344,7 @@ pub async fn deploy_to_end(
         let (response, _) = tokio::join!(retry_until(&read_deploy, deadline, &mut progress), refresh);
         let row = match response {
             Ok(row) => row,
-            Err(error) => return Err(Ended { whether: goal, why: error.into() }),
+            Err(error) => return Err(WaitError { goal, why: error.into() }),
         };
 
         if context.form.is_text() {
@@ -356,14 +370,16 @@ pub async fn deploy_to_end(
 
         if is_out_of_time(deadline) {
             let why = format!("timed out waiting for the deploy, which goes on{waits_for}");
-            return Err(Ended { whether: goal, why: Cause::NotYet(why) });
+            return Err(WaitError { goal, why: Cause::NotYet(why) });
         }
 
         // Poll less often as the deploy goes on: pause for a twentieth of the time so far, but for at most half of the
-        // time that is left. The live table is always refreshed at the shortest interval.
-        let longest_pause = if live_table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
+        // time that is left.
         let time_left = deadline.saturating_duration_since(Instant::now());
         let pause = (started.elapsed() / 20).min(time_left / 2);
+
+        // The live table is always refreshed at the shortest interval.
+        let longest_pause = if live_table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
         tokio::time::sleep(pause.clamp(limits::WAIT_POLL.into(), longest_pause.into())).await;
     }
 }
@@ -392,7 +408,7 @@ pub async fn until(
     at_least: EventId,
     goal: &str,
     is_reached: impl Fn(&EnvStatus) -> bool,
-) -> Result<EnvStatus, Ended> {
+) -> Result<EnvStatus, WaitError> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
@@ -403,7 +419,7 @@ pub async fn until(
         let status = match retry_until(&read_status, deadline, &mut progress).await {
             Ok(status) if is_reached(&status) => return Ok(status),
             Ok(status) => status,
-            Err(error) => return Err(Ended { whether, why: error.into() }),
+            Err(error) => return Err(WaitError { goal: whether, why: error.into() }),
         };
 
         let summary = &status.verdict.summary;
@@ -411,7 +427,7 @@ pub async fn until(
         if is_out_of_time(deadline) {
             let reasons = status.why.join("; ");
             let why = format!("timed out waiting for {env} to be {goal}; {summary}: {reasons}");
-            return Err(Ended { whether, why: Cause::NotYet(why) });
+            return Err(WaitError { goal: whether, why: Cause::NotYet(why) });
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
@@ -423,21 +439,21 @@ pub fn is_out_of_time(deadline: Instant) -> bool {
 }
 
 /// Repeats a read until the deadline while the server is away or cannot answer yet. Any other problem ends it at once.
-/// The error is `None` if no attempt has ended before the deadline.
+/// The error is [`PollError::NoAnswer`] if no attempt has ended before the deadline.
 pub async fn retry_until<T>(
     poll: impl AsyncFn() -> Result<T, ClientError>,
     deadline: Instant,
     progress: &mut Progress,
-) -> Result<T, Option<ClientError>> {
-    let mut last_error = None;
+) -> Result<T, PollError> {
+    let mut last_error = PollError::NoAnswer;
     loop {
         let Ok(response) = tokio::time::timeout_at(deadline, poll()).await else { return Err(last_error) };
         match response {
             Ok(value) => return Ok(value),
-            Err(error) if is_final(&error) => return Err(Some(error)),
+            Err(error) if is_final(&error) => return Err(PollError::Failed(error)),
             Err(error) => {
                 progress.show(&format!("{error}; retrying"));
-                last_error = Some(error);
+                last_error = PollError::Failed(error);
             }
         }
 

@@ -158,7 +158,7 @@ impl Consent {
     ///
     /// # Errors
     /// As for [`Self::resolve`].
-    pub fn want_path(&self, path: &Path) -> io::Result<PathBuf> {
+    pub fn register_path(&self, path: &Path) -> io::Result<PathBuf> {
         let real = self.resolve(path)?;
         self.want(Thing::Path(real.clone()));
         Ok(real)
@@ -169,7 +169,7 @@ impl Consent {
     /// # Errors
     /// As for [`Self::resolve`] and [`Directory::entry`].
     pub fn open(&self, path: &Path) -> io::Result<Entry> {
-        let real = self.want_path(path)?;
+        let real = self.register_path(path)?;
         if let Ok(below) = real.strip_prefix(&self.folder)
             && self.is_own(&real)
         {
@@ -184,7 +184,7 @@ impl Consent {
 
     /// Takes note of a file that the user names, such as `compose.yaml`. Naming a file is consent to read it, but not if
     /// a link of the project leads that name elsewhere.
-    pub fn want_named(&self, path: &Path) {
+    pub fn register_named_file(&self, path: &Path) {
         let is_stream = path == Path::new("-") || path.starts_with("/dev") || path.starts_with("/proc");
         if !is_stream
             && thing::passes_link_of(&self.folder, path)

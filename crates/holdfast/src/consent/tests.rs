@@ -46,9 +46,9 @@ fn every_path_out_of_the_project_needs_consent() {
         assert_eq!(consent.missing(), [Thing::Path(fixture.key.clone())], "{path:?}");
     }
     let consent = fixture.consent(&[]);
-    consent.want_named(&fixture.key);
+    consent.register_named_file(&fixture.key);
     assert!(consent.missing().is_empty(), "the user has named this file");
-    consent.want_named(&fixture.shop.join("link/key"));
+    consent.register_named_file(&fixture.shop.join("link/key"));
     assert_eq!(consent.missing(), [Thing::Path(fixture.key.clone())]);
     assert!(consent.open(Path::new("/proc/self/environ")).is_err());
 }

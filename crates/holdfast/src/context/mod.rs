@@ -49,7 +49,7 @@ pub struct Context {
     /// The client for the first server that it reaches.
     pub client: Client,
     /// A client for each of the other servers that were named.
-    pub others: Vec<Client>,
+    pub other_clients: Vec<Client>,
     pub org: Name,
     /// The environment.
     pub env: Name,
@@ -72,9 +72,9 @@ pub struct Context {
     /// The flags with which a suggested command uses the same servers.
     flags: String,
     /// Why the saved token is withheld, if it is.
-    withheld: Option<String>,
+    why_token_withheld: Option<String>,
     /// The first server that was named.
-    first: String,
+    first_server: String,
     /// Where announced servers are stored; none if they are not used.
     announced_file: Option<AnnouncedServers>,
     /// Whether a server is saved or named. Otherwise the client tries this machine.
@@ -131,12 +131,12 @@ impl Context {
 
         // Each context has its own file of announced servers.
         let mut selected = saved.clone();
-        selected.choose(global)?;
+        selected.select_context(global)?;
         let announced_file = path.and_then(|path| AnnouncedServers::of(&selected, &path));
         let announced = announced_file.as_ref().map(AnnouncedServers::load).unwrap_or_default();
 
         let context = Self::compose(global, saved, &announced, app_here)?;
-        let others: Vec<String> = context.others.iter().map(Client::server).collect();
+        let others: Vec<String> = context.other_clients.iter().map(Client::server).collect();
 
         // With `--server`, the command uses only the servers that the user has named.
         let announced_file = if global.server.is_none() { announced_file } else { None };
@@ -154,8 +154,8 @@ impl Context {
         }
 
         let used = self.client.server();
-        if used != self.first {
-            let first = without_fingerprint(&self.first);
+        if used != self.first_server {
+            let first = without_fingerprint(&self.first_server);
             let used = without_fingerprint(&used);
             self.form.note(&format!("note: {first} is unreachable or not ready; used {used}"));
         }
@@ -170,11 +170,11 @@ impl Context {
         announced: &[String],
         app_here: Option<Name>,
     ) -> Result<Self, Failure> {
-        let other_context = saved.choose(global)?;
+        let named_context = saved.select_context(global)?;
         let saved_servers = saved.servers();
         let trusted_servers = [saved_servers.as_slice(), announced].concat();
         let chosen_servers = match &global.server {
-            Some(list) => pinned(list, &trusted_servers),
+            Some(list) => with_known_fingerprints(list, &trusted_servers),
             None => saved_servers.clone(),
         };
         if chosen_servers.is_empty() || chosen_servers.len() > CLIENT_SERVERS {
@@ -182,15 +182,15 @@ impl Context {
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
 
-        // Use the saved token only if every chosen server is trusted. Otherwise `withheld` explains why it is not sent.
+        // Use the saved token only if every chosen server is trusted. Otherwise remember why it is not sent.
         let mut token = global.token.clone();
-        let mut withheld = None;
+        let mut why_token_withheld = None;
         if token.is_none() && saved.token.is_some() {
             let untrusted_server = chosen_servers.iter().find(|server| !is_known(server, &trusted_servers));
             match untrusted_server {
                 Some(server) => {
                     let owners = saved_servers.join(",");
-                    withheld =
+                    why_token_withheld =
                         Some(format!("the saved token is for {owners} only, and is not sent to {server}"));
                 }
                 None => token = saved.token,
@@ -198,13 +198,13 @@ impl Context {
         }
 
         let client = client_for(&chosen_servers[0], token.clone(), global)?;
-        let mut others = Vec::new();
+        let mut other_clients = Vec::new();
         for server in &chosen_servers[1..] {
-            others.push(client_for(server, token.clone(), global)?);
+            other_clients.push(client_for(server, token.clone(), global)?);
         }
 
         // When a message suggests a command, these flags are appended so that the command reaches the same servers.
-        let flags = match other_context {
+        let flags = match named_context {
             Some(name) => format!(" --context {name}"),
             None if chosen_servers == saved_servers => String::new(),
             None => format!(" --server {}", chosen_servers.join(",")),
@@ -213,13 +213,13 @@ impl Context {
         let org = global.org.clone().or(saved.org);
         let env = global.env.clone().or(saved.env);
         Ok(Self {
-            first: client.server(),
+            first_server: client.server(),
             announced_file: None,
             has_server: saved.server.is_some() || global.server.is_some(),
             client,
-            others,
+            other_clients,
             flags,
-            withheld,
+            why_token_withheld,
             org: org.unwrap_or_else(|| DEFAULT_ORG.parse().expect("a valid name")),
             env: env.unwrap_or_else(|| DEFAULT_ENV.parse().expect("a valid name")),
             app: global.app.clone().or(app_here).or(saved.app),
@@ -235,9 +235,9 @@ impl Context {
     }
 
     /// Explains a missing token if the saved one was not sent, and a missing server if none is saved.
-    pub fn explained(&self, mut failure: Failure) -> Failure {
+    pub fn with_login_explanation(&self, mut failure: Failure) -> Failure {
         if failure.problem.code == Code::Unauthenticated
-            && let Some(why) = &self.withheld
+            && let Some(why) = &self.why_token_withheld
         {
             failure.problem.detail.clone_from(why);
             return failure.with_hint(
@@ -325,12 +325,12 @@ impl Context {
     }
 
     /// The request id of this command's write: the given one, or a new one.
-    pub fn intent(&self) -> RequestId {
+    pub fn write_request_id(&self) -> RequestId {
         self.request_id.unwrap_or_else(fresh_request_id)
     }
 
     /// The commands that show the outcome of a request, or make sure that it never runs.
-    pub fn resolves(&self, id: RequestId) -> String {
+    pub fn outcome_lookup_hint(&self, id: RequestId) -> String {
         let flags = &self.flags;
         format!(
             "holdfast requests show {id}{flags} (or, so that it can never run: holdfast requests void {id}{flags})"
@@ -368,21 +368,21 @@ impl Context {
     }
 
     /// A failure with [`Self::advice_about`] in its detail and its next step.
-    pub fn advised(&self, app: Option<&Name>, mut failure: Failure) -> Failure {
+    pub fn with_advice(&self, app: Option<&Name>, mut failure: Failure) -> Failure {
         failure.problem.detail = self.advice_about(app, &failure.problem.detail);
         failure.problem.hint = failure.problem.hint.as_deref().map(|hint| self.advice_about(app, hint));
         failure
     }
 
     /// Whether the request id was given with `--request-id`.
-    pub const fn names_request(&self) -> bool {
+    pub const fn has_given_request_id(&self) -> bool {
         self.request_id.is_some()
     }
 
     /// All servers of this context, as they are saved.
     pub fn servers(&self) -> String {
-        let others = self.others.iter().map(Client::server);
-        std::iter::once(self.first.clone()).chain(others).collect::<Vec<_>>().join(",")
+        let others = self.other_clients.iter().map(Client::server);
+        std::iter::once(self.first_server.clone()).chain(others).collect::<Vec<_>>().join(",")
     }
 
     /// When this command stops waiting.
@@ -425,7 +425,7 @@ pub fn is_same_address(one: &str, other: &str) -> bool {
 }
 
 /// The URLs of a list, with the known fingerprints.
-pub fn pinned(list: &str, known: &[String]) -> Vec<String> {
+pub fn with_known_fingerprints(list: &str, known: &[String]) -> Vec<String> {
     servers(list).iter().map(|server| as_known(server, known)).collect()
 }
 
@@ -519,7 +519,7 @@ mod tests {
             let context = Context::compose(&global, saved(), &[], None).expect("composed");
             let failure =
                 holdfast_api::Problem::new(Code::Unauthenticated, "the request carries no token").into();
-            context.explained(failure).problem.detail.clone()
+            context.with_login_explanation(failure).problem.detail.clone()
         };
         let both = "https://10.0.0.1:7070,https://elsewhere:7070";
         let why =
@@ -562,19 +562,19 @@ mod tests {
             SavedContexts { server: Some("https://10.0.0.1:7070,https://10.0.0.2:7070/".into()), ..saved() };
         let context = compose(None, listed.clone()).expect("composed");
         assert_eq!(context.client.server(), "https://10.0.0.1:7070");
-        assert_eq!(context.others.len(), 1);
-        assert_eq!(context.others[0].server(), "https://10.0.0.2:7070");
-        assert!(context.others[0].has_token());
-        let id = context.intent();
-        assert!(!context.resolves(id).contains("--server"));
+        assert_eq!(context.other_clients.len(), 1);
+        assert_eq!(context.other_clients[0].server(), "https://10.0.0.2:7070");
+        assert!(context.other_clients[0].has_token());
+        let id = context.write_request_id();
+        assert!(!context.outcome_lookup_hint(id).contains("--server"));
         // One of those that are known is known; one more is not.
         assert!(compose(Some("https://10.0.0.2:7070"), listed.clone()).expect("composed").client.has_token());
         let context =
             compose(Some("https://10.0.0.2:7070, https://10.0.0.3:7070"), listed.clone()).expect("composed");
-        assert!(!context.client.has_token() && !context.others[0].has_token());
+        assert!(!context.client.has_token() && !context.other_clients[0].has_token());
         let shows =
             format!("holdfast requests show {id} --server https://10.0.0.2:7070,https://10.0.0.3:7070 ");
-        assert!(context.resolves(id).starts_with(&shows), "{}", context.resolves(id));
+        assert!(context.outcome_lookup_hint(id).starts_with(&shows), "{}", context.outcome_lookup_hint(id));
         assert_eq!(compose(Some(" , "), listed).expect_err("none").exit, 2);
     }
 

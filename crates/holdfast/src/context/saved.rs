@@ -3,7 +3,7 @@
 //! The current context is at the top of the file, the others are below `[contexts.NAME]`. So a file with one context has
 //! the format of versions without names.
 
-use super::{DEFAULT_SERVER, is_known, is_same_address, pinned, servers};
+use super::{DEFAULT_SERVER, is_known, is_same_address, servers, with_known_fingerprints};
 use crate::{args::Global, failure::Failure, files};
 use holdfast_types::Name;
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,7 @@ impl SavedContexts {
     }
 
     /// Creates a context and switches to it.
-    pub fn begin(&mut self, name: Name) {
+    pub fn create_and_select(&mut self, name: Name) {
         self.switch_to(name, Self::default());
     }
 
@@ -123,7 +123,7 @@ impl SavedContexts {
     ///
     /// # Errors
     /// The command line names a context that does not exist.
-    pub fn choose(&mut self, global: &Global) -> Result<Option<Name>, Failure> {
+    pub fn select_context(&mut self, global: &Global) -> Result<Option<Name>, Failure> {
         let before = self.name();
         if let Some(name) = &global.context {
             self.select(name)?;
@@ -145,7 +145,7 @@ impl SavedContexts {
     /// Whether this context has all these servers.
     fn knows(&self, list: &str) -> bool {
         let own_servers = self.servers();
-        let named = pinned(list, &own_servers);
+        let named = with_known_fingerprints(list, &own_servers);
         !named.is_empty() && named.iter().all(|server| is_known(server, &own_servers))
     }
 
@@ -157,7 +157,7 @@ impl SavedContexts {
         if !self.can_keep(server, token) && !is_reusable {
             match self.find_other(|other| other.can_keep(server, token)) {
                 Some(name) => self.select(&name).expect("it was found"),
-                None => self.begin(self.name_for(server)),
+                None => self.create_and_select(self.name_for(server)),
             }
         }
         self.server = Some(server.to_owned());
@@ -263,14 +263,14 @@ mod tests {
     #[test]
     fn selects_context_by_name_or_server() {
         let mut saved = one();
-        saved.begin("far".parse().expect("valid"));
+        saved.create_and_select("far".parse().expect("valid"));
         saved.server = Some("https://far:7070".into());
         saved.token = Some("hf_far".into());
         let chosen = |context: Option<&str>, server: Option<&str>| {
             let context = context.map(|name| name.parse().expect("valid"));
             let global = Global { context, server: server.map(str::to_owned), ..Global::default() };
             let mut saved = saved.clone();
-            let chosen = saved.choose(&global)?;
+            let chosen = saved.select_context(&global)?;
             Ok::<_, Failure>((chosen.map(|name| name.to_string()), saved.token.expect("a token")))
         };
         let default = (Some("default".to_owned()), "secret".to_owned());

@@ -26,8 +26,8 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
     let mut names = BTreeSet::new();
     let mut arg_values = BTreeMap::new();
 
-    // A name in `finished_stages` does not refer to an image. The current stage is not in that set, because a stage
-    // cannot refer to itself.
+    // A name in `finished_stages`, such as the built-in `scratch`, does not refer to an image. The current stage
+    // is not in that set, because a stage cannot refer to itself.
     let mut finished_stages = BTreeSet::from(["scratch".to_owned()]);
     let mut current_stage = None;
     let mut stage_count = 0;
@@ -42,7 +42,10 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
                 }
             }
             ("FROM", [image, after @ ..]) => {
-                finished_stages.extend(current_stage.take());
+                // This `FROM` ends the previous stage, whose name can be used from now on.
+                if let Some(previous_stage) = current_stage.take() {
+                    finished_stages.insert(previous_stage);
+                }
                 let name = expand(image, &arg_values);
                 if !finished_stages.contains(&name) {
                     names.insert(name);

@@ -151,7 +151,7 @@ impl Engine {
     }
 
     /// Notes the images of a Dockerfile that were built on this machine, and so need consent.
-    pub(super) fn want_base_images(self, inputs: &Inputs, consent: &Consent) {
+    pub(super) fn register_base_images(self, inputs: &Inputs, consent: &Consent) {
         let names = base_images::names(&inputs.dockerfile, &inputs.build.args);
         if names.is_empty() {
             return;
@@ -239,7 +239,7 @@ impl Engine {
         // The engine gets a copy of the Dockerfile under a fixed name. If the name ended in `.in`, Buildah would let
         // the Dockerfile include any file of this machine.
         let dockerfile = write_temporary(dir, "Dockerfile", &inputs.dockerfile)?;
-        if let Some(text) = &inputs.own_ignore_file {
+        if let Some(text) = &inputs.dockerfile_ignore_rules {
             write_temporary(dir, "Dockerfile.dockerignore", text)?;
         }
         let context_copy = inputs.copy_context(dir, consent)?;

@@ -35,10 +35,10 @@ pub(super) struct Inputs {
     /// The text of the Dockerfile.
     pub(super) dockerfile: String,
     /// The text of the ignore file that is named after the Dockerfile, if there is one.
-    pub(super) own_ignore_file: Option<String>,
+    pub(super) dockerfile_ignore_rules: Option<String>,
     /// The text of the context's ignore file. It is empty unless there is exactly one, because builders differ in which
     /// they read.
-    pub(super) ignore_file: String,
+    pub(super) context_ignore_rules: String,
 }
 
 impl Inputs {
@@ -50,15 +50,15 @@ impl Inputs {
     pub(super) fn find(build: &Build, consent: &Consent) -> Result<Self, Failure> {
         let declared_context = Path::new(&build.context);
         let context =
-            consent.want_path(declared_context).map_err(|error| unreadable(declared_context, &error))?;
+            consent.register_path(declared_context).map_err(|error| unreadable(declared_context, &error))?;
 
         // A Dockerfile may have an ignore file of its own, such as `Dockerfile.dockerignore`.
-        let mut own_ignore_file = None;
+        let mut dockerfile_ignore_rules = None;
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
             text.clone()
         } else {
             let name = build.dockerfile.as_deref().unwrap_or_else(|| default_dockerfile_name(&context));
-            own_ignore_file = read_optional(&context.join(format!("{name}.dockerignore")), consent)?;
+            dockerfile_ignore_rules = read_optional(&context.join(format!("{name}.dockerignore")), consent)?;
 
             let path = context.join(name);
             let lacks_default_dockerfile = build.dockerfile.is_none() && path.symlink_metadata().is_err();
@@ -76,17 +76,17 @@ impl Inputs {
         for name in IGNORE_FILES {
             ignore_files.extend(read_optional(&context.join(name), consent)?);
         }
-        let ignore_file = match &ignore_files[..] {
+        let context_ignore_rules = match &ignore_files[..] {
             [only] => only.clone(),
             _ => String::new(),
         };
 
         // A generated Dockerfile gets default ignore rules, unless the project has rules of its own.
-        let has_ignore_file = own_ignore_file.is_some() || !ignore_files.is_empty();
+        let has_ignore_file = dockerfile_ignore_rules.is_some() || !ignore_files.is_empty();
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
-            own_ignore_file = Some(DEFAULT_IGNORE.to_owned());
+            dockerfile_ignore_rules = Some(DEFAULT_IGNORE.to_owned());
         }
-        Ok(Self { build: build.clone(), context, dockerfile, own_ignore_file, ignore_file })
+        Ok(Self { build: build.clone(), context, dockerfile, dockerfile_ignore_rules, context_ignore_rules })
     }
 
     /// The value of `--secret` for each secret of a build on this machine. Notes those that need consent.
@@ -129,14 +129,14 @@ impl Inputs {
         Recipe {
             build: self.build.clone(),
             dockerfile: self.dockerfile.clone(),
-            ignore_file: self.own_ignore_file.clone(),
+            ignore_file: self.dockerfile_ignore_rules.clone(),
         }
     }
 
     /// Copies what the build may see into a temporary directory, and returns the path of that copy.
     pub(super) fn copy_context(&self, scratch: &Path, consent: &Consent) -> Result<PathBuf, Failure> {
         let copy = scratch.join("context");
-        let ignored = self.own_ignore_file.as_ref().unwrap_or(&self.ignore_file);
+        let ignored = self.dockerfile_ignore_rules.as_ref().unwrap_or(&self.context_ignore_rules);
         build_context::copy(&self.context, &copy, ignored, consent).map_err(|error| {
             let what = format!("the context of the build cannot be copied: {error}");
             Failure::new(
@@ -178,7 +178,7 @@ fn secret_source(id: &str, secret: &BuildSecret, consent: &Consent) -> Result<St
     match secret {
         BuildSecret::File(path) => {
             let path = Path::new(path);
-            let real = consent.want_path(path).map_err(|error| unreadable(path, &error))?;
+            let real = consent.register_path(path).map_err(|error| unreadable(path, &error))?;
             let text = real.display().to_string();
             if text.contains([',', '"']) {
                 return Err(unusable_secret(

@@ -56,7 +56,7 @@ impl Layers {
         for source in
             folders.filter(|folder| folder.layer().is_none()).filter_map(|folder| folder.source.as_ref())
         {
-            let real = consent.want_path(Path::new(source)).map_err(|error| unsent(source, &error))?;
+            let real = consent.register_path(Path::new(source)).map_err(|error| unsent(source, &error))?;
             paths.insert(source.clone(), real);
         }
         Ok(Self(paths))
@@ -204,6 +204,8 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
 
                 let mut content = file.take(metadata.len());
                 archive.append_data(&mut header, path, &mut content)?;
+
+                // `limit` is the number of expected bytes that could not be read.
                 let has_shrunk = content.limit() > 0;
                 if has_shrunk {
                     return Err(changed_meanwhile(path));

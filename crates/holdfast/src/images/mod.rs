@@ -115,10 +115,11 @@ impl Sources {
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let inputs = Inputs::find(build, consent)?;
                 let builder = match local_engine(context, &loaded.manifest.app).await {
-                    // If no engine was found, the error is kept and reported when the image is built.
+                    // The image is to be built on this machine. If no engine is installed, the error is kept and
+                    // reported when the build starts.
                     Some(engine_or_error) => {
                         if let Ok(engine) = &engine_or_error {
-                            engine.want_base_images(&inputs, consent);
+                            engine.register_base_images(&inputs, consent);
                         }
                         Builder::Local(engine_or_error, inputs.local_secrets(consent)?)
                     }
@@ -126,7 +127,7 @@ impl Sources {
                 };
                 Source::Build(Box::new(inputs), builder)
             } else {
-                let source = Source::of(context, reference, &loaded.home);
+                let source = Source::of_reference(context, reference, &loaded.home);
                 sources.with_consent(reference, source, consent)
             };
             sources.images.insert(reference.to_owned(), source);
@@ -211,12 +212,14 @@ fn replace_reference(reference: &mut String, in_cluster: &BTreeMap<String, Strin
 pub async fn send_typed(context: &Context, app: &Name, reference: &str) -> Result<String, Failure> {
     let here = Path::new(".");
     let consent = Consent::new(here, &crate::consent::Grants::default());
-    Source::of(context, reference, here).send(context, app, &consent, &BuildRequest { expires: None }).await
+    Source::of_reference(context, reference, here)
+        .send(context, app, &consent, &BuildRequest { expires: None })
+        .await
 }
 
 impl Source {
     /// The source of a reference whose relative path begins in `home`.
-    fn of(context: &Context, reference: &str, home: &Path) -> Self {
+    fn of_reference(context: &Context, reference: &str, home: &Path) -> Self {
         if let Some(name) = reference.strip_prefix(LOCAL) {
             return Self::Engine(name.to_owned());
         }

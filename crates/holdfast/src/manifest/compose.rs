@@ -39,7 +39,7 @@ pub struct Project {
     /// What it may read outside the folder, and what it has asked for.
     pub consent: Rc<Consent>,
     /// Why the files in `COMPOSE_FILE` cannot be read. It may quote what has no consent yet.
-    pub problem: Option<ProjectError>,
+    pub deferred_error: Option<ProjectError>,
     files: Vec<File>,
     /// The files with variables, if they are not just the `.env` beside the first file.
     env_files: Vec<File>,
@@ -174,7 +174,7 @@ pub(super) fn read_env_files(
         return Ok(vec![File { name: ".env".to_owned(), text: String::new() }]);
     }
 
-    paths.iter().for_each(|path| consent.want_named(path));
+    paths.iter().for_each(|path| consent.register_named_file(path));
     paths.iter().map(|path| named_file(path)).collect()
 }
 
@@ -213,13 +213,13 @@ impl Project {
 
         let consent = Rc::new(Consent::new(home, grants));
         for path in named {
-            consent.want_named(path);
+            consent.register_named_file(path);
         }
         let env_files = read_env_files(env_files, &consent, |name| std::env::var(name).ok())?;
         let mut project = Self {
             home: home.to_owned(),
             consent,
-            problem: None,
+            deferred_error: None,
             files,
             env_files,
             directory,
@@ -229,9 +229,9 @@ impl Project {
         // If the user has named no files, `COMPOSE_FILE` may list them. An error is stored instead of returned, because
         // its text may quote data that the user has not yet allowed the project to read.
         if named.is_empty() && project.sets_compose_file() {
-            project.problem = project.take_listed_files().err();
+            project.deferred_error = project.read_listed_files().err();
         }
-        if project.files.is_empty() && project.problem.is_none() {
+        if project.files.is_empty() && project.deferred_error.is_none() {
             project.find_files()?;
         }
         Ok(project)
@@ -244,7 +244,7 @@ impl Project {
     /// The name of the app, unless it depends on something that has no consent.
     pub(super) fn allowed_app(&self) -> Option<Name> {
         // The Compose file itself is a link to another folder.
-        if !self.consent.missing().is_empty() || self.problem.is_some() {
+        if !self.consent.missing().is_empty() || self.deferred_error.is_some() {
             return None;
         }
 
@@ -261,7 +261,7 @@ impl Project {
 
     /// Reads the Compose files that the variable `COMPOSE_FILE` lists. As in Compose, relative paths are then resolved
     /// from the directory of the first file.
-    pub(super) fn take_listed_files(&mut self) -> Result<(), ProjectError> {
+    pub(super) fn read_listed_files(&mut self) -> Result<(), ProjectError> {
         let paths = holdfast_compose::listed_files(&self.input())?;
         let Some(first) = paths.first() else { return Ok(()) };
         if first.starts_with(['/', '~']) || first.starts_with("../") {

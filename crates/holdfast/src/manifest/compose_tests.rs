@@ -307,7 +307,7 @@ fn compose_file_setting_lists_files_under_consent() {
     fs::write(path.with_file_name("web.yaml"), "services: { web: { image: shop:1 } }").expect("written");
     fs::write(path.with_file_name(".env"), "COMPOSE_FILE=web.yaml:../more.yaml").expect("written");
     let mut project = Project::open(&[path], None, &Grants::default()).expect("a folder");
-    project.take_listed_files().expect("both exist");
+    project.read_listed_files().expect("both exist");
     let mut input = project.input();
     input.files.remove(0);
     let text = holdfast_compose::translate(&input).expect("valid").text;

@@ -62,7 +62,7 @@ pub fn build_secrets(manifest: &Manifest, builds: &Builds) -> BTreeSet<SecretKey
 /// # Errors
 /// Its errors, with their positions.
 pub fn read(path: &Path, env: Target<'_>, consent: &Rc<Consent>) -> Result<Loaded, ManifestErrors> {
-    consent.want_named(path);
+    consent.register_named_file(path);
     let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
     let text = read_text(path).map_err(|error| unreadable(&name, &error))?;
     load(&name, &text, files::parent(path), env, consent)

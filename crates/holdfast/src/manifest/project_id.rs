@@ -9,7 +9,7 @@ use std::path::Path;
 const GIT_FILE_BYTES: u64 = 1 << 20;
 
 /// The project in a folder; none if the folder does not exist.
-pub fn of(folder: &Path) -> Option<ProjectId> {
+pub fn of_folder(folder: &Path) -> Option<ProjectId> {
     let folder = folder.canonicalize().ok()?;
     let repository = repository(&folder).map(|name| hash(&name));
     Some(ProjectId { repository, folder: hash(&folder.to_string_lossy()) })
@@ -73,7 +73,7 @@ mod tests {
         }
         let config = format!("[core]\n\tbare = false\n[remote \"origin\"]\n\turl = {url}\n");
         fs::write(dir.path().join(".git/config"), config).expect("written");
-        of(&dir.path().join("web")).expect("it exists")
+        of_folder(&dir.path().join("web")).expect("it exists")
     }
 
     #[test]

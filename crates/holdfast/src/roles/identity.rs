@@ -7,7 +7,7 @@
 use super::{options::CommonArgs, process::error_chain};
 use crate::{
     args::Global,
-    context::{DEFAULT_SERVER, fresh_request_id, pinned, servers},
+    context::{DEFAULT_SERVER, fresh_request_id, servers, with_known_fingerprints},
     failure::Failure,
     files,
     node_names::host_name,
@@ -106,7 +106,7 @@ impl NodeArgs {
         let identity = match (Identity::load(&path)?, &self.join_token) {
             (Some(mut identity), _) => {
                 if let Some(server) = &global.server {
-                    identity.server = pinned(server, &servers(&identity.server)).join(",");
+                    identity.server = with_known_fingerprints(server, &servers(&identity.server)).join(",");
                 }
                 identity
             }
@@ -302,7 +302,7 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
                 return Err(Failure::cannot_start(error_chain(&error), Some(next)));
             }
             Err(ClientError::Problem(problem)) => return Err((*problem).into()),
-            // The outcome is unknown. A request that brings its own credential can safely be sent again.
+            // The outcome is unknown. If the request brings its own credential, the user can safely repeat the command.
             Err(error) if request.credential.is_some() => {
                 return Err(Failure::cannot_start(error_chain(&error), Some("the same command")));
             }

@@ -102,7 +102,8 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Join(args) => join::run(*args, &global, command_line),
         Role::Server(args) => {
             let runtime = process::runtime()?;
-            let result = holdfast_rt::block_on(&runtime, server::run(args, join::passed_on(command_line)));
+            let result =
+                holdfast_rt::block_on(&runtime, server::run(args, join::shared_options(command_line)));
 
             // Dropping the runtime would wait for all blocking threads, even one that hangs. Limit that wait.
             runtime.shutdown_timeout(holdfast_types::limits::SERVER_DRAIN.into());

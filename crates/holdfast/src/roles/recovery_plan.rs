@@ -88,7 +88,7 @@ pub(crate) enum RecoveryError {
 ///
 /// # Errors
 /// The disk refuses, or another process uses the directory; it can be called again.
-pub fn finish(data_dir: &Path) -> Result<(), Failure> {
+pub fn finish_interrupted(data_dir: &Path) -> Result<(), Failure> {
     let stage = data_dir.join(STAGE);
     let plan = plan_of(data_dir, &stage.join(PLAN))?;
     // A recovery that was interrupted before its last step has moved its plan, but has left the stage.
@@ -100,12 +100,12 @@ pub fn finish(data_dir: &Path) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
     let Some(plan) = plan else {
-        return fs::remove_dir_all(&stage).map_err(about(&stage)).map_err(|why| failed(data_dir, &why));
+        return fs::remove_dir_all(&stage).map_err(io_error_at(&stage)).map_err(|why| failed(data_dir, &why));
     };
 
     let settings = settings(data_dir)?;
     let log_end = execute(&disk, data_dir, &plan, &settings).map_err(|why| failed(data_dir, &why))?;
-    executed(&journal, data_dir, &plan, &log_end);
+    record_execution(&journal, data_dir, &plan, &log_end);
     Ok(())
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn plan_of(data_dir: &Path, path: &Path) -> Result<Option<Plan>, Fail
 pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), RecoveryError> {
     let dir = data_dir.join(STAGE);
     match fs::remove_dir_all(&dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(about(&dir)(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error_at(&dir)(error)),
         _ => RealDisk.create_dir(&dir)?,
     }
 
@@ -172,10 +172,10 @@ pub(crate) fn execute(
     if staged_peer.exists() {
         if peer.exists() {
             let old_peer = old_peer_dir(data_dir, plan.old_node);
-            fs::rename(&peer, &old_peer).map_err(about(&old_peer))?;
+            fs::rename(&peer, &old_peer).map_err(io_error_at(&old_peer))?;
             disk.sync_dir(data_dir)?;
         }
-        fs::rename(&staged_peer, &peer).map_err(about(&peer))?;
+        fs::rename(&staged_peer, &peer).map_err(io_error_at(&peer))?;
         disk.sync_dir(&stage)?;
         disk.sync_dir(data_dir)?;
     }
@@ -188,10 +188,10 @@ pub(crate) fn execute(
 
     // Moving the plan out of the staging directory marks the recovery as done. If a crash leaves the directory behind,
     // the next start deletes it and does not repeat the recovery.
-    fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
+    fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(io_error_at(&stage))?;
     disk.sync_dir(&stage)?;
     disk.sync_dir(data_dir)?;
-    fs::remove_dir_all(&stage).map_err(about(&stage))?;
+    fs::remove_dir_all(&stage).map_err(io_error_at(&stage))?;
     disk.sync_dir(data_dir)?;
     Ok(log_end)
 }
@@ -201,7 +201,7 @@ fn old_peer_dir(data_dir: &Path, node: NodeId) -> PathBuf {
     data_dir.join(format!("peer-of-{node}"))
 }
 
-pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
+pub(crate) fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
     move |error| RecoveryError::Path { path: path.to_owned(), error }
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn settings(data_dir: &Path) -> Result<Settings, Failure> {
     Ok(settings.map_err(|error| Failure::local(process::error_chain(&error)))?.unwrap_or_default())
 }
 
-pub(crate) fn note(
+pub(crate) fn record_in_journal(
     journal: &Journal,
     dir: &Path,
     plan: &Plan,
@@ -230,9 +230,9 @@ pub(crate) fn note(
 }
 
 /// Logs the execution. The recovery stays done if that fails, and the journal has its confirmation.
-pub(crate) fn executed(journal: &Journal, data_dir: &Path, plan: &Plan, log_end: &Position) {
+pub(crate) fn record_execution(journal: &Journal, data_dir: &Path, plan: &Plan, log_end: &Position) {
     if let Err(failure) =
-        note(journal, data_dir, plan, &log_end.tail, Ended::Executed, position(&log_end.tail))
+        record_in_journal(journal, data_dir, plan, &log_end.tail, Ended::Executed, position(&log_end.tail))
     {
         output::note(&format!("note: {}", failure.problem.detail));
     }

@@ -43,15 +43,15 @@ pub struct ServerArgs {
 
 /// Runs the server role until the process is told to stop.
 ///
-/// `passed_on` has the options of this server, as text, that are handed to other servers when they join the cluster.
-pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
+/// `shared_options` has the options of this server, as text, that other servers get when they join the cluster.
+pub async fn run(args: ServerArgs, shared_options: String) -> Result<(), Failure> {
     process::return_large_buffers();
     installer::note_start("server");
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.common.data_dir)?;
 
     // Complete a recovery that was interrupted, if there is one.
-    recovery_plan::finish(&data_dir)?;
+    recovery_plan::finish_interrupted(&data_dir)?;
 
     let control = args.control;
     let providers = match &control.providers {
@@ -92,7 +92,7 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
         let releases = ReleaseSettings { url, checks_daily: !control.no_release_check };
         server.versions().releases.get_or_init(|| releases);
     }
-    server.introduce(args.name.unwrap_or_else(crate::node_names::host_name), passed_on);
+    server.introduce(args.name.unwrap_or_else(crate::node_names::host_name), shared_options);
 
     // A new cluster has a token for its first owner, which must reach the user who started the server.
     let url = server.url();

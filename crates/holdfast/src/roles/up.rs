@@ -222,8 +222,9 @@ impl Up {
             }
 
             let server = &children[0];
-            if !is_up && all_settled(children) && self.is_ready(server).await {
-                // Handing over the token deletes the server's copy, so it must not happen before `enrol` has used it.
+            let has_just_come_up = !is_up && all_settled(children) && self.is_ready(server).await;
+            if has_just_come_up {
+                // Hand over the token only now. That deletes the server's copy, which was needed to enrol this machine.
                 if let Some(token) = self.owner_token() {
                     owner_token::hand_over(&self.url(), &token, &self.machine.data_dir);
                 }
@@ -296,7 +297,8 @@ impl Up {
             }
         };
 
-        let request = JoinTokenRequest::new(DurationMs::from_secs(600));
+        let token_lifetime = DurationMs::from_secs(600);
+        let request = JoinTokenRequest::new(token_lifetime);
         let receipt = client.write(routes::JOIN_TOKENS, &[], fresh_request_id(), &request).await;
         let Some(secret) = receipt.map_err(Failure::of_read)?.result.secret else {
             return Err(Failure::cannot_start("the server gave no join token", Some("holdfast up")));

@@ -128,9 +128,9 @@ impl GuardedVerb {
 
 /// Creates a token with which one server can join, and prints its secret.
 async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Failure> {
-    let request_id = context.intent();
+    let request_id = context.write_request_id();
     let request = MemberJoinRequest { expires_in };
-    let lookup_hint = context.resolves(request_id);
+    let lookup_hint = context.outcome_lookup_hint(request_id);
     let result = write::once(context, request_id, &lookup_hint, async |client: &Client| {
         client.write(routes::CLUSTER_JOIN_TOKENS, &[], request_id, &request).await
     })
@@ -165,7 +165,7 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
 }
 
 async fn snapshot(context: &Context) -> Result<(), Failure> {
-    let id = context.intent();
+    let id = context.write_request_id();
     let response = context.client.order(routes::CLUSTER_SNAPSHOT, &[], id).await;
     let snapshot = response.map_err(|error| failed(error, id, &context.shows_cluster()))?;
     context.form.result(&snapshot, || format!("snapshot of event {}", snapshot.event));

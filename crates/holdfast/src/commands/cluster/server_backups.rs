@@ -3,7 +3,7 @@
 use super::failed;
 use crate::{
     args::KeyArgs,
-    commands::write_progress::{is_out_of_time, retry_until},
+    commands::write_progress::{PollError, is_out_of_time, retry_until},
     context::Context,
     failure::Failure,
     output::{self, Progress},
@@ -79,7 +79,7 @@ pub async fn request(context: &Context, key: &KeyArgs) -> Result<(), Failure> {
         return Err(Failure::usage(what, "--to PLACE with the key, or neither"));
     }
 
-    let id = context.intent();
+    let id = context.write_request_id();
     let response = context.client.order(routes::CLUSTER_BACKUP, &[], id).await;
     let requested = response.map_err(|error| failed(error, id, &context.shows_cluster()))?;
     if !context.wait {
@@ -105,8 +105,8 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
                 .await;
         let status = match response {
             Ok(status) => status.backup.unwrap_or_default(),
-            Err(Some(error)) => return Err(Failure::of_read(error)),
-            Err(None) => return Err(timed_out()),
+            Err(PollError::Failed(error)) => return Err(Failure::of_read(error)),
+            Err(PollError::NoAnswer) => return Err(timed_out()),
         };
 
         // The wait is over when a backup is at least as recent as the request, both in the log and in time.

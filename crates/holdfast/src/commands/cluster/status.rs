@@ -70,7 +70,7 @@ fn text(status: &ClusterStatus) -> String {
 
     // List the nodes that run a plan from another log, and get no new plans until they are adopted.
     if !status.apart.is_empty() {
-        let rows: Vec<Vec<String>> = status.apart.iter().map(apart).collect();
+        let rows: Vec<Vec<String>> = status.apart.iter().map(apart_cells).collect();
         let headings = ["APART", "ROLE", "HOLDS", "HERE", "STOPS", "STARTS", "KEEPS"];
         text.push_str(&output::columns(&headings, &rows));
     }
@@ -78,7 +78,7 @@ fn text(status: &ClusterStatus) -> String {
 }
 
 /// A node that holds a plan of another log.
-fn apart(row: &ApartRow) -> Vec<String> {
+fn apart_cells(row: &ApartRow) -> Vec<String> {
     let role = match row.role {
         NodeRole::Agent => "agent",
         NodeRole::Edge => "edge",
@@ -165,7 +165,8 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
         notes.push(format!("note: writes are refused here; see `holdfast help {code}`"));
     }
 
-    if !status.apart.is_empty() {
+    let has_nodes_of_other_log = !status.apart.is_empty();
+    if has_nodes_of_other_log {
         let command = "holdfast cluster adopt --reason \"…\" --explain";
         notes.push(format!(
             "note: nodes with plans of another log get no new plans; to see what adopting them would change: {command}"
@@ -173,9 +174,12 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
     }
 
     // A member that had to truncate its log keeps the removed entries in files.
-    for row in status.members.iter().filter(|row| !row.aside.is_empty()) {
-        let files = row.aside.join(", ");
-        notes.push(format!("note: {} has kept entries that were never committed: {files}", row.name));
+    for row in &status.members {
+        let set_aside_files = &row.aside;
+        if !set_aside_files.is_empty() {
+            let files = set_aside_files.join(", ");
+            notes.push(format!("note: {} has kept entries that were never committed: {files}", row.name));
+        }
     }
 
     if let Some(refused) = &status.refused {

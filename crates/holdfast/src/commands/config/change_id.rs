@@ -93,7 +93,7 @@ fn pick<'a>(open: &'a [ChangeRow], named: Option<&str>, purpose: Purpose) -> Res
 }
 
 /// Whether a word can be an id or its end; `db/pool=20` cannot.
-pub fn may_end_an_id(word: &str) -> bool {
+pub fn may_be_id_or_suffix(word: &str) -> bool {
     word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 

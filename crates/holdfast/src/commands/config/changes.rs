@@ -119,7 +119,7 @@ pub struct ScheduleArgs {
 }
 
 /// Suggests the next command.
-pub fn next(context: &Context, text: &str) {
+pub fn suggest_next(context: &Context, text: &str) {
     context.form.note(&format!("next: {text}"));
 }
 
@@ -143,7 +143,7 @@ pub async fn draft(context: &Context, args: DraftArgs) -> Result<(), Failure> {
 
 /// A request id names one write.
 fn require_one_write(context: &Context, submit: bool) -> Result<(), Failure> {
-    if !submit || !context.names_request() {
+    if !submit || !context.has_given_request_id() {
         return Ok(());
     }
     let what = "--submit is a second write, and --request-id names only one";
@@ -168,7 +168,7 @@ async fn print_draft(
 ) -> Result<(), Failure> {
     if !submit {
         write_progress::print_receipt(context, drafted).await?;
-        next(context, &format!("holdfast config submit {}", output::handle(id)));
+        suggest_next(context, &format!("holdfast config submit {}", output::handle(id)));
         return Ok(());
     }
     context.form.note(&format!("Drafted the change {}.", output::handle(id)));
@@ -188,7 +188,8 @@ pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
     require_one_write(context, submit)?;
 
     // The id of the change is optional. If the first argument cannot be an id, it is the first value to set.
-    if let Some(value) = change.take_if(|word| !change_id::may_end_an_id(word)) {
+    let first_value = change.take_if(|word| !change_id::may_be_id_or_suffix(word));
+    if let Some(value) = first_value {
         edit_args.values.insert(0, value);
     }
     let view = change_id::view(context, change.as_deref(), Purpose::Show).await?;
@@ -348,7 +349,7 @@ async fn write<I: Serialize>(
     }
     // The command has succeeded, whether this can be read or not.
     if in_stages && let Ok(view) = context.read(routes::CHANGE, &[&context.org, &change]).await {
-        next(context, &format!("holdfast config rollout show {}", view.change.namespace));
+        suggest_next(context, &format!("holdfast config rollout show {}", view.change.namespace));
     }
     Ok(())
 }
@@ -359,9 +360,9 @@ async fn suggest_review_step(context: &Context, change: ChangeId, after: EventId
     let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await.unwrap_or_default();
     let Some(row) = open.iter().find(|row| row.id == change) else { return };
     if row.approvals < row.needed {
-        next(context, &format!("ask a reviewer to run: holdfast config approve {change}"));
+        suggest_next(context, &format!("ask a reviewer to run: holdfast config approve {change}"));
     } else {
-        next(context, &format!("holdfast config publish {change}"));
+        suggest_next(context, &format!("holdfast config publish {change}"));
     }
 }
 

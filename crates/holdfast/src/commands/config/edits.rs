@@ -133,20 +133,26 @@ fn value_body(
     })?;
 
     // Refuse text that would lose its spelling as a number. For example, the version 1.10 would become 1.1.
-    let stays_number = stored_kind == Some(ValueKind::Number);
-    if stays_number && parse_value::detect_kind(bytes.trim_ascii()) != ValueKind::Number {
+    let is_stored_as_number = stored_kind == Some(ValueKind::Number);
+    if is_stored_as_number && !keeps_spelling_as_number(bytes) {
         let what = format!("{key}: its type is number, and it would become {}", body.value);
         let hint =
             "the same command with --type string (keeps the spelling; --type number writes the number)";
         return Err(invalid_value(key, what).with_hint(hint));
     }
 
-    // Leave the type out if the server would detect the same type, unless the user has given `--type`. The server can
-    // then refuse to replace a secret by accident. The request also stays the same when it is repeated later.
+    // Send the type only if the user has given it or the server cannot detect it. The server refuses a value without a
+    // type if the key holds a secret, so leaving the type out keeps a secret from being replaced by accident.
     let is_detectable = kind != ValueKind::Binary && kind == detected_kind;
-    let sent_kind = if is_detectable { args.kind } else { Some(kind) };
+    let must_send_kind = args.kind.is_some() || !is_detectable;
+    let sent_kind = if must_send_kind { Some(kind) } else { None };
     let tags = if args.tag.is_empty() { None } else { Some(args.tag.clone()) };
     Ok(ValueBody { kind: sent_kind, description: args.description.clone(), tags, ..body })
+}
+
+/// Whether `text` is a number that would be written back exactly as it is. Only such text is detected as a number.
+fn keeps_spelling_as_number(text: &[u8]) -> bool {
+    parse_value::detect_kind(text.trim_ascii()) == ValueKind::Number
 }
 
 fn invalid_value(key: &ConfigKey, what: String) -> Failure {

@@ -130,9 +130,9 @@ struct Program {
     /// terminal and gets its signals.
     group: Option<Pid>,
     /// The program got a signal to exit.
-    is_terminated: bool,
+    was_asked_to_exit: bool,
     /// The user has stopped it, so it is not restarted.
-    is_stopped: bool,
+    is_stopped_by_user: bool,
     /// What it was started with.
     input: Arc<Input>,
 }
@@ -184,14 +184,14 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     loop {
         // Retry only a failure to render or write. Retrying an input that the program has refused would restart the
         // program again and again.
-        let retry = if is_input_current { None } else { failed_update.as_ref() };
+        let update_to_retry = if is_input_current { None } else { failed_update.as_ref() };
         tokio::select! {
             ended = program.child.wait() => {
                 let status = ended.map_err(|error| Failure::local(format!("lost the program: {error}")))?;
 
                 // Report a crash to the servers. A program without its own process group runs on a terminal, where the
                 // user sees how it ends and may have stopped it.
-                let has_crashed = !status.success() && !program.is_terminated;
+                let has_crashed = !status.success() && !program.was_asked_to_exit;
                 let is_on_terminal = program.group.is_none();
                 if has_crashed && !is_on_terminal {
                     let error = format!("the program ended with {status}");
@@ -203,7 +203,7 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
                 std::process::exit(exit_code(status));
             }
             Some(signal) = signals.recv() => program.forward(signal),
-            next = subscription.next(&document, retry, args.spread), if !program.is_stopped => {
+            next = subscription.next(&document, update_to_retry, args.spread), if !program.is_stopped_by_user => {
                 document = next?;
                 let prepared = prepare_input(&args, text.as_ref(), &document, &input);
                 is_input_current = prepared.is_ok();
@@ -218,6 +218,8 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
                     Ok(None) => None,
                     Err(error) => Some(error),
                 };
+
+                // Report the error in preparing the input or, if there is none, the program's refusal of its input.
                 let error = input_error.as_ref().or(program_result.as_ref().err());
                 failed_update = subscription.report(error, failed_update, "the program keeps the previous values");
             }
@@ -338,7 +340,7 @@ fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, UpdateError> {
 
     let child = command.spawn().map_err(|error| UpdateError::Start { program: program.clone(), error })?;
     let group = if on_terminal { None } else { pid(&child) };
-    Ok(Program { child, group, is_terminated: false, is_stopped: false, input: input.clone() })
+    Ok(Program { child, group, was_asked_to_exit: false, is_stopped_by_user: false, input: input.clone() })
 }
 
 /// The process id, unless it has exited.
@@ -375,7 +377,7 @@ async fn update(
             Some(signal) = signals.recv() => {
                 program.forward(signal);
                 // A program that the user has stopped meanwhile is not restarted.
-                if program.is_stopped {
+                if program.is_stopped_by_user {
                     return Ok(Ok(()));
                 }
             }
@@ -408,7 +410,7 @@ async fn update(
 impl Program {
     /// Forwards a signal of this process.
     fn forward(&mut self, signal: Signal) {
-        self.is_stopped |= terminates(signal);
+        self.is_stopped_by_user |= terminates(signal);
         self.signal(signal);
     }
 
@@ -420,13 +422,13 @@ impl Program {
             Some(group) if terminates(signal) => kill_process_group(group, signal),
             _ => kill_process(program, signal),
         };
-        self.is_terminated |= terminates(signal);
+        self.was_asked_to_exit |= terminates(signal);
     }
 
     /// Stops the processes that are left after the program has exited.
     async fn stop_group(&self, deadline: Instant) {
         let Some(group) = self.group else { return };
-        if !self.is_terminated {
+        if !self.was_asked_to_exit {
             // Fails if there are none.
             let _sent = kill_process_group(group, Signal::TERM);
         }

@@ -64,8 +64,8 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
         write_folder(&to, &values, replace)?;
     } else {
         let written = file_formats::write(&values, format)?;
-        for lost in &written.lost {
-            output::note(&format!("note: {lost}"));
+        for loss in &written.losses {
+            output::note(&format!("note: {loss}"));
         }
         if is_stdout {
             output::raw(&written.bytes);

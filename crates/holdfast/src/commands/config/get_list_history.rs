@@ -86,7 +86,7 @@ pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
     let GetArgs { namespace, key, version, event, client, default, reveal } = args;
     if reveal {
         let done = context.write(routes::VALUE_REVEAL, &[&context.org, &namespace, &key], &()).await?;
-        return secrets::shown(context, done).await;
+        return secrets::print_revealed(context, done).await;
     }
 
     let query = ValueQuery { version, event, client, ..ValueQuery::default() };

@@ -1,7 +1,7 @@
 //! `holdfast config set`, `unset` and `rollback`: direct writes.
 
 use super::{
-    changes::next,
+    changes::suggest_next,
     edits::{self, EditsArgs},
     get_list_history, rollout,
 };
@@ -133,7 +133,7 @@ async fn print_release(context: &Context, namespace: &NamespacePath, done: Execu
     let in_stages = rollout::has_started(&done);
     write_progress::print_receipt(context, done).await?;
     if in_stages {
-        next(context, &format!("holdfast config rollout show {namespace}"));
+        suggest_next(context, &format!("holdfast config rollout show {namespace}"));
     }
     Ok(())
 }
@@ -146,7 +146,7 @@ pub async fn rollback(
     yes: YesArgs,
 ) -> Result<(), Failure> {
     let release = request.release;
-    if request.in_steps && context.names_request() {
+    if request.in_steps && context.has_given_request_id() {
         let what = "--in-steps can need several writes, and --request-id names one";
         let next = "omit --request-id: the same command continues where it stopped";
         return Err(Failure::usage(what, next));
@@ -165,16 +165,18 @@ pub async fn rollback(
     // With `--in-steps`, repeat the request until it creates no release, which means that no difference is left.
     let done = loop {
         let done = context.write(routes::CONFIG_ROLLBACK, &[&context.org, namespace], &request).await?;
-        match done.receipt.result.config_release {
-            Some(new_release) if request.in_steps => context.form.note(&format!("release {new_release}")),
-            _ => break done,
+        if !request.in_steps {
+            break done;
         }
+        let Some(new_release) = done.receipt.result.config_release else { break done };
+        context.form.note(&format!("release {new_release}"));
     };
 
+    // In a namespace that requires a review, the rollback has only created a draft.
     let draft = done.receipt.result.change;
     print_release(context, namespace, done).await?;
     if let Some(id) = draft {
-        next(context, &format!("changes are reviewed here: holdfast config submit {id}"));
+        suggest_next(context, &format!("changes are reviewed here: holdfast config submit {id}"));
     }
     Ok(())
 }

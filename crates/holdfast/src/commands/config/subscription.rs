@@ -129,12 +129,14 @@ impl Subscription {
         let cache = create_cache_dir(context, args);
 
         // A service keeps sending heartbeats, and sends the first one only after it has run for a while.
-        let is_service = kind == Kind::Service;
+        let keeps_sending_heartbeats = kind == Kind::Service;
+        let first_heartbeat_delay =
+            if keeps_sending_heartbeats { CONFIG_EXEC_MIN_HEALTHY_TIME } else { DurationMs::from_ms(0) };
         let settings = Settings {
             prefix: args.prefix.clone(),
             client: args.client_id.clone().or_else(host_name),
-            stays: is_service,
-            quiet: if is_service { CONFIG_EXEC_MIN_HEALTHY_TIME } else { DurationMs::from_ms(0) },
+            stays: keeps_sending_heartbeats,
+            quiet: first_heartbeat_delay,
             cache,
             bootstrap: args.bootstrap.clone(),
             stale_after: args.stale_after,
@@ -143,12 +145,12 @@ impl Subscription {
 
         // If the user has named several servers, the subscription switches between them itself. The first client must
         // then not fail over on its own.
-        let first = if context.others.is_empty() {
+        let first = if context.other_clients.is_empty() {
             context.client.clone()
         } else {
             context.client.without_failover()
         };
-        let clients = std::iter::once(first).chain(context.others.iter().cloned());
+        let clients = std::iter::once(first).chain(context.other_clients.iter().cloned());
         let servers = Remote::each(clients, &context.org, &args.namespace);
         let distinct_servers: BTreeSet<String> = servers.iter().map(|server| server.name()).collect();
 
@@ -180,7 +182,7 @@ impl Subscription {
         let mut refusals = Refusals::default();
         let first_answer = self.config.wait_until(|snapshot| {
             refusals.record(snapshot.trouble.as_ref());
-            snapshot.source == Source::Live || refusals.by_all(self.servers)
+            snapshot.source == Source::Live || refusals.have_all_refused(self.servers)
         });
         let _may_time_out = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), first_answer).await;
 
@@ -322,7 +324,7 @@ impl Refusals {
     }
 
     /// Whether all servers, of which there are `servers`, have refused often enough.
-    fn by_all(&self, servers: usize) -> bool {
+    fn have_all_refused(&self, servers: usize) -> bool {
         self.counts.len() >= servers && self.counts.values().all(|count| *count >= REFUSALS)
     }
 
@@ -360,7 +362,7 @@ mod tests {
         let mut refusals = Refusals::default();
         let mut observe = |trouble: &Arc<Trouble>| {
             refusals.record(Some(trouble));
-            refusals.by_all(2)
+            refusals.have_all_refused(2)
         };
         let no = || answer("a", Some(Code::NotFound));
         for _ in 0..REFUSALS {
@@ -381,7 +383,7 @@ mod tests {
         let mut observe = |server: &str, refusal: Option<Box<Problem>>| {
             let trouble = Trouble { server: server.to_owned(), why: "no".to_owned(), refusal };
             refusals.record(Some(&Arc::new(trouble)));
-            (refusals.by_all(2), refusals.by_all_reachable())
+            (refusals.have_all_refused(2), refusals.by_all_reachable())
         };
         let no = || Some(Box::new(Problem::new(Code::NotFound, "no")));
         assert_eq!(observe("down", None), (false, false), "no server has answered");

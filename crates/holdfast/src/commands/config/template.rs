@@ -105,9 +105,9 @@ impl Text {
         match self {
             Self::Form(format, keys) => {
                 let written = render::write(document, *format, *keys)?;
-                for lost in written.lost() {
+                for loss in written.lost() {
                     crate::output::note(&format!(
-                        "note: {lost}; use --format json or holdfast config exec NAMESPACE -- COMMAND for them"
+                        "note: {loss}; use --format json or holdfast config exec NAMESPACE -- COMMAND for them"
                     ));
                 }
                 Ok(written.text)

@@ -62,14 +62,17 @@ pub(super) async fn rotate(context: &Context, name: &Name) -> Result<(), Failure
     let env = context.environment()?;
     let [user_key, password_key] = login_secrets(name);
 
-    // Refuse while an instance from before the last rotation runs. It uses the role whose password would be replaced.
     let status = context.client.read(routes::SECRETS, &env.names()).await.map_err(Failure::of_read)?;
+    // A rotation rewrites the secret that names the role, so that secret's version tells when the last one was.
     let rotated_in_version = status.secrets.iter().find(|row| row.name == user_key).map(|row| row.version);
-    let outdated = status.instances.iter().find(|instance| match (instance.version, rotated_in_version) {
-        (Some(version), Some(rotated_in_version)) => version < rotated_in_version,
-        _ => false,
-    });
-    if let Some(instance) = outdated {
+
+    // Refuse while an instance from before the last rotation runs. It uses the role whose password would be replaced.
+    let outdated_instance =
+        status.instances.iter().find(|instance| match (instance.version, rotated_in_version) {
+            (Some(version), Some(rotated_in_version)) => version < rotated_in_version,
+            _ => false,
+        });
+    if let Some(instance) = outdated_instance {
         let process = &instance.process;
         let what = format!("an instance of {process} may still use the login from before the last rotation");
         let hint = "wait for its deploy, or replace it with: holdfast restart";

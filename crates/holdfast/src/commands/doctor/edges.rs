@@ -53,7 +53,10 @@ async fn look_up(name: &mut DnsName, resolver: Option<SocketAddr>) {
 fn collect_findings(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
     let server_edges = at_server.map(|status| status.edges.as_slice()).unwrap_or_default();
     let server_names = at_server.map(|status| status.names.as_slice()).unwrap_or_default();
-    let mut findings = Vec::from_iter(different_proxies(here));
+    let mut findings = Vec::new();
+    if let Some(finding) = different_proxies(here) {
+        findings.push(finding);
+    }
 
     for edge in here.edges.iter().filter(|edge| edge.online) {
         let edge_at_server = server_edges.iter().find(|other| other.node == edge.node);
@@ -251,7 +254,8 @@ fn check_ip_versions(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
     let has_ipv4 = wanted.iter().any(IpAddr::is_ipv4);
     let has_ipv6 = wanted.iter().any(IpAddr::is_ipv6);
 
-    let (what, remedy) = if name.ipv4 {
+    let allows_ipv4 = name.ipv4;
+    let (what, remedy) = if allows_ipv4 {
         match (has_ipv4, has_ipv6) {
             (true, true) => return None,
             (true, false) => {

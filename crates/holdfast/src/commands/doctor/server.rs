@@ -33,14 +33,14 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
 
     let mut findings = vec![Finding::ok("server", format!("{server} answers, Holdfast {}", version.version))];
     if let Some(server_time) = version.at {
-        findings.push(clock(server_time, began, ended));
+        findings.push(check_clock(server_time, began, ended));
     }
-    findings.push(readiness(context).await);
+    findings.push(check_readiness(context).await);
 
     // Prefer the server's clock, because the token expires by that clock.
     let now = version.at.unwrap_or(ended);
     match client.read(routes::WHOAMI, &[]).await {
-        Ok(identity) => findings.push(token(&identity, now)),
+        Ok(identity) => findings.push(check_token(&identity, now)),
         Err(error) => {
             findings.push(Finding::attention("token", error.to_string(), "export HOLDFAST_TOKEN=…"));
             return findings;
@@ -62,7 +62,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     findings
 }
 
-async fn readiness(context: &Context) -> Finding {
+async fn check_readiness(context: &Context) -> Finding {
     match context.client.read(routes::HEALTH_READY, &[]).await {
         Ok(ready) => match Fault::of_readiness(Ok(&ready)) {
             Some(fault) => problems::finding(&fault),
@@ -73,7 +73,7 @@ async fn readiness(context: &Context) -> Finding {
 }
 
 /// Compares the clocks; the server's was read between `began` and `ended`.
-fn clock(server: Timestamp, began: Timestamp, ended: Timestamp) -> Finding {
+fn check_clock(server: Timestamp, began: Timestamp, ended: Timestamp) -> Finding {
     let behind = server.since(ended);
     let ahead = began.since(server);
     if behind.max(ahead) <= CLOCK_SKEW_MAX {
@@ -84,7 +84,7 @@ fn clock(server: Timestamp, began: Timestamp, ended: Timestamp) -> Finding {
     Finding::attention("clock", what, SET_CLOCK)
 }
 
-fn token(who: &Whoami, now: Timestamp) -> Finding {
+fn check_token(who: &Whoami, now: Timestamp) -> Finding {
     let role = serde_json::to_value(who.role).ok();
     let role = role.as_ref().and_then(|role| role.as_str()).unwrap_or("no role");
     let what = format!("{}, {role}", who.principal);
@@ -129,12 +129,12 @@ mod tests {
     #[test]
     fn clock_skew_check_allows_for_round_trip_time() {
         let at = Timestamp::from_ms;
-        let verdict = |server| clock(at(server), at(100_000), at(103_000)).verdict;
+        let verdict = |server| check_clock(at(server), at(100_000), at(103_000)).verdict;
         assert_eq!(verdict(101_000), Verdict::Ok);
         assert_eq!(verdict(98_500), Verdict::Ok);
         assert_eq!(verdict(97_000), Verdict::Attention);
         assert_eq!(verdict(106_000), Verdict::Attention);
-        assert!(clock(at(200_000), at(100_000), at(100_001)).what.contains("behind"));
+        assert!(check_clock(at(200_000), at(100_000), at(100_001)).what.contains("behind"));
     }
 
     #[test]
@@ -152,7 +152,7 @@ mod tests {
                 expires: Some(Timestamp::from_ms(made + life)),
                 cluster: String::new(),
             };
-            let found = token(&who, Timestamp::from_ms(made + after));
+            let found = check_token(&who, Timestamp::from_ms(made + after));
             assert!(
                 found.verdict == Verdict::Ok || found.next.as_deref() == Some("holdfast login ann --replace")
             );

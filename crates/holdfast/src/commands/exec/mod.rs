@@ -183,7 +183,8 @@ async fn open(context: &Context, request: Request) -> Result<Session, Failure> {
 }
 
 fn unbuffered(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
-    let stream = stream.as_fd().try_clone_to_owned().map_err(|error| local("write the output", &error))?;
+    let stream =
+        stream.as_fd().try_clone_to_owned().map_err(|error| io_failure("write the output", &error))?;
     Ok(std::fs::File::from(stream).into())
 }
 
@@ -194,7 +195,7 @@ async fn exchange(
     mut output: impl AsyncWrite + Unpin,
 ) -> Result<u8, Failure> {
     let send = async {
-        sender.copy(input, Frame::Data).await.map_err(|error| local("read the input", &error))?;
+        sender.copy(input, Frame::Data).await.map_err(|error| io_failure("read the input", &error))?;
         sender.send(Frame::Eof).await;
         std::future::pending().await
     };
@@ -210,7 +211,7 @@ async fn exchange(
             };
             match written {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(BROKEN_PIPE),
-                written => written.map_err(|error| local("write the output", &error))?,
+                written => written.map_err(|error| io_failure("write the output", &error))?,
             }
         }
     };
@@ -243,6 +244,6 @@ fn exit_code(last: Option<Frame>) -> Result<u8, Failure> {
     }
 }
 
-fn local(what: &str, error: &io::Error) -> Failure {
+fn io_failure(what: &str, error: &io::Error) -> Failure {
     Failure::local(format!("cannot {what}: {error}"))
 }

@@ -1,7 +1,7 @@
 //! `port-forward`: a port of this machine that leads to one instance, and then to its successor. Each connection is a session
 //! of its own.
 
-use super::{Session, exchange, exit_code, local, open};
+use super::{Session, exchange, exit_code, io_failure, open};
 use crate::{
     commands::short_ids::{self, IdArg},
     context::Context,
@@ -72,7 +72,7 @@ pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure
 
     let (local_port, listeners) = listen(requested_port).await.map_err(|error| {
         let hint = format!("choose another local port: holdfast port-forward {process} 0:{remote_port}");
-        local(&format!("listen on port {requested_port}"), &error).with_hint(hint)
+        io_failure(&format!("listen on port {requested_port}"), &error).with_hint(hint)
     })?;
     let address = format!("{}:{local_port}", Ipv4Addr::LOCALHOST);
     context.form.result(&json!({ "address": address, "instance": instance, "port": remote_port }), || {
@@ -84,13 +84,13 @@ pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure
         let accept = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
         tokio::select! {
             (accepted, ..) = accept, if connections.len() < CONNECTIONS => {
-                let (stream, _) = accepted.map_err(|error| local("accept a connection", &error))?;
+                let (stream, _) = accepted.map_err(|error| io_failure("accept a connection", &error))?;
                 connections.push(forward(context, &destination, stream));
             }
             Some(ended) = connections.next() => {
                 // A failed connection is only a warning, unless no later connection can succeed either.
                 let Err(failure) = ended else { continue };
-                if destination.is_lost(failure.problem.code) {
+                if destination.is_unreachable_for_good(failure.problem.code) {
                     return Err(failure);
                 }
                 output::note(&format!("warning: {}", output::plain(&failure.problem.detail)));
@@ -121,7 +121,7 @@ impl Destination {
     }
 
     /// Whether later connections would fail in the same way. A process may have no instance for a while.
-    const fn is_lost(&self, code: Code) -> bool {
+    const fn is_unreachable_for_good(&self, code: Code) -> bool {
         match code {
             Code::NotFound | Code::NoSuchProcess | Code::Unauthenticated | Code::Forbidden => true,
             Code::Conflict => self.request.instance.is_some(),

@@ -1,6 +1,6 @@
 //! The local terminal during a session: in raw mode, so that the one in the instance handles all keys.
 
-use super::local;
+use super::io_failure;
 use crate::failure::Failure;
 use futures_util::future::select_all;
 use holdfast_api::exec::{Frame, Sender, Size, Terminal};
@@ -44,7 +44,7 @@ pub async fn in_raw_mode(
     }
     crate::interrupt::leave_to_caller();
 
-    let _raw = RawMode::enter().map_err(|error| local("set up the terminal", &error))?;
+    let _raw = RawMode::enter().map_err(|error| io_failure("set up the terminal", &error))?;
     let resize = async {
         loop {
             let current_size = size();
@@ -64,7 +64,7 @@ pub async fn in_raw_mode(
 }
 
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| local("handle signals", &error))
+    signal(kind).map_err(|error| io_failure("handle signals", &error))
 }
 
 /// Waits for a signal, and returns the exit code of a process that it has ended.

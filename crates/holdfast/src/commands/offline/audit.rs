@@ -34,7 +34,9 @@ pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
             verified.last = Some(journal.entries);
             verified.head = Some(journal.head());
             // A journal with an intact chain still fails the check if lines are missing from it.
-            verified.differs = journal.lacks();
+            let missing_lines = journal.lacks();
+            verified.differs = missing_lines;
+
             if journal.torn > 0 {
                 output::note(&format!(
                     "note: {} bytes at its end are torn, or are being written",

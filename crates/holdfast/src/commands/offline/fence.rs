@@ -45,7 +45,7 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
     // still ends where it did when the user confirmed.
     let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
     let locked_position = wal::position(&disk, &log_dir).map_err(|error| log_failure(&error))?;
-    check_token(&explained.token, &token(&locked_position))?;
+    check_token(&explained.token, &confirmation_token(&locked_position))?;
 
     let audit = AuditTrail { journal, data_dir, explained: &explained, position: &locked_position };
     audit.record(Ended::Confirmed, args.why.reason.clone())?;
@@ -57,8 +57,8 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
         }
     };
 
-    let epoch = fenced_position.fenced.unwrap_or(fenced_position.committed.epoch);
-    print(form, &fenced_position, epoch, "is fenced");
+    let fenced_epoch = fenced_position.fenced.unwrap_or(fenced_position.committed.epoch);
+    print(form, &fenced_position, fenced_epoch, "is fenced");
 
     // The server is fenced and the journal has the confirmation, so a failure to record the success is not an error.
     if let Err(failure) = audit.record(Ended::Executed, position(&fenced_position.tail)) {
@@ -106,13 +106,13 @@ fn explain(log: &Position) -> Explained {
         }],
         overrides: Vec::new(),
         facts: facts(&log.tail, &log.committed),
-        token: token(log),
+        token: confirmation_token(log),
         expires_ms: 0,
     }
 }
 
 /// Names the node and the end of its log.
-fn token(log: &Position) -> String {
+fn confirmation_token(log: &Position) -> String {
     format!("off_{}_{}_{}", log.node, log.tail.index, &hex(&log.tail)[..16])
 }
 

@@ -280,6 +280,7 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
         (None, None) => To::Last,
     };
 
+    // Remember whether the directory has existed, so that a failed restore removes only what it has created.
     let dir_existed = require_empty(&args.into)?;
     let dir = process::data_dir(&args.into)?;
     let log = dir.join("log");
@@ -303,18 +304,21 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
         }
     };
 
-    // Replay the log to check that all its events can be applied. If it has events of the newer format, mark it so.
-    let mut fold = Fold::default();
-    each_event(&log, EventId::ZERO, |id, epoch, bytes| fold.add(id, epoch, bytes))?;
-    if fold.has_newer_events
-        && let Err(error) = wal::raise_version(&RealDisk, &log)
-    {
-        output::note(&format!(
-            "note: the log will be marked with its format only at its first start: {error}"
-        ));
+    // Replay the log to check that all its events can be applied.
+    let mut replay = Replay::default();
+    each_event(&log, EventId::ZERO, |id, epoch, bytes| replay.add(id, epoch, bytes))?;
+
+    // A log that contains events of the newer format must be marked with that format's version.
+    if replay.has_newer_events {
+        let marking_result = wal::raise_version(&RealDisk, &log);
+        if let Err(error) = marking_result {
+            output::note(&format!(
+                "note: the log will be marked with its format only at its first start: {error}"
+            ));
+        }
     }
 
-    print_restored(form, &args.into, &identity, &restored, &fold);
+    print_restored(form, &args.into, &identity, &restored, &replay);
     warn_without_master_key(&args.into);
     if let Some(last) = restored.inside_batch_to {
         output::note(&format!(
@@ -323,7 +327,7 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
     }
 
     // Fail only now if the replay has found an error, so that the user still sees what was restored.
-    fold.check()
+    replay.check()
 }
 
 /// The time of the event in a record, if that can be decoded.
@@ -332,14 +336,14 @@ fn record_time(record: &Record) -> Option<Timestamp> {
     Some(envelope.at)
 }
 
-fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Restored, fold: &Fold) {
+fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Restored, replay: &Replay) {
     let Restored { from, of, head, end, fingerprint, .. } = restored;
     let NewIdentity { cluster, node } = identity;
     let json = json!({
         "from": from.to_string(), "of": of, "cluster": cluster, "node": node, "event": head.event,
         "index": head.index, "chain": hex(head), "epoch": end.epoch, "snapshot": restored.snapshot,
         "inside_batch_to": restored.inside_batch_to, "fingerprint": fingerprint.to_string(),
-        "views": fold.rows(),
+        "views": replay.rows(),
     });
     let into = into.display();
     form.result(&json, || {
@@ -350,7 +354,7 @@ fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Re
         format!(
             "{into} has the log of cluster {of} up to event {event}, entry {index}, chain {chain}\n\
              the new cluster is {cluster}, in epoch {epoch}\nfingerprint of all events: {fingerprint}\n{}",
-            fold.table()
+            replay.table()
         )
     });
     form.note(&format!("start it: holdfast server --data-dir {into}"));
@@ -363,29 +367,29 @@ pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
     let scratch = args.scratch.unwrap_or_else(std::env::temp_dir);
 
     // Apply each restored event to an empty state, as a server would.
-    let mut fold = Fold::default();
+    let mut replay = Replay::default();
     let drilled = holdfast_backup::drill(
         &store,
         &key,
         Arc::new(RealDisk),
         &scratch,
         &SystemClock,
-        |record: &Record| fold.add(record.id, record.epoch, &record.bytes),
+        |record: &Record| replay.add(record.id, record.epoch, &record.bytes),
     )
     .await
     .map_err(|error| restore_failure(&error))?;
-    fold.check()?;
+    replay.check()?;
 
     let json = json!({
         "from": drilled.from.to_string(), "event": drilled.event, "took_ms": drilled.took.as_ms(),
-        "fingerprint": drilled.fingerprint.to_string(), "bytes": drilled.read.bytes, "views": fold.rows(),
+        "fingerprint": drilled.fingerprint.to_string(), "bytes": drilled.read.bytes, "views": replay.rows(),
     });
     form.result(&json, || {
         let from = drilled.from;
         let event = drilled.event;
         let took = drilled.took;
         let fingerprint = &drilled.fingerprint;
-        let table = fold.table();
+        let table = replay.table();
         format!(
             "{from}\nrestored up to event {event} and replayed in {took}\nfingerprint of all events: {fingerprint}\n{table}"
         )
@@ -422,7 +426,7 @@ pub fn open_existing(location: &str) -> Result<Store, Failure> {
 
 /// The views, computed from every event, for comparison with those of a server.
 #[derive(Default)]
-struct Fold {
+struct Replay {
     views: view::Views,
     error: Option<String>,
     /// Whether there is an event that Holdfast 1.0 cannot read.
@@ -436,7 +440,7 @@ struct ViewRow {
     fingerprint: String,
 }
 
-impl Fold {
+impl Replay {
     fn add(&mut self, id: EventId, epoch: Epoch, bytes: &[u8]) {
         match codec::decode(id, epoch, bytes) {
             Ok(envelope) => {

@@ -20,8 +20,8 @@ use crate::{
         database::{self, DatabaseArgs},
         offline_log::{journal_failure, log_failure, position},
         recovery_plan::{
-            DONE, PLAN, PLAN_VERSION, Plan, STAGE, about, execute, executed, failed, finish, note, plan_of,
-            settings, stage,
+            DONE, PLAN, PLAN_VERSION, Plan, STAGE, execute, failed, finish_interrupted, io_error_at, plan_of,
+            record_execution, record_in_journal, settings, stage,
         },
     },
 };
@@ -75,7 +75,7 @@ pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
 
     // Finish an interrupted recovery first, so that the directory is in a known state.
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    finish(&data_dir)?;
+    finish_interrupted(&data_dir)?;
     let earlier_recovery = plan_of(&data_dir, &data_dir.join(DONE))?;
 
     if database.is_given() {
@@ -145,8 +145,11 @@ async fn from_database(
     };
     let own_log = log_position(disk, data_dir).ok();
 
+    // The command is a repetition if it has the earlier recovery's token, and the database holds either the log from
+    // before that recovery or the recovered one.
+    let given_token = &why.confirm.confirm;
     let is_repeated = earlier_recovery.is_some_and(|plan| {
-        let has_same_token = why.confirm.confirm == Some(database_token(&plan.old_cluster, plan.old_end));
+        let has_same_token = *given_token == Some(database_token(&plan.old_cluster, plan.old_end));
         let is_same_database = stored.cluster == plan.old_cluster || stored.cluster == plan.cluster;
         has_same_token && is_same_database
     });
@@ -171,7 +174,7 @@ async fn from_database(
 
         replace_log(disk, data_dir, &target, &stored.cluster).await?;
         let copied_log = log_position(disk, data_dir)?;
-        recover(disk, data_dir, &token(&copied_log), why.reason, Some(&target))?;
+        recover(disk, data_dir, &confirmation_token(&copied_log), why.reason, Some(&target))?;
     }
 
     // Write the recovered log back to the database.
@@ -216,9 +219,11 @@ async fn replace_log(
 
     if log_dir.exists() {
         let kept_dir = data_dir.join(format!("log-before-{}", now.as_ms()));
-        fs::rename(&log_dir, kept_dir).map_err(about(&log_dir)).map_err(|why| failed(data_dir, &why))?;
+        fs::rename(&log_dir, kept_dir)
+            .map_err(io_error_at(&log_dir))
+            .map_err(|why| failed(data_dir, &why))?;
     }
-    fs::rename(&copy_dir, &log_dir).map_err(about(&copy_dir)).map_err(|why| failed(data_dir, &why))?;
+    fs::rename(&copy_dir, &log_dir).map_err(io_error_at(&copy_dir)).map_err(|why| failed(data_dir, &why))?;
     disk.sync_dir(data_dir).map_err(|error| failed(data_dir, &error))
 }
 
@@ -283,7 +288,7 @@ fn recover(
     // still ends where it did when the user confirmed.
     let (journal, _) = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
     let old_log = log_position(disk, data_dir)?;
-    check_token(confirmed_token, &token(&old_log))?;
+    check_token(confirmed_token, &confirmation_token(&old_log))?;
 
     let mut settings = settings(data_dir)?;
     let now = SystemClock.now();
@@ -312,13 +317,14 @@ fn recover(
     };
 
     // Record the confirmation before the log is changed, and the outcome afterwards.
-    note(&journal, data_dir, &plan, &old_log.tail, Ended::Confirmed, plan.why.reason.clone())?;
+    record_in_journal(&journal, data_dir, &plan, &old_log.tail, Ended::Confirmed, plan.why.reason.clone())?;
 
     let result = stage(data_dir, &plan).and_then(|()| execute(disk, data_dir, &plan, &settings));
     match result {
-        Ok(new_log) => executed(&journal, data_dir, &plan, &new_log),
+        Ok(new_log) => record_execution(&journal, data_dir, &plan, &new_log),
         Err(why) => {
-            let _best_effort = note(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.to_string());
+            let _best_effort =
+                record_in_journal(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.to_string());
             remove_stage_without_plan(data_dir);
             return Err(failed(data_dir, &why));
         }
@@ -362,13 +368,13 @@ fn explain(log: &Position) -> Explained {
         invariants: Vec::new(),
         overrides: overrides(),
         facts: facts(tail, committed),
-        token: token(log),
+        token: confirmation_token(log),
         expires_ms: 0,
     }
 }
 
 /// Names the action, the node and the end of its log.
-fn token(log: &Position) -> String {
+fn confirmation_token(log: &Position) -> String {
     format!("rec_{}_{}_{}", log.node, log.tail.index, &hex(&log.tail)[..16])
 }
 

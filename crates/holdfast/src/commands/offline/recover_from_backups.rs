@@ -131,10 +131,10 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     // Take the locks of `holdfast up` and of a server, so that neither can start here during the recovery.
     let _up_lock = RealDisk
         .lock(&dir.join(LOCK_FILE), "holdfast backups recover")
-        .map_err(|error| in_use(&dir, &error))?;
+        .map_err(|error| in_use_failure(&dir, &error))?;
     let log = dir.join("log");
     let _log_lock = if log.is_dir() {
-        Some(holdfast_log::wal::lock(&RealDisk, &log).map_err(|error| in_use(&dir, &error))?)
+        Some(holdfast_log::wal::lock(&RealDisk, &log).map_err(|error| in_use_failure(&dir, &error))?)
     } else {
         None
     };
@@ -170,7 +170,7 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     Ok(())
 }
 
-fn in_use(dir: &Path, error: &dyn std::error::Error) -> Failure {
+fn in_use_failure(dir: &Path, error: &dyn std::error::Error) -> Failure {
     let what = format!("{} is in use: {}", dir.display(), error_chain(error));
     let next = "stop it (with the package: systemctl stop holdfast), then the same command";
     Failure::new(Code::Conflict, what, next)

@@ -90,7 +90,7 @@ pub struct SetupArgs {
 
 impl SetupArgs {
     /// Tells the machine from the packages among the arguments without a flag, which may come in any order.
-    pub fn sorted(mut self) -> Result<Self, Failure> {
+    pub fn with_sorted_positionals(mut self) -> Result<Self, Failure> {
         let mut words = Vec::from_iter(self.destination.take().map(PathBuf::from));
         words.append(&mut self.more_packages);
 

@@ -169,8 +169,9 @@ fn text(summary: &Summary, machine: &str, address: IpAddr) -> String {
         );
     } else {
         lines.push(format!("  Apps:     https://APP.{domain}"));
-        // A public DNS service resolves the wildcard domain. Any other domain needs a record.
-        if *domain != wildcard_domain(address) {
+        // The domain that is derived from the machine's address is resolved by a public DNS service.
+        let needs_dns_record = *domain != wildcard_domain(address);
+        if needs_dns_record {
             lines.push(format!("  DNS:      point *.{domain} at {address}"));
         }
     }

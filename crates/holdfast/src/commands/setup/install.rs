@@ -38,7 +38,7 @@ pub struct Source {
 
 impl Source {
     /// Checks the files that the options name.
-    pub fn of(args: &SetupArgs) -> Result<Self, Failure> {
+    pub fn from_args(args: &SetupArgs) -> Result<Self, Failure> {
         args.packages.iter().try_for_each(|file| check_package(file))?;
         let release_url =
             args.release_url.as_deref().map(holdfast_api::upgrades::parse_release_url).transpose();
@@ -112,11 +112,11 @@ impl Setup<'_> {
         let mut settings = Vec::new();
         let address = self.address()?;
 
-        // The machine cannot detect its public address behind NAT or a proxy. Set the address in those cases, unless
-        // the machine's settings already have one. An address that the user has given is always set.
+        // Behind NAT or a proxy, the machine cannot detect its public address, so it needs a setting for it.
         let is_undetectable = self.args.behind_proxy || !self.own_addresses().any(|own| own == address);
-        let lacks_address = is_undetectable && !self.facts.has("public_address");
-        if self.args.public_address.is_some() || lacks_address {
+        let is_already_configured = self.facts.has("public_address");
+        let is_given_by_user = self.args.public_address.is_some();
+        if is_given_by_user || (is_undetectable && !is_already_configured) {
             settings.push(("public-address", address.to_string()));
         }
         if self.args.behind_proxy {

@@ -26,7 +26,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Checks that the user can add a machine now.
-    pub async fn of(context: Context) -> Result<Self, Failure> {
+    pub async fn connect(context: Context) -> Result<Self, Failure> {
         let who = context.read(routes::WHOAMI, &[]).await.map_err(|failure| {
             failure.with_hint("--join needs a login to the cluster: see `holdfast contexts`. For the first machine, leave out --join")
         })?;
@@ -68,7 +68,8 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let server = pinned_server.split('#').next().unwrap_or_default();
     let mut settings = setup.settings()?;
 
-    let change = if setup.facts.has("joined") && roles.is_empty() {
+    let has_joined_before = setup.facts.has("joined");
+    let change = if has_joined_before && roles.is_empty() {
         "keep the machine in its cluster, and restart Holdfast on it; apps keep running".to_owned()
     } else {
         format!("add the machine to the cluster at {server}, with the roles {role_list}")
@@ -82,8 +83,8 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
     // The user may reach the cluster through a tunnel or through the console's name, and a node can use neither. So
     // use the leader's own URL, unless the user's URL is pinned to a certificate and works for other machines too.
     let is_pinned = context.client.server().contains('#');
-    let is_direct = is_pinned && join_token::url_for_others(server, None).as_deref() == Some(server);
-    let leader_url = if is_direct { None } else { join_token::leader_url(context).await };
+    let is_usable_by_node = is_pinned && is_reachable_from_other_machines(server);
+    let leader_url = if is_usable_by_node { None } else { join_token::leader_url(context).await };
     let join_url = leader_url.as_deref().unwrap_or(server);
 
     if !roles.is_empty() {
@@ -112,6 +113,12 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
         )
     });
     Ok(())
+}
+
+/// Whether other machines can use the URL `server` as it is.
+fn is_reachable_from_other_machines(server: &str) -> bool {
+    let advertised_address = None;
+    join_token::url_for_others(server, advertised_address).as_deref() == Some(server)
 }
 
 async fn warn_of_backup_folder(setup: &Setup<'_>, context: &Context) -> Result<(), Failure> {

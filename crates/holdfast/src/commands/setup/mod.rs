@@ -28,8 +28,8 @@ use serde_json::json;
 /// added to the cluster of `context` instead.
 pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result<(), Failure> {
     let form = context.form;
-    let mut source = Source::of(args)?;
-    let cluster = if args.join { Some(join::Cluster::of(context.clone()).await?) } else { None };
+    let mut source = Source::from_args(args)?;
+    let cluster = if args.join { Some(join::Cluster::connect(context.clone()).await?) } else { None };
 
     // A machine that joins gets the version of its cluster.
     if let Some(cluster) = &cluster {

@@ -9,7 +9,7 @@ mod snapshot_backup_verify;
 use super::{
     confirm::{self, Action, OptionalReasonArgs, quoted},
     short_ids::IdArg,
-    write_progress,
+    write_progress::{self, PollError},
 };
 use crate::{
     args::{OptionalVerb, declarations::Uses},
@@ -269,7 +269,7 @@ impl<'a> Target<'a> {
     }
 
     /// Polls the volume until `finished` returns a result for it. Each read is at least as new as `event`.
-    async fn until<T>(
+    async fn poll_until<T>(
         &self,
         event: EventId,
         finished: impl Fn(VolumeRow) -> Option<T>,
@@ -282,8 +282,8 @@ impl<'a> Target<'a> {
         let why = loop {
             let row = match write_progress::retry_until(&read_volume, deadline, &mut progress).await {
                 Ok(row) => row,
-                Err(Some(error)) => break error.to_string(),
-                Err(None) => break "no answer".to_owned(),
+                Err(PollError::Failed(error)) => break error.to_string(),
+                Err(PollError::NoAnswer) => break "no answer".to_owned(),
             };
             let activity = row.activity.clone().unwrap_or_else(|| row.state.to_string());
             if let Some(result) = finished(row) {
@@ -298,12 +298,12 @@ impl<'a> Target<'a> {
         };
 
         let what = format!("the work on the volume goes on; timed out waiting for it to finish: {why}");
-        Err(executed(Code::StillGoing, what, self.command("show")))
+        Err(failure_after_write(Code::StillGoing, what, self.command("show")))
     }
 
     /// Waits until the volume that replaces this one is filled. This one keeps the name until then.
     pub(super) async fn wait_replaced(&self, event: EventId) -> Result<(), Failure> {
-        let new = self.until(event, |row| Some(row.replaced_by.unwrap_or(row.id))).await?;
+        let new = self.poll_until(event, |row| Some(row.replaced_by.unwrap_or(row.id))).await?;
         Self::in_env(self.context, self.env.clone(), new.to_string()).wait_created(event).await
     }
 
@@ -316,7 +316,7 @@ impl<'a> Target<'a> {
         if !is_wanted {
             return Ok(());
         }
-        self.until(event, |row| row.database?.size.map(drop)).await
+        self.poll_until(event, |row| row.database?.size.map(drop)).await
     }
 
     /// The time up to which its restored database has every commit, if the server knows it.
@@ -324,13 +324,13 @@ impl<'a> Target<'a> {
         &self,
         event: EventId,
     ) -> Result<Option<holdfast_types::Timestamp>, Failure> {
-        self.until(event, |row| Some(row.database.and_then(|database| database.restored_to))).await
+        self.poll_until(event, |row| Some(row.database.and_then(|database| database.restored_to))).await
     }
 
     /// Waits until its node has created or restored it.
     pub(super) async fn wait_created(&self, event: EventId) -> Result<(), Failure> {
         let row = self
-            .until(event, |row| match row.state {
+            .poll_until(event, |row| match row.state {
                 VolumeState::Creating | VolumeState::Restoring => None,
                 _ => Some(row),
             })
@@ -339,7 +339,7 @@ impl<'a> Target<'a> {
         let has_failed =
             matches!(row.state, VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost);
         if has_failed && let Some(problem) = row.problems.into_iter().next() {
-            return Err(executed(Code::VolumeFailed, problem.what, problem.hint));
+            return Err(failure_after_write(Code::VolumeFailed, problem.what, problem.hint));
         }
 
         // A volume is in use from when an instance is planned for it, which is before the app runs.
@@ -351,7 +351,7 @@ impl<'a> Target<'a> {
 }
 
 /// The failure of what an executed request has started.
-fn executed(code: Code, what: String, next: String) -> Failure {
+fn failure_after_write(code: Code, what: String, next: String) -> Failure {
     holdfast_api::Problem::new(code, what)
         .with_outcome(holdfast_api::Outcome::Executed)
         .with_hint(next)

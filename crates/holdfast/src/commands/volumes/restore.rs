@@ -63,9 +63,9 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         return Ok(());
     }
 
-    // Look up the volume's name, and wait for the volume with that name. If the user has given an id, that id keeps
-    // pointing at the old volume, which is fenced or deleted.
-    let name = target.until(event, |row| Some(row.name)).await?;
+    // The restore creates a new volume with the old name, while an id that the user may have given keeps pointing at
+    // the old volume. So read the name from the first answer, and then wait for the volume by that name.
+    let name = target.poll_until(event, |row| Some(row.name)).await?;
     let by_name = Target::new(context, name)?;
     by_name.wait_replaced(event).await?;
 

@@ -1,6 +1,6 @@
 //! `volumes snapshot`, `backup` and `verify`: tasks that a volume's agent carries out.
 
-use super::{Target, executed};
+use super::{Target, failure_after_write};
 use crate::{commands::write_progress, failure::Failure};
 use holdfast_api::{Code, VolumeRow, VolumeTaskRequest, rounded_duration, rounded_size, routes};
 use holdfast_types::volume::{Task, TaskResult};
@@ -16,7 +16,7 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
     let Some(task_number) = done.receipt.result.task else {
         write_progress::print_receipt(context, done).await?;
         let what = "it was requested; the answer was lost, so its result is not known".to_owned();
-        return Err(executed(Code::StillGoing, what, target.command("show")));
+        return Err(failure_after_write(Code::StillGoing, what, target.command("show")));
     };
 
     // Prefer the id of the volume, because a restore can give its name to another volume during the wait.
@@ -27,7 +27,10 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
 
     // The task has finished when it is no longer in the volume's list of tasks.
     let row = by_id
-        .until(done.receipt.event, |row| if row.tasks.contains_key(&task_number) { None } else { Some(row) })
+        .poll_until(
+            done.receipt.event,
+            |row| if row.tasks.contains_key(&task_number) { None } else { Some(row) },
+        )
         .await?;
 
     let (mut json, text) = match row.results.get(&task_number) {
@@ -48,7 +51,7 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
 }
 
 fn task_failure(target: &Target<'_>, row: &VolumeRow, why: &str) -> Failure {
-    executed(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
+    failure_after_write(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
 }
 
 fn describe_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {

@@ -264,7 +264,7 @@ impl Buildah {
             if let Some(message) = line.strip_prefix("Error: ") {
                 last_error = Some(message.to_owned());
             }
-            // This matches both "No space" and "no space".
+            // The first letter is left out, to match both "No space" and "no space".
             is_disk_full |= line.contains("o space left on device");
 
             output::raw(format!("{line}\n").as_bytes());

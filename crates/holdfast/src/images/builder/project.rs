@@ -79,7 +79,7 @@ pub(super) async fn read(
     folders.send(target, &mut manifest, &consent).await?;
 
     let is_pull_request = checkout.pull.is_some();
-    let project = if is_pull_request { None } else { project_id::of(Path::new(".")) };
+    let project = if is_pull_request { None } else { project_id::of_folder(Path::new(".")) };
     let request = ApplyRequest { secrets, project, ..ApplyRequest::new(job.env.clone(), manifest) };
     let build_secrets = manifest::build_secrets(&request.manifest, &declared_builds);
     Ok(Project { apply: CommitApply { request, notes, build_secrets }, builds, consent })
@@ -114,7 +114,7 @@ fn translate(
     let folder = None;
     let project =
         compose::Project::open(&named_files, folder, grants).map_err(|problem| no_project(&problem))?;
-    if let Some(problem) = &project.problem {
+    if let Some(problem) = &project.deferred_error {
         return Err(no_project(problem));
     }
 

@@ -34,7 +34,11 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
     for (index, (_, entry)) in entries.iter().enumerate() {
         let Entry::File { mode, digest, .. } = entry else { continue };
         let stored = path_in_store(digest, *mode);
-        if !stored.exists() && requested.insert(stored) {
+        if stored.exists() {
+            continue;
+        }
+        let is_first_request = requested.insert(stored);
+        if is_first_request {
             wanted_indices.push(index);
         }
     }
@@ -53,6 +57,8 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
                 let stored = path_in_store(digest, *mode);
                 let is_first_use = used_content.insert(stored.clone());
                 let is_awaited = requested.remove(&stored);
+
+                // The user sends the requested content in the order of the entries.
                 if is_awaited {
                     download(user, *size, &path).await?;
                     if digest_of_file(&path)? != *digest {

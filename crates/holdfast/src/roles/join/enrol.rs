@@ -138,13 +138,13 @@ pub(super) async fn check_server(servers: &[String], within: std::time::Duration
 
         // Retrying does not help against a wrong fingerprint or a wrong clock.
         if error.is_fingerprint_mismatch() || error.is_clock_skew() {
-            return Err(unreachable(&error));
+            return Err(unreachable_failure(&error));
         }
 
         // Give up at the deadline, but only after each server has been tried once.
         let has_tried_all = attempt >= clients.len();
         if Instant::now() >= deadline && has_tried_all {
-            return Err(unreachable(&error));
+            return Err(unreachable_failure(&error));
         }
 
         if attempt == 1 {
@@ -175,7 +175,7 @@ fn invalid_servers(why: String) -> Failure {
     Failure::usage(why, "holdfast join https://HOST:7070 --token …")
 }
 
-fn unreachable(error: &ClientError) -> Failure {
+fn unreachable_failure(error: &ClientError) -> Failure {
     let next = if error.is_clock_skew() {
         SET_CLOCK
     } else if error.is_fingerprint_mismatch() {

@@ -66,7 +66,7 @@ const NOT_PASSED_ON: &str = "# not passed on: --";
 const VOTE_WAIT: Duration = Duration::from_secs(2);
 
 /// The content of [`OPTIONS_FILE`] for servers that join the one with this command line.
-pub fn passed_on(command_line: &ArgMatches) -> String {
+pub fn shared_options(command_line: &ArgMatches) -> String {
     let given = command_line.subcommand_matches("server").expect("it is this command");
     let mut table = config_file::table("server", given);
 
@@ -278,7 +278,7 @@ mod tests {
     fn passes_on_shared_options_and_only_the_names_of_others() {
         let line = "holdfast server --listen 0.0.0.0:1 --acme-directory off --server-name a.test --server-name b.test \
                     --master-key-command secret --providers secret.toml";
-        let text = passed_on(&Cli::command().try_get_matches_from(line.split(' ')).expect("valid"));
+        let text = shared_options(&Cli::command().try_get_matches_from(line.split(' ')).expect("valid"));
         let expected = "acme-directory = 'off'\nserver-name = 'a.test,b.test'";
         assert_eq!(text.parse::<toml::Table>().ok(), expected.parse().ok());
         assert!(text.contains("# not passed on: --providers\n") && !text.contains("secret"), "{text}");

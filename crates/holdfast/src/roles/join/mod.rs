@@ -11,7 +11,7 @@ mod member;
 mod ready;
 mod service;
 
-pub use member::passed_on;
+pub use member::shared_options;
 
 use super::{
     agent::require_root,
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     args::Global,
-    context::{pinned, servers},
+    context::{servers, with_known_fingerprints},
     failure::Failure,
     files,
     node_names::{MachineRole, node_roles, parse_role, role_name},
@@ -120,7 +120,7 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     let stored_identity = Identity::load(&data_dir.join(IDENTITY_FILE))?;
 
     // A token for joining as a server also contains a token for enrolling the machine as a node.
-    let given_token = token(global)?;
+    let given_token = read_join_token(global)?;
     let server_token = given_token.as_deref().and_then(ServerToken::parse);
     let token = match &server_token {
         Some(server_token) => Some(server_token.node_token()),
@@ -129,15 +129,13 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     let has_server = has_server(&args.roles, server_token.as_ref(), &data_dir)?;
 
     // The machine is a node if it has enrolled before, if `--roles` names a node role, or by default if it has a token.
-    // A machine that is only a server has no node roles.
     let given_node_roles = node_roles(&args.roles);
     let wants_default_node = args.roles.is_empty() && token.is_some();
     let has_node = stored_identity.is_some() || !given_node_roles.is_empty() || wants_default_node;
-    let roles = if has_server && !has_node {
-        Vec::new()
-    } else {
-        roles(&given_node_roles, stored_identity.as_ref())?
-    };
+
+    let is_only_server = has_server && !has_node;
+    let roles =
+        if is_only_server { Vec::new() } else { roles_to_run(&given_node_roles, stored_identity.as_ref())? };
     if roles.contains(&NodeRole::Agent) {
         require_root()?;
     }
@@ -170,7 +168,7 @@ fn has_server(given: &[MachineRole], token: Option<&ServerToken>, data_dir: &Pat
 }
 
 /// The roles of the node to run, the edge last.
-fn roles(given: &[NodeRole], identity: Option<&Identity>) -> Result<Vec<NodeRole>, Failure> {
+fn roles_to_run(given: &[NodeRole], identity: Option<&Identity>) -> Result<Vec<NodeRole>, Failure> {
     let enrolled = identity.map(|identity| identity.roles.as_slice()).unwrap_or_default();
     let wanted = if given.is_empty() { enrolled } else { given };
     if !enrolled.is_empty()
@@ -184,7 +182,7 @@ fn roles(given: &[NodeRole], identity: Option<&Identity>) -> Result<Vec<NodeRole
     Ok(all.into_iter().filter(|role| wanted.is_empty() || wanted.contains(role)).collect())
 }
 
-fn token(global: &Global) -> Result<Option<String>, Failure> {
+fn read_join_token(global: &Global) -> Result<Option<String>, Failure> {
     let Some(given) = &global.token else { return Ok(None) };
     if given != "-" {
         return Ok(Some(given.trim().to_owned()));
@@ -212,8 +210,8 @@ impl Join<'_> {
             // The cluster's fingerprint follows the last `.` in a token, and the `#` in a server's URL.
             let token_pin = token.rsplit_once('.').map(|(_, pin)| pin);
             let has_stored_pin = identity.server.contains('#');
-            let is_other_cluster =
-                has_stored_pin && token_pin.is_some_and(|pin| !identity.server.contains(pin));
+            let is_token_pin_unknown = token_pin.is_some_and(|pin| !identity.server.contains(pin));
+            let is_other_cluster = has_stored_pin && is_token_pin_unknown;
             if is_other_cluster {
                 let old = &identity.server;
                 let file = self.machine.identity();
@@ -234,8 +232,10 @@ impl Join<'_> {
             // `pinned_servers` reads the fingerprint from a token, so pass it a token with an empty secret.
             let token_with_pin = format!(".{stored_pin}");
             let (_secret, new_servers) = pinned_servers(&token_with_pin, named);
+
+            // A server that still has no fingerprint gets the one that is stored for its address.
             let stored_servers = servers(&identity.server);
-            identity.server = pinned(&new_servers.join(","), &stored_servers).join(",");
+            identity.server = with_known_fingerprints(&new_servers.join(","), &stored_servers).join(",");
         }
         Ok(Some(identity))
     }

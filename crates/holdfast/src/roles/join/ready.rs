@@ -25,7 +25,6 @@ pub(super) async fn wait(
     }
 
     let deadline = Instant::now() + Duration::from(within);
-    // The wait for the links starts when the node is first seen alive.
     let mut links_deadline = None;
     let mut last_problem = "it has no server".to_owned();
     for client in clients.iter().cycle() {
@@ -38,9 +37,10 @@ pub(super) async fn wait(
                 last_problem = format!("it is {}", node.state);
             }
             Ok(node) => {
-                let stop_at =
+                // The node is alive. The wait for its links starts the first time that this is seen.
+                let links_due =
                     *links_deadline.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS_TIMEOUT));
-                let has_waited_enough = Instant::now() >= stop_at.min(deadline);
+                let has_waited_enough = Instant::now() >= links_due.min(deadline);
 
                 // An empty list means that no link was probed yet.
                 let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);

@@ -81,7 +81,7 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     if join.has_server {
         conflicting_units.push(SERVER);
     }
-    if let Some(unit) = conflicting_units.into_iter().find(|unit| is_on(unit)) {
+    if let Some(unit) = conflicting_units.into_iter().find(|unit| is_active_or_enabled(unit)) {
         let what = format!("this machine is in a cluster already: it runs {unit}");
         let next = format!("to replace that: systemctl disable --now {unit}, then the same command");
         return Err(Failure::new(Code::Conflict, what, next));
@@ -89,7 +89,7 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
 
     // Installing the package starts a single-machine cluster. That cluster is turned off below, so refuse to go on if
     // it has ever been used.
-    let runs_own_cluster = is_on(SINGLE);
+    let runs_own_cluster = is_active_or_enabled(SINGLE);
     if runs_own_cluster && let Err(why) = check_unused().await {
         let what = format!("this machine runs a cluster of its own in {SINGLE}, and {why}");
         let next =
@@ -98,7 +98,7 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     }
 
     // If a Holdfast service is running, it holds the ports itself and the check would fail.
-    let is_holdfast_running = runs_own_cluster || is_on(UNIT);
+    let is_holdfast_running = runs_own_cluster || is_active_or_enabled(UNIT);
     if !is_holdfast_running {
         join.check_ports()?;
     }
@@ -139,7 +139,7 @@ async fn report_when_ready(join: &Join<'_>, identity: Option<Identity>) -> Resul
 }
 
 /// Whether a unit runs, or starts at the next boot.
-fn is_on(unit: &str) -> bool {
+fn is_active_or_enabled(unit: &str) -> bool {
     ["is-active", "is-enabled"].into_iter().any(|question| systemctl(&[question, "--quiet", unit]).is_ok())
 }
 

@@ -24,7 +24,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const ABOUT: &str = "@about.json";
+const METADATA_FILE: &str = "@about.json";
 const VALUE_FILE: &str = "@value";
 /// The version of `@about.json`.
 const VERSION: u32 = 1;
@@ -63,9 +63,9 @@ fn paths<T>(all: &BTreeMap<ConfigKey, T>) -> BTreeMap<PathBuf, &ConfigKey> {
     all.keys().map(|key| (path_of(key, all), key)).collect()
 }
 
-fn read_about(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> {
-    let path = dir.join(ABOUT);
-    let read = folder.entry(Path::new(ABOUT)).and_then(|entry| match entry {
+fn read_metadata(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> {
+    let path = dir.join(METADATA_FILE);
+    let read = folder.entry(Path::new(METADATA_FILE)).and_then(|entry| match entry {
         Entry::File(file) => read_to_limit(file, ABOUT_BYTES),
         Entry::Directory(..) => Err(io::ErrorKind::IsADirectory.into()),
     });
@@ -75,10 +75,10 @@ fn read_about(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> 
         Err(error) => return Err(unreadable(&path, &error)),
     };
 
-    let about: About =
+    let metadata: About =
         serde_json::from_slice(&bytes).map_err(|error| invalid_about(&path, &error.to_string()))?;
-    match about.holdfast_config {
-        VERSION => Ok(Some(about)),
+    match metadata.holdfast_config {
+        VERSION => Ok(Some(metadata)),
         other => {
             Err(invalid_about(&path, &format!("version {other} is not supported, only version {VERSION}")))
         }
@@ -107,7 +107,7 @@ pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> 
     fs::create_dir_all(dir).map_err(|error| unwritable(dir, &error))?;
     let folder = Directory::open(dir).map_err(|error| unwritable(dir, &error))?;
 
-    let earlier_export = read_about(dir, &folder)?;
+    let earlier_export = read_metadata(dir, &folder)?;
     if earlier_export.is_none() && has_files {
         let what = format!("{} contains files that are not part of an export", dir.display());
         return Err(Failure::usage(what, "name a directory that is new or empty"));
@@ -127,7 +127,7 @@ pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> 
     }
 
     // Write the values, and collect their types, descriptions and tags for the metadata file.
-    let mut about = About { holdfast_config: VERSION, values: BTreeMap::new() };
+    let mut metadata = About { holdfast_config: VERSION, values: BTreeMap::new() };
     for (path, key) in new_paths {
         let value = &values[key];
         let bytes = Side::from(value).bytes();
@@ -135,11 +135,13 @@ pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> 
 
         let description = value.description.clone().unwrap_or_default();
         let tags = value.tags.clone().unwrap_or_default();
-        about.values.insert(key.clone(), Annotations { kind: kind(value), description, tags });
+        metadata.values.insert(key.clone(), Annotations { kind: kind(value), description, tags });
     }
 
-    let text = serde_json::to_string_pretty(&about).expect("plain data") + "\n";
-    folder.write(Path::new(ABOUT), text.as_bytes()).map_err(|error| unwritable(&dir.join(ABOUT), &error))
+    let text = serde_json::to_string_pretty(&metadata).expect("plain data") + "\n";
+    folder
+        .write(Path::new(METADATA_FILE), text.as_bytes())
+        .map_err(|error| unwritable(&dir.join(METADATA_FILE), &error))
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {
@@ -149,8 +151,8 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 /// Imports a directory.
 pub fn read(dir: &Path) -> Result<Source, Failure> {
     let folder = Directory::open(dir).map_err(|error| unreadable(dir, &error))?;
-    let about = read_about(dir, &folder)?.unwrap_or_default();
-    let mut reading = Reading { dir, folder, about, source: Source::default(), count: 0 };
+    let metadata = read_metadata(dir, &folder)?.unwrap_or_default();
+    let mut reading = Reading { dir, folder, metadata, source: Source::default(), entry_count: 0 };
     match reading.folder.entry(Path::new("")) {
         Ok(Entry::Directory(id, names)) => reading.add_all("", names, &mut vec![id])?,
         Ok(Entry::File(_)) => return Err(unreadable(dir, &io::ErrorKind::NotADirectory.into())),
@@ -163,9 +165,9 @@ pub fn read(dir: &Path) -> Result<Source, Failure> {
 struct Reading<'d> {
     dir: &'d Path,
     folder: Directory,
-    about: About,
+    metadata: About,
     source: Source,
-    count: usize,
+    entry_count: usize,
 }
 
 impl Reading<'_> {
@@ -179,8 +181,8 @@ impl Reading<'_> {
         ancestors: &mut Vec<(u64, u64)>,
     ) -> Result<(), Failure> {
         for name in names {
-            self.count += 1;
-            if self.count > limits::CONFIG_LIFETIME_KEYS_MAX {
+            self.entry_count += 1;
+            if self.entry_count > limits::CONFIG_LIFETIME_KEYS_MAX {
                 let what = format!("{} has more files than a namespace can have keys", self.dir.display());
                 return Err(Failure::usage(what, "name the directory that holds the values"));
             }
@@ -193,8 +195,8 @@ impl Reading<'_> {
             let path = if dir_path.is_empty() { name.to_owned() } else { format!("{dir_path}/{name}") };
 
             // Skip the metadata file, and dot files that an export has not written.
-            let is_hidden = name.starts_with('.') && !is_exported(&self.about, &path);
-            if path == ABOUT || is_hidden {
+            let is_hidden = name.starts_with('.') && !is_exported(&self.metadata, &path);
+            if path == METADATA_FILE || is_hidden {
                 continue;
             }
 
@@ -222,7 +224,7 @@ impl Reading<'_> {
     fn add_file(&mut self, path: &str, key: &str, content: io::Result<Vec<u8>>) {
         let location = self.dir.join(path).display().to_string();
         let key = key.parse::<ConfigKey>().map_err(EntryError::Key);
-        let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
+        let annotations = key.as_ref().ok().and_then(|key| self.metadata.values.get(key));
         match (content, annotations) {
             (Ok(bytes), None) => self.source.add_untyped(&location, key, &bytes),
             (Ok(bytes), Some(annotations)) => self.source.add(&location, key, value_of(&bytes, annotations)),
@@ -232,9 +234,9 @@ impl Reading<'_> {
 }
 
 /// Whether a path belongs to an exported key.
-fn is_exported(about: &About, text: &str) -> bool {
+fn is_exported(metadata: &About, text: &str) -> bool {
     let below = format!("{text}/");
-    about.values.keys().any(|key| key.as_str() == text || key.as_str().starts_with(&below))
+    metadata.values.keys().any(|key| key.as_str() == text || key.as_str().starts_with(&below))
 }
 
 fn value_of(

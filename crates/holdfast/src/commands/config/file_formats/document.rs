@@ -62,7 +62,7 @@ fn add_respelled(source: &mut Source, format: Format, respelled: Respelled) {
     if format == Format::Json || owner_kind == Some(ValueKind::Number) {
         source.notes.push(super::respelled_note(&respelled.key, &respelled));
     } else if let Some((key, _)) = owner
-        && (owner_kind == Some(ValueKind::Json) || source.guessed.contains(key))
+        && (owner_kind == Some(ValueKind::Json) || source.keys_with_guessed_type.contains(key))
     {
         source.respelled.entry(key.clone()).or_default().push(respelled);
     }

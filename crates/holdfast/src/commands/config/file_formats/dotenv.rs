@@ -10,18 +10,18 @@ use holdfast_types::ValueKind;
 /// Formats `values` as a dotenv file. The result also lists the information that this format cannot represent.
 pub fn write(values: &Values) -> Result<Written, Unwritable> {
     let mut fields = holdfast_formats::Fields::new();
-    let mut lost = Vec::new();
+    let mut losses = Vec::new();
     let mut renamed_keys = 0;
     let mut annotated_values = 0;
 
     for (key, value) in values {
         match kind(value) {
             ValueKind::Secret => {
-                lost.push(format!("{key} is left out, because it is a secret"));
+                losses.push(format!("{key} is left out, because it is a secret"));
                 continue;
             }
-            ValueKind::Binary => lost.push(format!("{key} is binary and written as base64")),
-            ValueKind::Json => lost.push(format!("{key} is JSON and written as a string")),
+            ValueKind::Binary => losses.push(format!("{key} is binary and written as base64")),
+            ValueKind::Json => losses.push(format!("{key} is JSON and written as a string")),
             _ => {}
         }
 
@@ -37,19 +37,19 @@ pub fn write(values: &Values) -> Result<Written, Unwritable> {
     }
 
     let written = holdfast_formats::write(Format::Env, &fields)?;
-    lost.extend(written.lost());
+    losses.extend(written.lost());
     if renamed_keys > 0 {
-        lost.push(format!("{renamed_keys} keys are renamed, as db/pool to DB_POOL"));
+        losses.push(format!("{renamed_keys} keys are renamed, as db/pool to DB_POOL"));
     }
     if annotated_values > 0 {
-        lost.push(format!("descriptions and tags of {annotated_values} values are left out"));
+        losses.push(format!("descriptions and tags of {annotated_values} values are left out"));
     }
-    Ok(Written { bytes: written.text.into_bytes(), lost })
+    Ok(Written { bytes: written.text.into_bytes(), losses })
 }
 
 pub fn read(text: &str) -> Result<Source, Fault> {
-    let uncertain = dotenv::left_out(text).filter_map(|name| name.parse().ok()).collect();
-    let mut source = Source { is_of_variables: true, uncertain, ..Source::default() };
+    let possibly_present = dotenv::left_out(text).filter_map(|name| name.parse().ok()).collect();
+    let mut source = Source { has_variable_names: true, possibly_present, ..Source::default() };
 
     for entry in dotenv::read(text)? {
         let kind = match (entry.quote, detect_kind(entry.text.as_bytes())) {
@@ -91,7 +91,7 @@ mod tests {
                 assert_eq!((back.kind, &back.value), (body.kind, &body.value), "{key}: {text}");
             }
         }
-        let lost = written.lost.join("\n");
+        let lost = written.losses.join("\n");
         assert_wording!("what a file of variables loses", lost);
         assert!(lost.contains("19 keys") && lost.contains("1 value"), "{lost}");
     }

@@ -51,11 +51,11 @@ pub struct Source {
     /// Invalid keys and values.
     pub rejected: Vec<InvalidEntry>,
     /// Keys that have an invalid value, or may have a value: they are not absent.
-    pub uncertain: BTreeSet<ConfigKey>,
+    pub possibly_present: BTreeSet<ConfigKey>,
     /// Keys whose type is a guess, because the source has none.
-    pub guessed: BTreeSet<ConfigKey>,
+    pub keys_with_guessed_type: BTreeSet<ConfigKey>,
     /// Whether the keys are names of variables, and the types are unknown.
-    pub is_of_variables: bool,
+    pub has_variable_names: bool,
     /// Unquoted numbers and booleans that became text, because they would be written differently.
     pub respelled: BTreeMap<ConfigKey, Vec<Respelled>>,
     /// Messages about values that may be read differently than expected.
@@ -119,8 +119,8 @@ impl Source {
     pub fn has(&self, key: &ConfigKey) -> bool {
         let mut above = key.as_str().match_indices('/').map(|(end, _)| &key.as_str()[..end]);
         self.values.contains_key(key)
-            || self.uncertain.contains(key)
-            || above.any(|part| self.uncertain.contains(part))
+            || self.possibly_present.contains(key)
+            || above.any(|part| self.possibly_present.contains(part))
     }
 
     /// Adds a value, or rejects an invalid or duplicate one.
@@ -131,12 +131,12 @@ impl Source {
             }
             (Ok(key), Ok(body)) => {
                 if body.kind.is_none() {
-                    self.guessed.insert(key.clone());
+                    self.keys_with_guessed_type.insert(key.clone());
                 }
                 self.values.insert(key, ValueBody { kind: Some(kind(&body)), ..body });
             }
             (Ok(key), Err(why)) => {
-                self.uncertain.insert(key);
+                self.possibly_present.insert(key);
                 self.rejected.push(InvalidEntry { at: at.to_owned(), why: why.to_string() });
             }
             (Err(why), _) => self.rejected.push(InvalidEntry { at: at.to_owned(), why: why.to_string() }),
@@ -248,7 +248,7 @@ pub struct Written {
     /// The document.
     pub bytes: Vec<u8>,
     /// Messages about what it cannot represent.
-    pub lost: Vec<String>,
+    pub losses: Vec<String>,
 }
 
 /// Exports values as one document.
@@ -259,7 +259,7 @@ pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
     match (document_of(format), format) {
         (Some(format), _) => {
             let written = holdfast_formats::write(format, &document::fields(values)).map_err(unwritable)?;
-            Ok(Written { bytes: written.text.into_bytes(), lost: Vec::new() })
+            Ok(Written { bytes: written.text.into_bytes(), losses: Vec::new() })
         }
         (None, Format::Dir) => {
             Err(Failure::usage("a directory is not a document", "name a directory to write to"))
@@ -357,7 +357,7 @@ mod tests {
         ];
         for (name, text, guessed) in all {
             let source = read_file(name, text);
-            let found: Vec<&str> = source.guessed.iter().map(ConfigKey::as_str).collect();
+            let found: Vec<&str> = source.keys_with_guessed_type.iter().map(ConfigKey::as_str).collect();
             assert_eq!(found.join(" "), guessed, "{name}");
             let kinds: Vec<_> = source.values.values().map(|body| body.kind).collect();
             let wanted = [ValueKind::Text, ValueKind::Number, ValueKind::String, ValueKind::String];

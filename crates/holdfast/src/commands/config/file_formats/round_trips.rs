@@ -50,7 +50,7 @@ fn typed_values<'v>(values: impl IntoIterator<Item = (&'v ConfigKey, ValueKind, 
     values.into_iter().map(|(key, kind, value)| (key.to_string(), (kind, value.clone()))).collect()
 }
 
-fn of(values: &Values) -> TypedValues {
+fn types_and_values(values: &Values) -> TypedValues {
     typed_values(values.iter().map(|(key, body)| (key, kind(body), &body.value)))
 }
 
@@ -64,7 +64,7 @@ fn bootstrapped(path: &Path) -> TypedValues {
 }
 
 /// What `set` makes of what a program is given of each value.
-fn set(values: &Values) -> TypedValues {
+fn after_exec_and_set(values: &Values) -> TypedValues {
     let typed = |(key, body): (&ConfigKey, &ValueBody)| {
         let bytes = Side::from(body).bytes();
         let set = parse_value::body(kind(body), without_line_end(&bytes)).expect("it is of its kind");
@@ -74,7 +74,7 @@ fn set(values: &Values) -> TypedValues {
 }
 
 #[track_caller]
-fn same(way: &str, found: &TypedValues, wanted: &TypedValues) {
+fn assert_same_values(way: &str, found: &TypedValues, wanted: &TypedValues) {
     let differs = wanted.iter().find(|(key, value)| found.get(*key) != Some(value));
     assert_eq!(differs.map(|(key, value)| (key, value, found.get(key))), None, "{way}");
     assert_eq!(found.len(), wanted.len(), "{way}");
@@ -99,31 +99,39 @@ fn values_round_trip_through_every_format() {
         let exported = write(&values, format).expect("it holds them").bytes;
         let rendered =
             render::write(&document(&values), render_format, Keys::Whole).expect("it holds them").text;
-        for (out, text) in [("export", exported), ("render", rendered.into_bytes())] {
+        for (command, text) in [("export", exported), ("render", rendered.into_bytes())] {
             let path = dir.path().join(name);
             std::fs::write(&path, text).expect("written");
             let source = read(&path, None, Keys::Whole).expect("a document");
             assert_eq!(
                 (source.rejected, source.notes),
                 (Vec::new(), Vec::<String>::new()),
-                "{out} to {name}"
+                "{command} to {name}"
             );
 
             // `render` does not escape an object that looks like an annotated value, so it cannot be read back.
             let mut expected = values.clone();
-            if out == "render" {
+            if command == "render" {
                 expected.retain(|_, body| {
                     Annotated::read(body.value.clone()).is_ok_and(|annotated| annotated.value == body.value)
                 });
             }
 
-            let mut imported = of(&source.values);
+            let mut imported = types_and_values(&source.values);
             imported.retain(|key, _| expected.contains_key(key.as_str()));
-            same(&format!("{out}, {name}, import"), &imported, &of(&expected));
+            assert_same_values(
+                &format!("{command}, {name}, import"),
+                &imported,
+                &types_and_values(&expected),
+            );
 
             let mut from_bootstrap = bootstrapped(&path);
             from_bootstrap.retain(|key, _| expected.contains_key(key.as_str()));
-            same(&format!("{out}, {name}, bootstrap"), &from_bootstrap, &of(&expected));
+            assert_same_values(
+                &format!("{command}, {name}, bootstrap"),
+                &from_bootstrap,
+                &types_and_values(&expected),
+            );
         }
     }
 }
@@ -151,17 +159,16 @@ fn exported_variables_map_back_to_original_values() {
     }
 
     // An import knows the keys that the file cannot hold, and restores the values of all other keys.
-    assert!(
-        !rendered.left_out.is_empty() && all.keys().all(|key| source.has(key)),
-        "--delete would take it away"
-    );
+    let has_left_out_keys = !rendered.left_out.is_empty();
+    let knows_every_key = all.keys().all(|key| source.has(key));
+    assert!(has_left_out_keys && knows_every_key, "--delete would take it away");
     all.retain(|key, _| !rendered.left_out.contains(&holdfast_api::env_var_names::variable(key.as_str())));
-    same("dotenv, import", &of(&source.values), &of(&all));
+    assert_same_values("dotenv, import", &types_and_values(&source.values), &types_and_values(&all));
 
     // `set` strips the line end from a single line, so such values are left out of the comparison.
     all.retain(|_, body| match &body.value {
         Json::String(text) => without_line_end(text.as_bytes()) == text.as_bytes(),
         _ => true,
     });
-    same("exec, set", &set(&all), &of(&all));
+    assert_same_values("exec, set", &after_exec_and_set(&all), &types_and_values(&all));
 }

@@ -26,17 +26,18 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
         rows_by_variable.entry(variable(row.key.as_str())).or_default().push(row);
     }
 
-    // Mark every key that matches a variable of the source as uncertain, so that `--delete` does not remove it.
+    // A key that matches any variable of the source may be present in it, so `--delete` must not remove that key.
     let mut mapped = Source { rejected: source.rejected, notes: source.notes, ..Source::default() };
-    for name in source.uncertain.iter().chain(source.values.keys()) {
+    for name in source.possibly_present.iter().chain(source.values.keys()) {
         let candidates = rows_with_variable(&rows_by_variable, name);
-        mapped.uncertain.extend(candidates.iter().map(|row| row.key.clone()));
+        mapped.possibly_present.extend(candidates.iter().map(|row| row.key.clone()));
     }
 
     for (name, mut body) in source.values {
         let row = match rows_with_variable(&rows_by_variable, &name) {
             [] => None,
             [row] => Some(*row),
+            // Several keys share this variable, so only a key with exactly the variable's name is unambiguous.
             candidates => {
                 let Some(row) = candidates.iter().find(|row| row.key == name) else {
                     let why =
@@ -51,7 +52,7 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
         let converted = row.and_then(|row| convert_to_kind(row.kind, &body));
 
         // Drop a type that was only guessed from the text.
-        if source.guessed.contains(&name) {
+        if source.keys_with_guessed_type.contains(&name) {
             body.kind = None;
         }
         if let Some(respelled) = source.respelled.get(&name) {
@@ -103,7 +104,7 @@ pub fn keep_secrets(source: &mut Source, rows: &[ValueRow]) {
             Ok(secret) => {
                 body.kind = secret.kind;
                 body.value = secret.value;
-                source.guessed.remove(&row.key);
+                source.keys_with_guessed_type.remove(&row.key);
             }
             Err(error) => {
                 let why = format!("the key is a secret, and {error}");
@@ -186,6 +187,7 @@ fn restore_types<'r>(
         Json::Array(items) => {
             let typed_sibling = items.iter().find(|item| item.is_number() || item.is_boolean()).cloned();
             for (index, item) in items.iter_mut().enumerate() {
+                // An item takes the type of a typed sibling, or else of the previous item at the same index.
                 let type_example = before.map(|before| typed_sibling.as_ref().unwrap_or(&before[index]));
                 converted.extend(restore_types(item, type_example, respellings));
             }

@@ -77,11 +77,11 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
         let page: Range = match etcd.call("/v3/kv/range", &request).await {
             Ok(page) => page,
             // The response had too many bytes, so try again with fewer keys per page.
-            Err(Refused::TooLarge) if page_size > 1 => {
+            Err(CallError::TooLarge) if page_size > 1 => {
                 page_size /= 2;
                 continue;
             }
-            Err(refused) => return Err(etcd.failure(refused)),
+            Err(error) => return Err(etcd.failure(error)),
         };
 
         let count = page.count.parse().unwrap_or(0_usize);
@@ -92,7 +92,7 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
 
         for pair in &page.kvs {
             let (Ok(key), Ok(value)) = (STANDARD.decode(&pair.key), STANDARD.decode(&pair.value)) else {
-                return Err(etcd.failure(Refused::Other("its keys are not in base64".to_owned())));
+                return Err(etcd.failure(CallError::Other("its keys are not in base64".to_owned())));
             };
             source.add_untyped(&String::from_utf8_lossy(&key), strip_prefix(&key, prefix), &value);
             range_start = key;
@@ -101,9 +101,13 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
             return Ok(source);
         }
 
-        // Append a zero byte to start right after the last key. Read all later pages at the revision of the first.
+        // `range_start` is now the last key that was read. Append a zero byte to start right after it.
         range_start.push(0);
-        revision.get_or_insert(page.header.revision);
+
+        // Read all later pages at the revision of the first page.
+        if revision.is_none() {
+            revision = Some(page.header.revision);
+        }
     }
 }
 
@@ -132,14 +136,14 @@ fn strip_prefix(key: &[u8], prefix: &str) -> Result<ConfigKey, EntryError> {
 
 /// A request has failed.
 #[derive(Debug)]
-enum Refused {
+enum CallError {
     /// The answer is larger than the limit of etcd or this program.
     TooLarge,
     /// Another reason.
     Other(String),
 }
 
-impl Refused {
+impl CallError {
     fn transport(error: reqwest::Error) -> Self {
         Self::Other(error_chain(&error))
     }
@@ -170,42 +174,42 @@ impl Etcd {
     }
 
     /// Posts a request to the JSON gateway, and parses its response.
-    async fn call<T: DeserializeOwned>(&self, path: &str, request_body: &Json) -> Result<T, Refused> {
+    async fn call<T: DeserializeOwned>(&self, path: &str, request_body: &Json) -> Result<T, CallError> {
         let mut request = self.http.post(format!("{}{path}", self.url)).json(request_body);
         if let Some(token) = &self.token {
             request = request.header("authorization", token);
         }
-        let response = request.send().await.map_err(Refused::transport)?;
+        let response = request.send().await.map_err(CallError::transport)?;
         let status = response.status();
 
         let mut chunks = response.bytes_stream();
         let mut body = Vec::new();
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(Refused::transport)?;
+            let chunk = chunk.map_err(CallError::transport)?;
             body.extend_from_slice(&chunk);
             if body.len() > limits::CLIENT_RESPONSE_BYTES {
-                return Err(Refused::TooLarge);
+                return Err(CallError::TooLarge);
             }
         }
 
         if status.is_success() {
             return serde_json::from_slice(&body)
-                .map_err(|error| Refused::Other(format!("unexpected answer: {error}")));
+                .map_err(|error| CallError::Other(format!("unexpected answer: {error}")));
         }
 
         // Keep only the start of the error text. It also shows whether etcd has hit its own size limit.
         let text = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
         if text.contains("larger than max") {
-            Err(Refused::TooLarge)
+            Err(CallError::TooLarge)
         } else {
-            Err(Refused::Other(format!("status {status} with {text}")))
+            Err(CallError::Other(format!("status {status} with {text}")))
         }
     }
 
-    fn failure(&self, refused: Refused) -> Failure {
+    fn failure(&self, refused: CallError) -> Failure {
         let why = match refused {
-            Refused::TooLarge => "one of its values exceeds its size limit".to_owned(),
-            Refused::Other(why) => why,
+            CallError::TooLarge => "one of its values exceeds its size limit".to_owned(),
+            CallError::Other(why) => why,
         };
         let what = format!("etcd at {} cannot be read: {why}; nothing was sent", self.url);
         let hint = "check it with curl URL/version; credentials are ETCDCTL_USER=name:password, or ETCDCTL_CERT=FILE and \

@@ -105,7 +105,7 @@ pub struct Step {
     pub edit: EditBody,
     /// Whether the type of the value is a guess.
     #[serde(skip)]
-    is_guessed: bool,
+    is_type_guessed: bool,
     #[serde(skip)]
     shown: Vec<String>,
 }
@@ -113,7 +113,7 @@ pub struct Step {
 impl Step {
     /// An edit with its difference for people.
     pub fn new(edit: EditBody, shown: Vec<String>) -> Self {
-        Self { edit, is_guessed: false, shown }
+        Self { edit, is_type_guessed: false, shown }
     }
 
     /// The edit for the server, without a guessed type: the server detects the same one, and refuses it if the key was a
@@ -121,7 +121,7 @@ impl Step {
     fn request(&self) -> EditBody {
         let mut edit = self.edit.clone();
         if let PutBody::Set(body) = &mut edit.put
-            && self.is_guessed
+            && self.is_type_guessed
         {
             body.kind = None;
         }
@@ -174,11 +174,11 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     let own_sizes = preflight::own_sizes(namespace, &rows);
 
     // Most formats do not record types, so take them from the existing values and from the schema.
-    if source.is_of_variables {
+    if source.has_variable_names {
         source = map_variables(source, &rows);
     }
     keep_secrets(&mut source, &rows);
-    let rules = preflight::Rules::of(context, namespace).await?;
+    let rules = preflight::Rules::fetch(context, namespace).await?;
     keep_types(&mut source, &rows, rules.as_ref());
     for note in &source.notes {
         output::note(&format!("note: {note}"));
@@ -197,7 +197,8 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     source.rejected.extend(preflight::remove_oversized(&mut steps, max_bytes));
 
     // If changes need a review, skip the edits that an open change already proposes.
-    let is_reviewed = settings.direct != Some(true);
+    let allows_direct_writes = settings.direct == Some(true);
+    let is_reviewed = !allows_direct_writes;
     let valid_count = steps.len();
     let mut drafts = Vec::new();
     if is_reviewed && !steps.is_empty() {
@@ -239,8 +240,9 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
 
     let outcome = confirm_writes(args.yes, is_reviewed, batches.len(), drafts.len())?;
     let writes = Writes { context, namespace, note, batches: &batches, is_reviewed, submits: args.submit };
+    let batches_written = 0;
     for draft in drafts {
-        writes.submit(draft).await.map_err(|failure| writes.explain(0, failure))?;
+        writes.submit(draft).await.map_err(|failure| writes.with_progress(batches_written, failure))?;
     }
     result.receipts = writes.run().await?;
     print_result(context, &result, outcome);
@@ -299,7 +301,10 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
         };
         let shown = config_display::preview(key, row.as_ref().map(Side::from), Some(body.into()));
         let edit = EditBody { key: key.clone(), put: PutBody::Set(body.clone()), expect };
-        steps.push(Step { is_guessed: source.guessed.contains(key), ..Step::new(edit, shown) });
+        steps.push(Step {
+            is_type_guessed: source.keys_with_guessed_type.contains(key),
+            ..Step::new(edit, shown)
+        });
     }
     if !deletes {
         return steps;
@@ -437,7 +442,7 @@ fn require_valid(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
 }
 
 fn check_request_id(context: &Context, steps: usize) -> Result<(), Failure> {
-    if steps < 2 || !context.names_request() {
+    if steps < 2 || !context.has_given_request_id() {
         return Ok(());
     }
     let what = format!("this requires {steps} writes, but --request-id identifies only one");

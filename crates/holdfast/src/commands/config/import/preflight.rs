@@ -25,7 +25,7 @@ pub struct Rules {
 
 impl Rules {
     /// Gets the schema; none if there is none, or if only the server can read it.
-    pub async fn of(context: &Context, namespace: &NamespacePath) -> Result<Option<Self>, Failure> {
+    pub async fn fetch(context: &Context, namespace: &NamespacePath) -> Result<Option<Self>, Failure> {
         context.read(routes::NAMESPACE_SCHEMA, &[&context.org, namespace]).await.map(Self::read)
     }
 

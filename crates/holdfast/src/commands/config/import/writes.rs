@@ -88,7 +88,8 @@ impl Writes<'_> {
                 let request = WriteRequest { edits, note, only_if: Vec::new() };
                 self.context.write(routes::VALUES_WRITE, path, &request).await
             };
-            let receipt = response.map_err(|failure| self.explain(index, failure))?.receipt;
+            let batches_written = index;
+            let receipt = response.map_err(|failure| self.with_progress(batches_written, failure))?.receipt;
 
             keys += batch.len();
             if self.context.form.is_text() && total > 1 {
@@ -99,7 +100,9 @@ impl Writes<'_> {
                 && let Some(change) = receipt.result.change
             {
                 // The draft exists by now, so this batch counts as done even if it cannot be submitted.
-                self.submit(change).await.map_err(|failure| self.explain(number, failure))?;
+                self.submit(change)
+                    .await
+                    .map_err(|failure| self.with_progress(batches_written + 1, failure))?;
             }
             receipts.push(receipt);
         }
@@ -109,16 +112,19 @@ impl Writes<'_> {
     /// Submits a draft, if that was requested, and suggests the next command.
     pub async fn submit(&self, change: ChangeId) -> Result<(), Failure> {
         if !self.submits {
-            changes::next(self.context, &format!("holdfast config submit {change}"));
+            changes::suggest_next(self.context, &format!("holdfast config submit {change}"));
             return Ok(());
         }
         self.context.write(routes::CHANGE_SUBMIT, &[&self.context.org, &change], &()).await?;
-        changes::next(self.context, &format!("ask a reviewer to run: holdfast config approve {change}"));
+        changes::suggest_next(
+            self.context,
+            &format!("ask a reviewer to run: holdfast config approve {change}"),
+        );
         Ok(())
     }
 
     /// Explains a failed write; the earlier ones stay.
-    pub fn explain(&self, done: usize, mut failure: Failure) -> Failure {
+    pub fn with_progress(&self, done: usize, mut failure: Failure) -> Failure {
         if done > 0 {
             let keys: usize = self.batches[..done].iter().map(|batch| batch.len()).sum();
             let all = self.batches.len();
