@@ -38,7 +38,7 @@ impl VolumeNames {
     fn exchanged(&self, manifest: &Manifest, one: &Name, other: &Name) -> Self {
         let mut names = BTreeMap::new();
         for volume in &manifest.volumes {
-            let present = exchange(self.present(&volume.name), one, other);
+            let present = exchange(self.current_name(&volume.name), one, other);
             if *present != volume.name {
                 names.insert(volume.name.clone(), present.clone());
             }
