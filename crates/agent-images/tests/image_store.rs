@@ -4,7 +4,7 @@
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_agent_images::{Access, Evict, ImageError, ImageErrorKind, ImageStore, UnpackedImage};
 use holdfast_egress::Policy;
-use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
+use holdfast_testkit::oci::{Fake, FaultyResponse, Layer, Layout, Registry, digest};
 use holdfast_types::{
     Digest,
     plan::{PinnedImage, Reason},
@@ -177,18 +177,18 @@ async fn a_wrong_digest_is_refused_and_leaves_no_files() {
     let upper = digest(&layers[1].packed);
     let upper_size = layers[1].packed.len();
     let wanted = fixture.layout.image("1", &layers);
-    type Spoil = fn(Vec<u8>) -> Answer;
+    type Spoil = fn(Vec<u8>) -> FaultyResponse;
     let flip: Spoil = |mut bytes| {
         bytes[20] ^= 1;
-        Answer::Bytes(bytes)
+        FaultyResponse::Bytes(bytes)
     };
     let cases: [(&str, Spoil, Reason); 6] = [
         ("flipped", flip, Reason::ImageInvalid),
-        ("longer", |bytes| Answer::Bytes([bytes, vec![0]].concat()), Reason::ImageInvalid),
-        ("shorter", |bytes| Answer::Bytes(bytes[..bytes.len() - 1].to_vec()), Reason::ImageInvalid),
-        ("endless", Answer::Endless, Reason::ImageInvalid),
-        ("cut", Answer::Cut, Reason::ImageUnavailable),
-        ("gone", |_| Answer::Status("404 Not Found"), Reason::ImageNotFound),
+        ("longer", |bytes| FaultyResponse::Bytes([bytes, vec![0]].concat()), Reason::ImageInvalid),
+        ("shorter", |bytes| FaultyResponse::Bytes(bytes[..bytes.len() - 1].to_vec()), Reason::ImageInvalid),
+        ("endless", FaultyResponse::Endless, Reason::ImageInvalid),
+        ("cut", FaultyResponse::Cut, Reason::ImageUnavailable),
+        ("gone", |_| FaultyResponse::Status("404 Not Found"), Reason::ImageNotFound),
     ];
     assert!(upper_size > 20);
     for spoiled in [wanted.clone(), upper] {
@@ -196,7 +196,11 @@ async fn a_wrong_digest_is_refused_and_leaves_no_files() {
             let blob = fixture.blobs();
             let target = spoiled.clone();
             let fake = Fake::start(move |path| {
-                if path.ends_with(target.hex()) { spoil(blob(path)) } else { Answer::Bytes(blob(path)) }
+                if path.ends_with(target.hex()) {
+                    spoil(blob(path))
+                } else {
+                    FaultyResponse::Bytes(blob(path))
+                }
             });
             let images = fixture.dir.path().join(format!("images-{name}"));
             let store = ImageStore::open(&images, Policy::default()).expect("opened");
@@ -256,9 +260,9 @@ async fn a_registry_may_not_redirect_to_private_addresses_by_default() {
     let port = inner.port;
     let outer = Fake::start(move |path| {
         if path.ends_with(manifest.hex()) {
-            Answer::Bytes(blob(path))
+            FaultyResponse::Bytes(blob(path))
         } else {
-            Answer::Redirect(format!("http://127.0.0.1:{port}{path}"))
+            FaultyResponse::Redirect(format!("http://127.0.0.1:{port}{path}"))
         }
     });
     let image = pin_at(&outer, &wanted);
@@ -351,7 +355,7 @@ fn noise(seed: u32, length: usize) -> String {
 /// A registry that serves the layout.
 fn serve(fixture: &Fixture) -> Fake {
     let blob = fixture.blobs();
-    Fake::start(move |path| Answer::Bytes(blob(path)))
+    Fake::start(move |path| FaultyResponse::Bytes(blob(path)))
 }
 
 /// A registry that serves the layout. It sends this blob only after the test allows it.
@@ -363,7 +367,7 @@ fn serve_gated(fixture: &Fixture, gated: Digest) -> (Fake, SyncSender<()>) {
         if path.ends_with(gated.hex()) {
             proceed.lock().expect("one at a time").recv().expect("the test continues");
         }
-        Answer::Bytes(blob(path))
+        FaultyResponse::Bytes(blob(path))
     });
     (fake, go_on)
 }
@@ -510,7 +514,11 @@ async fn restricted_pull_gets_only_what_its_source_delivers() {
     fs::write(fixture.images().join("partial").join(layer.hex()), secret().packed).expect("written");
     let blob = fixture.blobs();
     let hollow = Fake::start(move |path| {
-        if path.ends_with(layer.hex()) { Answer::Status("404 Not Found") } else { Answer::Bytes(blob(path)) }
+        if path.ends_with(layer.hex()) {
+            FaultyResponse::Status("404 Not Found")
+        } else {
+            FaultyResponse::Bytes(blob(path))
+        }
     });
     for (wanted, reason) in [
         (&closed.digest, Reason::ImageNotFound),

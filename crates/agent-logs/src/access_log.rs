@@ -1,6 +1,6 @@
 //! Receives the access logs of this node's instances from edges ([`holdfast_types::access_log`]).
 
-use crate::store::Store;
+use crate::store::LogStore;
 use holdfast_types::{DurationMs, InstanceId, Timestamp, access_log, limits, plan::NodePlan};
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use tokio::{
 const ACCESS_LOG_READ_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 
 /// Listens for edges, from the first plan that has an instance: its address names the socket.
-pub async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
+pub async fn receive(store: Arc<LogStore>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
     let mut network = None;
     loop {
         let current = network;
@@ -38,7 +38,7 @@ fn network_of(plan: &Option<Arc<NodePlan>>) -> Option<u64> {
 }
 
 /// Takes one batch after another, forever.
-pub(crate) async fn listen(store: &Arc<Store>, network: u64) {
+pub(crate) async fn listen(store: &Arc<LogStore>, network: u64) {
     let socket = access_log::socket(network);
     let mut backoff = holdfast_types::Backoff::restart();
     let listener = loop {
@@ -58,7 +58,7 @@ pub(crate) async fn listen(store: &Arc<Store>, network: u64) {
     }
 }
 
-async fn accept_batch(store: &Arc<Store>, listener: &UnixListener) -> io::Result<()> {
+async fn accept_batch(store: &Arc<LogStore>, listener: &UnixListener) -> io::Result<()> {
     let (mut edge, _) = listener.accept().await?;
     if edge.peer_cred()?.uid() != 0 {
         return Ok(());
@@ -72,7 +72,7 @@ async fn accept_batch(store: &Arc<Store>, listener: &UnixListener) -> io::Result
 }
 
 /// Stores a batch as records like those of a monitor. Returns the number of lines that are not stored.
-fn append(store: &Store, batch: &str) -> u32 {
+fn append(store: &LogStore, batch: &str) -> u32 {
     // This time is finer than the agent's clock, so that a request comes after what the instance printed about it.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let to_ms = Timestamp::from_ms(now.as_millis() as u64).to_string();

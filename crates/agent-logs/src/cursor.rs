@@ -4,7 +4,7 @@
 
 use crate::{
     lines::Record,
-    store::{Log, Part, Position, Store, parts},
+    store::{Log, LogStore, Part, Position, parts},
 };
 use holdfast_types::{EnvId, InstanceId, Timestamp};
 use std::{
@@ -77,14 +77,14 @@ pub enum Step {
 
 /// The store and the instance whose log a cursor reads.
 pub struct LogSource {
-    pub store: Arc<Store>,
+    pub store: Arc<LogStore>,
     pub id: InstanceId,
     pub env: Option<EnvId>,
 }
 
 /// A reader of the log of an instance.
 pub struct Cursor {
-    store: Arc<Store>,
+    store: Arc<LogStore>,
     id: InstanceId,
     env: Option<EnvId>,
     log: Log,

@@ -1,4 +1,4 @@
-//! The logs of a host's instances: stored by [`Store`], read from a position, joined to lines, and then sent to a client
+//! The logs of a host's instances: stored by [`LogStore`], read from a position, joined to lines, and then sent to a client
 //! that asks for them or to an external [`Receiver`].
 
 mod access_log;
@@ -18,4 +18,4 @@ pub use deliver::{Delivery, Receiver, UnknownReceiver, deliver, forget_others};
 pub use requests::admit;
 pub use retention::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
 pub use rotation::{compress_and_evict, rotate};
-pub use store::Store;
+pub use store::LogStore;

@@ -3,7 +3,7 @@
 use crate::{
     cursor::{Cursor, LogSource, Step},
     lines::{Line, LineJoiner},
-    store::{self, KnownLog, Position, Store, Writer},
+    store::{self, KnownLog, LogStore, Position, Writer},
 };
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -21,7 +21,7 @@ const MAX_IDLE: u32 = 3;
 
 /// The [`answer`] to a request and its slot, or a refusal if the log's environment has its share of `readers`.
 pub async fn admit(
-    store: &Arc<Store>,
+    store: &Arc<LogStore>,
     readers: &TenantPool,
     request: LogsAsk,
 ) -> (BoxStream<'static, Bytes>, Option<Slot>) {
@@ -48,7 +48,7 @@ pub async fn admit(
 }
 
 /// The answer to a request: the last lines of an instance and, if requested, new ones, or a list of all logs.
-pub fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> {
+pub fn answer(store: Arc<LogStore>, request: LogsAsk) -> BoxStream<'static, Bytes> {
     if let Some(select) = request.select.filter(|select| select.list) {
         let list = async move { tokio::task::spawn_blocking(move || list(&store, select.env)).await };
         return stream::once(async { list.await.unwrap_or_default() }).boxed();
@@ -66,7 +66,7 @@ pub fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> 
     reader.flat_map(text_of).boxed()
 }
 
-fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
+fn list(store: &LogStore, env: holdfast_types::EnvId) -> Bytes {
     let rows: Vec<LogRow> = store.list(Some(env)).into_iter().map(row_of).collect();
     serde_json::to_vec(&rows).expect("rows are plain data").into()
 }
@@ -121,7 +121,7 @@ struct Merged {
 
 impl Merged {
     /// Opens the logs and finds the last lines. `None` if there is no log.
-    fn open(store: &Arc<Store>, request: LogsAsk) -> io::Result<Option<Self>> {
+    fn open(store: &Arc<LogStore>, request: LogsAsk) -> io::Result<Option<Self>> {
         let writers: &[Writer] = match request.select.and_then(|select| select.stream) {
             None => &[Writer::Monitor, Writer::Edge],
             Some(LogStream::Access) => &[Writer::Edge],
@@ -184,7 +184,7 @@ struct LogReader {
 impl LogReader {
     /// Opens the requested log, positioned at the last lines that the request asks for. Returns `None` if there is no
     /// such log.
-    fn open(store: Arc<Store>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
+    fn open(store: Arc<LogStore>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
         let requested_env = request.select.map(|select| select.env);
         let Some(log) = store.find(request.instance, requested_env) else { return Ok(None) };
         let origin = store::origin(&log.dir);

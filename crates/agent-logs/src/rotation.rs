@@ -2,7 +2,7 @@
 
 use crate::{
     changes::Changes,
-    store::{LOG_SIZE_CHECK_INTERVAL, Store, pause},
+    store::{LOG_SIZE_CHECK_INTERVAL, LogStore, pause},
 };
 use holdfast_rt::{Clock, SystemClock, next_tick};
 use holdfast_types::DurationMs;
@@ -15,7 +15,7 @@ use std::{
 const LOG_EVICTION_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Rotates the logs of all instances.
-pub async fn rotate(store: Arc<Store>) {
+pub async fn rotate(store: Arc<LogStore>) {
     let mut changes = Changes::new(store.paths.clone());
     loop {
         let mut is_busy = false;
@@ -37,7 +37,7 @@ pub async fn rotate(store: Arc<Store>) {
 }
 
 /// Returns whether an instance should be checked again soon.
-fn rotate_changed(store: &Store, changes: &mut Changes) -> bool {
+fn rotate_changed(store: &LogStore, changes: &mut Changes) -> bool {
     let mut is_busy = false;
     for id in changes.take() {
         match store.rotate(id) {
@@ -51,7 +51,7 @@ fn rotate_changed(store: &Store, changes: &mut Changes) -> bool {
 }
 
 /// Compresses logs, and deletes old ones.
-pub async fn compress_and_evict(store: Arc<Store>) {
+pub async fn compress_and_evict(store: Arc<LogStore>) {
     let mut evicted: Option<Instant> = None;
     loop {
         next_tick(LOG_SIZE_CHECK_INTERVAL.into()).await;

@@ -123,7 +123,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// From the log that [`Store::find`] returns, that of this writer.
+    /// From the log that [`LogStore::find`] returns, that of this writer.
     pub fn for_writer(self, writer: Writer) -> Self {
         match writer {
             Writer::Monitor => self,
@@ -160,7 +160,7 @@ impl ListedLog {
 
 /// The logs of all instances of an agent.
 #[derive(Debug)]
-pub struct Store {
+pub struct LogStore {
     pub(crate) paths: AgentPaths,
     /// The inode of each instance's current file. Locked while files are renamed, linked or deleted.
     current: Mutex<BTreeMap<InstanceId, u64>>,
@@ -178,7 +178,7 @@ pub struct KnownLog {
     pub gone: bool,
 }
 
-impl Store {
+impl LogStore {
     pub fn new(paths: AgentPaths) -> Self {
         Self { paths, current: Mutex::default(), compression: Mutex::default(), rotated: Mutex::default() }
     }
@@ -276,7 +276,7 @@ impl Store {
         self.compress_rotated();
     }
 
-    /// Whether [`Store::compress_rotated`] has any work.
+    /// Whether [`LogStore::compress_rotated`] has any work.
     pub(crate) fn has_rotated(&self) -> bool {
         !self.rotated.lock().is_empty()
     }

@@ -4,7 +4,7 @@ use crate::{
     access_log,
     requests::{admit, answer},
     retention::LOG_ROTATE_BYTES,
-    store::{KnownLog, Store},
+    store::{KnownLog, LogStore},
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -59,15 +59,15 @@ impl Monitor {
     }
 }
 
-fn store(dir: &Path) -> (Arc<Store>, InstancePaths) {
+fn store(dir: &Path) -> (Arc<LogStore>, InstancePaths) {
     let paths = AgentPaths::new(dir);
     let own = paths.instance(ID);
     std::fs::create_dir_all(&own.dir).expect("a directory");
-    (Arc::new(Store::new(paths)), own)
+    (Arc::new(LogStore::new(paths)), own)
 }
 
 /// A store with one started instance.
-pub(crate) fn started() -> (tempfile::TempDir, Arc<Store>, Monitor) {
+pub(crate) fn started() -> (tempfile::TempDir, Arc<LogStore>, Monitor) {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, own) = store(dir.path());
     store.begin(ID, &plans::spec(1), Timestamp::ZERO).expect("begun");
@@ -83,12 +83,12 @@ fn select() -> LogSelect {
     LogSelect { env, list: false, lines: false, previous: false, since: None, until: None, stream: None }
 }
 
-async fn read(store: &Arc<Store>, request: LogsAsk) -> String {
+async fn read(store: &Arc<LogStore>, request: LogsAsk) -> String {
     let parts: Vec<Bytes> = answer(Arc::clone(store), request).collect().await;
     String::from_utf8(parts.concat()).expect("text")
 }
 
-async fn read_selected(store: &Arc<Store>, select: LogSelect) -> String {
+async fn read_selected(store: &Arc<LogStore>, select: LogSelect) -> String {
     read(store, LogsAsk { select: Some(select), ..tail_request(100) }).await
 }
 

@@ -1,6 +1,6 @@
 //! Events as readers see them.
 
-use holdfast_types::{Epoch, EventId, Name, RequestId, ResourceKind, Timestamp};
+use holdfast_types::{Epoch, EventId, EventKind, Name, RequestId, ResourceKind, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,13 @@ pub struct EventRow {
     pub cause: Option<EventId>,
     /// The payload of the event; its shape depends on `kind`.
     pub data: serde_json::Value,
+}
+
+impl EventRow {
+    /// Whether the event is of this kind.
+    pub fn is(&self, kind: EventKind) -> bool {
+        self.kind == kind.as_str()
+    }
 }
 
 /// The aggregate that an event belongs to, and the event's sequence number within it.

@@ -11,7 +11,7 @@ use crate::{
     manifest::{Digest, Manifest, list},
     part::Part,
     source::{Source, advance_to},
-    store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
+    store::{BACKUP_OBJECT_BYTES, BackupDestination, ObjectError},
     sum::Sum,
     verify_error::VerifyError,
 };
@@ -60,7 +60,7 @@ pub struct Step {
 /// Sends a log as it grows.
 #[derive(Debug)]
 pub struct Archiver {
-    store: Store,
+    store: BackupDestination,
     key: Key,
     source: Arc<dyn Source>,
     cluster: String,
@@ -84,7 +84,11 @@ impl Archiver {
     ///
     /// # Errors
     /// There is no backup yet, or it is of another cluster.
-    pub async fn start(store: Store, key: Key, source: Arc<dyn Source>) -> Result<Self, ArchiveError> {
+    pub async fn start(
+        store: BackupDestination,
+        key: Key,
+        source: Arc<dyn Source>,
+    ) -> Result<Self, ArchiveError> {
         let entries = {
             let source = Arc::clone(&source);
             blocking(move || source.entries()).await?
@@ -220,7 +224,7 @@ pub(crate) struct ArchiveCursor {
 
 impl ArchiveCursor {
     /// Stands at the end of a backup.
-    pub(crate) async fn begin(store: &Store, head: Head) -> Result<Self, ObjectError> {
+    pub(crate) async fn begin(store: &BackupDestination, head: Head) -> Result<Self, ObjectError> {
         let mut all = Vec::new();
         for found in store.list(LOG).await? {
             let (before, last) = span(&found.name)
@@ -260,7 +264,7 @@ impl ArchiveCursor {
     /// The part with the next entry cannot be read, or is gone while there are later ones.
     pub(crate) async fn next(
         &self,
-        store: &Store,
+        store: &BackupDestination,
         key: &Key,
         cluster: &str,
     ) -> Result<Option<(Part, String, u64)>, ObjectError> {
@@ -283,7 +287,12 @@ impl ArchiveCursor {
 
     /// The end of the archive, according to the names and the last part. If that part is damaged, archiving
     /// starts again from the backup.
-    async fn find_end(&self, store: &Store, key: &Key, cluster: &str) -> Result<Head, ObjectError> {
+    async fn find_end(
+        &self,
+        store: &BackupDestination,
+        key: &Key,
+        cluster: &str,
+    ) -> Result<Head, ObjectError> {
         let mut index = self.head.index;
         let mut newest = None;
         while let Some((_, last, name)) = self.after(index).first() {
@@ -302,7 +311,12 @@ impl ArchiveCursor {
     }
 }
 
-async fn fetch(store: &Store, key: &Key, cluster: &str, name: &str) -> Result<(Part, u64), ObjectError> {
+async fn fetch(
+    store: &BackupDestination,
+    key: &Key,
+    cluster: &str,
+    name: &str,
+) -> Result<(Part, u64), ObjectError> {
     let bytes = store.get(name, BACKUP_OBJECT_BYTES).await?;
     let content = encryption::open(key, Binding { cluster, name }, &bytes, BACKUP_OBJECT_BYTES)
         .map_err(|error| store.open_error(name, error, key.id()))?;

@@ -2,7 +2,7 @@
 
 use crate::{
     key::Key,
-    store::{ObjectError, Store},
+    store::{BackupDestination, ObjectError},
 };
 use async_trait::async_trait;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -134,7 +134,8 @@ async fn claimed(store: &Arc<Slow>, clusters: u64, killed: bool) -> Vec<String> 
     let claims = (0..clusters).map(|nth| {
         let slow = Arc::clone(store);
         tokio::spawn(async move {
-            let destination = Store::on(Arc::clone(&slow) as Arc<dyn ObjectStore>, "the store".into());
+            let destination =
+                BackupDestination::on(Arc::clone(&slow) as Arc<dyn ObjectStore>, "the store".into());
             slow.wait().await;
             let cluster = format!("cluster {nth}");
             destination.claim(&Key::new([1; 32]), &cluster).await.map(|()| cluster)
@@ -185,7 +186,7 @@ async fn stale_claim_is_reported_and_own_claim_ignored() {
     let store = Arc::new(Slow::new(Conditions::Ignored, 1));
     let left = "holdfast log backup\nversion 1\ncluster gone\n";
     store.inner.put(&"claims/0".into(), left.into()).await.expect("put");
-    let destination = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "the store".into());
+    let destination = BackupDestination::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "the store".into());
     let key = Key::new([1; 32]);
     let error = destination.claim(&key, "new").await.expect_err("it is claimed").to_string();
     assert_wording!("store claimed by another cluster", error);

@@ -7,7 +7,7 @@ use crate::{
         DRILL_MIN_FREE_BYTES, Destination, Fingerprinter, NewIdentity, RestoreError, Restored, To,
         restore_into,
     },
-    store::Store,
+    store::BackupDestination,
     sum::Sum,
 };
 use holdfast_log::{
@@ -51,7 +51,7 @@ const PAGE: usize = 4096;
 /// # Errors
 /// The backup cannot be restored, or the restored log does not read back as it was written.
 pub async fn drill(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     disk: Arc<dyn Disk>,
     scratch: &Path,

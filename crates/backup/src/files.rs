@@ -7,7 +7,7 @@ use crate::{
     encryption::{self, Binding},
     key::{Key, sha256},
     manifest::Digest,
-    store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
+    store::{BACKUP_OBJECT_BYTES, BackupDestination, ObjectError},
 };
 use bytes::Bytes;
 use holdfast_types::Timestamp;
@@ -21,7 +21,7 @@ const KEYS: &str = "keys";
 /// The files of a cluster in a store.
 #[derive(Debug)]
 pub struct Files {
-    store: Store,
+    store: BackupDestination,
     key: Key,
     cluster: String,
     /// The objects, and when each was written.
@@ -33,7 +33,7 @@ impl Files {
     ///
     /// # Errors
     /// It has none, as when its disk is not mounted, or it fails.
-    pub async fn open(store: Store, key: Key) -> Result<Self, ObjectError> {
+    pub async fn open(store: BackupDestination, key: Key) -> Result<Self, ObjectError> {
         let cluster = store.owner().await?.cluster;
         let objects =
             store.list(FILES).await?.into_iter().map(|object| (object.name, object.written)).collect();
@@ -90,7 +90,7 @@ impl Files {
 /// # Errors
 /// The store fails.
 pub async fn store_master_keys(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     cluster: &str,
     text: &str,
@@ -109,7 +109,11 @@ pub async fn store_master_keys(
 ///
 /// # Errors
 /// The store fails. Objects that do not open are left out.
-pub async fn master_keys(store: &Store, key: &Key, cluster: &str) -> Result<Vec<String>, ObjectError> {
+pub async fn master_keys(
+    store: &BackupDestination,
+    key: &Key,
+    cluster: &str,
+) -> Result<Vec<String>, ObjectError> {
     let mut objects = store.list(KEYS).await?;
     objects.sort_by_key(|object| object.written);
 
@@ -133,11 +137,16 @@ fn name_of(key: &Key, folder: &str, text: &str) -> String {
     format!("{folder}/{}", Digest(key.name(&sha256(text.as_bytes()))))
 }
 
-async fn put(store: &Store, key: &Key, binding: Binding<'_>, content: &[u8]) -> Result<(), ObjectError> {
+async fn put(
+    store: &BackupDestination,
+    key: &Key,
+    binding: Binding<'_>,
+    content: &[u8],
+) -> Result<(), ObjectError> {
     store.put_verified(binding.name, encryption::seal(key, binding, content)).await
 }
 
-async fn get(store: &Store, key: &Key, binding: Binding<'_>) -> Result<Bytes, ObjectError> {
+async fn get(store: &BackupDestination, key: &Key, binding: Binding<'_>) -> Result<Bytes, ObjectError> {
     let sealed = store.get(binding.name, BACKUP_OBJECT_BYTES).await?;
     encryption::open(key, binding, &sealed, FILE_CHUNK)
         .map_err(|error| store.open_error(binding.name, error, key.id()))
@@ -151,7 +160,7 @@ mod tests {
     async fn file_counts_with_its_last_chunk_until_it_is_pruned() {
         let dir = tempfile::tempdir().expect("a directory");
         let key = Key::new([1; 32]);
-        let store = Store::directory(dir.path()).expect("a store");
+        let store = BackupDestination::directory(dir.path()).expect("a store");
         let open = async || Files::open(store.clone(), key.clone()).await;
         assert!(matches!(open().await, Err(ObjectError::Missing { .. })), "it may not be mounted");
         store.mark("one").await.expect("marked");
@@ -176,7 +185,7 @@ mod tests {
     async fn master_keys_survive_rotation_and_need_the_key() {
         let dir = tempfile::tempdir().expect("a directory");
         let key = Key::new([1; 32]);
-        let store = Store::directory(dir.path()).expect("a store");
+        let store = BackupDestination::directory(dir.path()).expect("a store");
         for text in ["old", "new\nold", "new", "new"] {
             store_master_keys(&store, &key, "one", text).await.expect("stored");
         }

@@ -3,7 +3,7 @@
 //! A backup is a consistent copy of the log up to a committed head, with the newest snapshot, in a
 //! directory or an S3-compatible store. Between two backups the log is archived as it grows, so that a
 //! restore may go to any event or time up to a moment ago. Read in this order: [`Source`] is what is
-//! backed up, [`Store`] where to, [`Key`] what seals it; then [`backup()`], [`Archiver`], [`verify()`],
+//! backed up, [`BackupDestination`] where to, [`Key`] what seals it; then [`backup()`], [`Archiver`], [`verify()`],
 //! [`restore()`], [`drill()`] and [`prune()`].
 //!
 //! What it promises:
@@ -52,7 +52,7 @@ pub use prune::{Pruned, prune};
 pub use restore::{Fingerprinter, NewIdentity, RestoreError, Restored, To, restore};
 pub use separate_clusters::{RepairError, RepairPlan, Share, plan_repair, repair};
 pub use source::{Directory, Live, Source};
-pub use store::{ObjectError, OpenStoreError, Store};
+pub use store::{BackupDestination, ObjectError, OpenStoreError};
 pub use sum::Sum;
 pub use verify::{Verified, newest, verify};
 pub use verify_error::VerifyError;

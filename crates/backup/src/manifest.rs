@@ -4,7 +4,7 @@ use crate::{
     encryption::{self, Binding},
     key::{Key, KeyId, sha256},
     origin::Origin,
-    store::{BACKUP_OBJECT_BYTES, ObjectError, ObjectInfo, Store},
+    store::{BACKUP_OBJECT_BYTES, BackupDestination, ObjectError, ObjectInfo},
 };
 use bytes::Bytes;
 use holdfast_log::Head;
@@ -209,7 +209,12 @@ impl Object {
     }
 
     /// Reads the object and verifies it.
-    pub(crate) async fn fetch(&self, store: &Store, key: &Key, cluster: &str) -> Result<Bytes, ObjectError> {
+    pub(crate) async fn fetch(
+        &self,
+        store: &BackupDestination,
+        key: &Key,
+        cluster: &str,
+    ) -> Result<Bytes, ObjectError> {
         let name = self.name();
         let bytes = store.get(&name, BACKUP_OBJECT_BYTES).await?;
         if bytes.len() as u64 != self.stored {
@@ -274,7 +279,12 @@ impl Manifest {
     }
 
     /// Reads and verifies a manifest, without its objects.
-    pub(crate) async fn fetch(store: &Store, key: &Key, cluster: &str, id: Id) -> Result<Self, ObjectError> {
+    pub(crate) async fn fetch(
+        store: &BackupDestination,
+        key: &Key,
+        cluster: &str,
+        id: Id,
+    ) -> Result<Self, ObjectError> {
         let name = id.object();
         let bytes = store.get(&name, BACKUP_MANIFEST).await?;
         let text = match encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_MANIFEST) {
@@ -331,7 +341,7 @@ pub struct Surveyed {
 ///
 /// # Errors
 /// The store failed, or something lies there that is no backup.
-pub async fn survey(store: &Store, key: &Key) -> Result<Vec<Surveyed>, ObjectError> {
+pub async fn survey(store: &BackupDestination, key: &Key) -> Result<Vec<Surveyed>, ObjectError> {
     let mut all = Vec::new();
     for Listed { id, .. } in list(store).await? {
         match survey_one(store, key, id).await {
@@ -343,7 +353,11 @@ pub async fn survey(store: &Store, key: &Key) -> Result<Vec<Surveyed>, ObjectErr
     Ok(all)
 }
 
-pub(crate) async fn survey_one(store: &Store, key: &Key, id: Id) -> Result<Surveyed, ObjectError> {
+pub(crate) async fn survey_one(
+    store: &BackupDestination,
+    key: &Key,
+    id: Id,
+) -> Result<Surveyed, ObjectError> {
     let name = id.object();
     match store.get_dated(&name, BACKUP_MANIFEST).await {
         Ok((bytes, written)) => Ok(Surveyed { id, written, origin: origin_of(key, &name, &bytes) }),
@@ -389,7 +403,7 @@ pub struct Listed {
 ///
 /// # Errors
 /// The store failed, or has an object among its manifests that is not named like a backup.
-pub async fn list(store: &Store) -> Result<Vec<Listed>, ObjectError> {
+pub async fn list(store: &BackupDestination) -> Result<Vec<Listed>, ObjectError> {
     let mut backups = Vec::new();
     for ObjectInfo { name, bytes, written } in store.list(MANIFESTS).await? {
         let file_name = name.strip_prefix(MANIFESTS).and_then(|rest| rest.strip_prefix('/'));

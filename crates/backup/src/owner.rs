@@ -17,7 +17,7 @@
 use crate::{
     key::Key,
     manifest::{Manifest, list, survey},
-    store::{BACKUP_CLAIM_TTL, ObjectError, ObjectInfo, Put, Store},
+    store::{BACKUP_CLAIM_TTL, BackupDestination, ObjectError, ObjectInfo, Put},
 };
 use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -42,7 +42,7 @@ pub struct Owner {
     pub since: Timestamp,
 }
 
-impl Store {
+impl BackupDestination {
     /// The cluster that owns this store, according to its marker.
     ///
     /// # Errors

@@ -7,7 +7,7 @@
 //! entries          as `holdfast_log::wal::ExportedEntry` lays them out
 //! ```
 
-use crate::store::{BACKUP_PART, ObjectError, Store};
+use crate::store::{BACKUP_PART, BackupDestination, ObjectError};
 use bytes::Bytes;
 use holdfast_log::{
     Head,
@@ -114,7 +114,12 @@ impl Part {
 }
 
 /// Verifies all entries after `from` on a blocking thread, and returns the last head.
-pub(crate) async fn check(store: &Store, name: &str, part: Part, from: Head) -> Result<Head, ObjectError> {
+pub(crate) async fn check(
+    store: &BackupDestination,
+    name: &str,
+    part: Part,
+    from: Head,
+) -> Result<Head, ObjectError> {
     let walked = tokio::task::spawn_blocking(move || part.walk(from, |_, _| Walk::On));
     let walked = walked.await.expect("checking a part does not panic");
     walked.map_err(|(offset, why)| store.damaged(name, offset, why))

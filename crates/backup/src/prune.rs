@@ -5,7 +5,7 @@ use crate::{
     key::Key,
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, survey},
     separate_clusters::foreign_shares,
-    store::{ObjectError, Store},
+    store::{BackupDestination, ObjectError},
     sum::Sum,
 };
 use holdfast_rt::Clock;
@@ -35,7 +35,7 @@ pub struct Pruned {
 /// Nothing is removed if the store also has backups of another cluster, or if the manifest of a kept backup cannot be
 /// read. If the store fails, the call can be repeated.
 pub async fn prune(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     clock: &dyn Clock,
     keep: NonZeroUsize,

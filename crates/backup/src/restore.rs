@@ -14,7 +14,7 @@ use crate::{
     key::Key,
     manifest::{Digest, Id, Manifest},
     part::{Part, Walk},
-    store::{ObjectError, Store},
+    store::{BackupDestination, ObjectError},
     sum::Sum,
     verify,
     verify_error::VerifyError,
@@ -189,7 +189,7 @@ pub struct Restored {
 /// See [`RestoreError`].
 #[expect(clippy::too_many_arguments, reason = "each is a decision of the operator's")]
 pub async fn restore(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     id: Option<Id>,
     disk: Arc<dyn Disk>,
@@ -228,7 +228,7 @@ impl Destination<'_> {
 /// Without an `id`, the newest backup is used. `time_of` returns the time of an event, and is needed only if `to` is
 /// a time.
 pub(crate) async fn restore_into(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     id: Option<Id>,
     destination: Destination<'_>,
@@ -286,7 +286,7 @@ pub(crate) async fn restore_into(
 
 /// A log that is being filled.
 struct Filling<'a, F> {
-    store: &'a Store,
+    store: &'a BackupDestination,
     key: &'a Key,
     manifest: &'a Manifest,
     destination: &'a Destination<'a>,

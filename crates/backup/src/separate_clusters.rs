@@ -17,7 +17,7 @@ use crate::{
     manifest::{BACKUP_MANIFEST, Id, MANIFESTS, Manifest, OBJECTS, Surveyed, survey},
     origin::Origin,
     owner::Owner,
-    store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
+    store::{BACKUP_OBJECT_BYTES, BackupDestination, ObjectError},
     sum::Sum,
     verify,
     verify_error::VerifyError,
@@ -94,7 +94,11 @@ impl RepairPlan {
 ///
 /// # Errors
 /// There are none, or of several clusters; or the store failed.
-pub async fn plan_repair(store: &Store, key: &Key, owner: Option<&str>) -> Result<RepairPlan, RepairError> {
+pub async fn plan_repair(
+    store: &BackupDestination,
+    key: &Key,
+    owner: Option<&str>,
+) -> Result<RepairPlan, RepairError> {
     let marked = match store.owner().await {
         Ok(marked) => Some(marked),
         Err(ObjectError::Missing { .. } | ObjectError::Damaged { .. }) => None,
@@ -153,7 +157,7 @@ fn precedes(backup: &Surveyed, other: &Surveyed) -> bool {
 }
 
 /// Returns the id of the cluster that made the backups which `key` decrypts. Fails unless there is exactly one.
-fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String, RepairError> {
+fn only_cluster(store: &BackupDestination, key: &Key, backups: &[Surveyed]) -> Result<String, RepairError> {
     let mut oldest_by_cluster: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for backup in backups {
         if let Origin::Cluster(cluster) = &backup.origin {
@@ -194,7 +198,7 @@ fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String
 /// # Errors
 /// If the owner's newest backup fails verification, nothing is changed. The repair also fails if the store fails, or
 /// if another cluster still writes to the store.
-pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, RepairError> {
+pub async fn repair(store: &BackupDestination, key: &Key, plan: &RepairPlan) -> Result<Sum, RepairError> {
     // Check that the owner has a working backup before anything is changed.
     let newest = *plan.backups.last().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
     let manifest = Manifest::fetch(store, key, &plan.owner, newest).await?;
@@ -233,7 +237,11 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
 ///
 /// If those backups are encrypted with another key, their manifests cannot be read. Then all objects with that key
 /// are returned.
-async fn object_names(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
+async fn object_names(
+    store: &BackupDestination,
+    key: &Key,
+    share: &Share,
+) -> Result<BTreeSet<String>, ObjectError> {
     let mut names = BTreeSet::new();
     match &share.origin {
         Origin::Cluster(cluster) => {
@@ -264,7 +272,7 @@ async fn object_names(store: &Store, key: &Key, share: &Share) -> Result<BTreeSe
 
 /// Moves what was archived of others.
 async fn copy_archived_parts(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     others: &[Share],
     copied: &mut Sum,
@@ -291,7 +299,12 @@ fn is_of(key: &Key, origin: &Origin, name: &str, bytes: &[u8]) -> bool {
 }
 
 /// Copies and verifies an object, unless it already exists. A missing object is skipped.
-async fn copy(from: &Store, to: &Store, name: &str, copied: &mut Sum) -> Result<(), ObjectError> {
+async fn copy(
+    from: &BackupDestination,
+    to: &BackupDestination,
+    name: &str,
+    copied: &mut Sum,
+) -> Result<(), ObjectError> {
     let limit = if name.starts_with(MANIFESTS) { BACKUP_MANIFEST } else { BACKUP_OBJECT_BYTES };
     let Some(size) = from.size(name).await? else { return Ok(()) };
     if to.size(name).await? == Some(size) {

@@ -145,7 +145,7 @@ pub(crate) enum Put {
 
 /// A place for the backups of one cluster.
 #[derive(Clone)]
-pub struct Store {
+pub struct BackupDestination {
     inner: Arc<dyn ObjectStore>,
     prefix: Name,
     shown: String,
@@ -155,25 +155,25 @@ pub struct Store {
     rate: Option<ByteSize>,
 }
 
-impl fmt::Debug for Store {
+impl fmt::Debug for BackupDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Store({})", self.shown)
     }
 }
 
-impl fmt::Display for Store {
+impl fmt::Display for BackupDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown)
     }
 }
 
-impl From<Location> for Store {
+impl From<Location> for BackupDestination {
     fn from(Location { objects, prefix, shown, dir }: Location) -> Self {
         Self { inner: objects, prefix, shown, dir, rate: None }
     }
 }
 
-impl Store {
+impl BackupDestination {
     /// Opens a directory, or `s3://BUCKET/PREFIX`. Region, endpoint and credentials of a bucket are read from
     /// the environment (`AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`, `AWS_ENDPOINT`; for an
     /// endpoint without TLS, `AWS_ALLOW_HTTP=true`).

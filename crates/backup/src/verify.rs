@@ -6,7 +6,7 @@ use crate::{
     manifest::{self, Id, Manifest, Surveyed, list},
     origin::Origin,
     part::{self, Part},
-    store::{ObjectError, Store},
+    store::{BackupDestination, ObjectError},
     sum::Sum,
     verify_error::VerifyError,
 };
@@ -28,7 +28,7 @@ pub struct Verified {
 ///
 /// # Errors
 /// It is not right; the error names the object.
-pub async fn verify(store: &Store, key: &Key, id: Option<Id>) -> Result<Verified, VerifyError> {
+pub async fn verify(store: &BackupDestination, key: &Key, id: Option<Id>) -> Result<Verified, VerifyError> {
     let manifest = choose(store, key, id).await?;
     let mut read = objects(store, key, &manifest).await?;
     let mut cursor = ArchiveCursor::begin(store, manifest.head.head()).await?;
@@ -49,7 +49,7 @@ pub async fn verify(store: &Store, key: &Key, id: Option<Id>) -> Result<Verified
 ///
 /// # Errors
 /// The place is another cluster's. The newest is sealed with another key, or cannot be read.
-pub async fn newest(store: &Store, key: &Key, cluster: &str) -> Result<Option<Id>, VerifyError> {
+pub async fn newest(store: &BackupDestination, key: &Key, cluster: &str) -> Result<Option<Id>, VerifyError> {
     match store.check_owner(key, cluster).await {
         Err(ObjectError::Missing { .. }) => return Ok(None),
         known => known?,
@@ -60,7 +60,11 @@ pub async fn newest(store: &Store, key: &Key, cluster: &str) -> Result<Option<Id
 
 /// The manifest of this backup, or of the newest one. A named backup may belong to any cluster; the newest is
 /// only defined if all belong to one.
-pub(crate) async fn choose(store: &Store, key: &Key, id: Option<Id>) -> Result<Manifest, VerifyError> {
+pub(crate) async fn choose(
+    store: &BackupDestination,
+    key: &Key,
+    id: Option<Id>,
+) -> Result<Manifest, VerifyError> {
     let (chosen, owner) = match id {
         Some(id) => (manifest::survey_one(store, key, id).await?, String::new()),
         None => newest_of_one(store, key).await?,
@@ -73,7 +77,7 @@ pub(crate) async fn choose(store: &Store, key: &Key, id: Option<Id>) -> Result<M
     Ok(Manifest::fetch(store, key, &cluster, chosen.id).await?)
 }
 
-async fn newest_of_one(store: &Store, key: &Key) -> Result<(Surveyed, String), VerifyError> {
+async fn newest_of_one(store: &BackupDestination, key: &Key) -> Result<(Surveyed, String), VerifyError> {
     let owner = match store.owner().await {
         Ok(owner) => owner.cluster,
         Err(ObjectError::Missing { store, .. }) => return Err(VerifyError::None { store }),
@@ -94,7 +98,11 @@ async fn newest_of_one(store: &Store, key: &Key) -> Result<(Surveyed, String), V
 }
 
 /// Reads and verifies every object in a manifest, and the hash chain.
-pub(crate) async fn objects(store: &Store, key: &Key, manifest: &Manifest) -> Result<Sum, VerifyError> {
+pub(crate) async fn objects(
+    store: &BackupDestination,
+    key: &Key,
+    manifest: &Manifest,
+) -> Result<Sum, VerifyError> {
     let mut read = Sum::default();
     let mut head = Head::NOTHING;
     for run in &manifest.log {

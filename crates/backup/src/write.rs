@@ -18,7 +18,7 @@ use crate::{
     manifest::{Id, Manifest, Object, Run, Snapshot, VERSION, list},
     part::{Part, pieces},
     source::{Source, advance_to},
-    store::{ObjectError, Put, Store},
+    store::{BackupDestination, ObjectError, Put},
     sum::Sum,
     verify,
     verify_error::VerifyError,
@@ -95,7 +95,7 @@ pub struct Done {
 /// # Errors
 /// See [`BackupError`]. A failed backup leaves the existing backups unchanged.
 pub async fn backup(
-    store: &Store,
+    store: &BackupDestination,
     key: &Key,
     source: Arc<dyn Source>,
     clock: &dyn Clock,
@@ -163,7 +163,11 @@ pub async fn backup(
 }
 
 /// The newest backup with this key. Backups with another key cannot be continued.
-async fn previous_manifest(store: &Store, key: &Key, cluster: &str) -> Result<Option<Manifest>, ObjectError> {
+async fn previous_manifest(
+    store: &BackupDestination,
+    key: &Key,
+    cluster: &str,
+) -> Result<Option<Manifest>, ObjectError> {
     for listed in list(store).await?.into_iter().rev() {
         match Manifest::fetch(store, key, cluster, listed.id).await {
             Ok(manifest) => return Ok(Some(manifest)),
@@ -175,7 +179,7 @@ async fn previous_manifest(store: &Store, key: &Key, cluster: &str) -> Result<Op
 }
 
 struct Sender<'a> {
-    store: &'a Store,
+    store: &'a BackupDestination,
     key: &'a Key,
     cluster: &'a str,
     reuse: Reuse,

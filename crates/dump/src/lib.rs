@@ -30,7 +30,7 @@ mod report;
 
 pub use format::Format;
 pub use load_errors::check_load;
-pub use messages::{Answer, Message};
+pub use messages::{ClientReply, Message};
 pub use outline::{Completeness, Outline, OutlineReader, Source};
 pub use plan::{Inventory, Plan, Target};
 pub use refusal::Refusal;

@@ -1,7 +1,7 @@
 //! What an agent and a client say to each other in the exec session of an import.
 //!
 //! The client sends the dump as `Data` frames, and then `Eof`. The agent's `Data` is one [`Message`] on each line, in JSON. The
-//! client answers each question with one [`Answer`] in one frame, or leaves. The last frame of the agent is `Exit` or `Failed`.
+//! client answers each question with one [`ClientReply`] in one frame, or leaves. The last frame of the agent is `Exit` or `Failed`.
 
 use crate::report::{Report, Table};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub enum Message {
 /// What the client answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum ClientReply {
     /// The answer to [`Message::WhichDatabase`].
     Database(String),
     /// The answer to [`Message::IsComplete`].

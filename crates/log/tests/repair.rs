@@ -8,7 +8,7 @@ use crate::{
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::{
     Log, ReadError,
-    cluster::{Answer, Failover, Member, Options, Others, Question, TransportError, repair},
+    cluster::{Failover, Member, Options, Others, Question, RepairResponse, TransportError, repair},
     wal::{self, Repaired},
 };
 use holdfast_types::{EventId, NodeId};
@@ -23,7 +23,7 @@ impl Others for Peers<'_> {
         to: NodeId,
         _member: &Member,
         question: &Question,
-    ) -> BoxFuture<'static, Result<Answer, TransportError>> {
+    ) -> BoxFuture<'static, Result<RepairResponse, TransportError>> {
         let peer = self.0.reach(self.1, to);
         let question = question.clone();
         async move { peer?.answer(question).await.map_err(TransportError::Refused) }.boxed()

@@ -4,7 +4,7 @@
 use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::{Network, Policy};
 use holdfast_oci::{FetchError, Login, Source, Trust};
-use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
+use holdfast_testkit::oci::{Fake, FaultyResponse, Layer, Layout, Registry, digest};
 use holdfast_types::Digest;
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, process::Command, sync::Arc};
@@ -28,7 +28,7 @@ fn assert_blocked(result: Result<Digest, FetchError>, what: &str) {
 async fn a_private_registry_is_used_only_if_named_or_allowed() {
     let (dir, mut layout) = temp_layout();
     let one = layout.image("1", &[Layer::files(&[("a", "1")])]);
-    let listener = Fake::start(|_| Answer::Status("200 OK"));
+    let listener = Fake::start(|_| FaultyResponse::Status("200 OK"));
     for host in ["127.0.0.1", "localhost", "2130706433", "127.1", "0x7f.1", "[::ffff:127.0.0.1]", "[::1]"] {
         let reference = format!("{host}:{}/x:1", listener.port);
         assert_blocked(pinned(&reference, Policy::default(), Trust::Untrusted).await, host);
@@ -64,10 +64,12 @@ impl Parts {
     }
 
     /// The responses of the storage server: the manifest, or the layer below `/blobs/`.
-    fn storage(&self) -> impl Fn(&str) -> Answer + Send + Sync + use<> {
+    fn storage(&self) -> impl Fn(&str) -> FaultyResponse + Send + Sync + use<> {
         let manifest = self.manifest();
         let layer = self.layer.packed.clone();
-        move |path| Answer::Bytes(if path.contains("/blobs/") { layer.clone() } else { manifest.clone() })
+        move |path| {
+            FaultyResponse::Bytes(if path.contains("/blobs/") { layer.clone() } else { manifest.clone() })
+        }
     }
 
     async fn layer_from(&self, source: &Source) -> Result<(), FetchError> {
@@ -87,12 +89,12 @@ async fn registry_redirect_to_private_address_needs_allowlist() {
     let manifest = parts.manifest();
     let outer = Fake::start(move |path| match path {
         path if path.ends_with("/manifests/token") => {
-            Answer::TokenAt(format!("http://127.0.0.1:{port}/token"), manifest.clone())
+            FaultyResponse::TokenAt(format!("http://127.0.0.1:{port}/token"), manifest.clone())
         }
         path if path.ends_with("/manifests/name") => {
-            Answer::Redirect(format!("http://localhost:{port}{path}"))
+            FaultyResponse::Redirect(format!("http://localhost:{port}{path}"))
         }
-        path => Answer::Redirect(format!("http://127.0.0.1:{port}{path}")),
+        path => FaultyResponse::Redirect(format!("http://127.0.0.1:{port}{path}")),
     });
     let reference = |tag: &str| format!("127.0.0.1:{}/x:{tag}", outer.port);
     for tag in ["redirect", "token", "name"] {
@@ -117,11 +119,11 @@ async fn registry_redirect_to_private_address_needs_allowlist() {
 
 #[tokio::test]
 async fn registry_responses_are_not_quoted_in_errors() {
-    let inner = Fake::start(|_| Answer::Cut(b"a secret of another service, half of it".to_vec()));
+    let inner = Fake::start(|_| FaultyResponse::Cut(b"a secret of another service, half of it".to_vec()));
     let port = inner.port;
     let outer = Fake::start(move |path| match path.rsplit('/').next().expect("a path") {
-        "cut" => Answer::Redirect(format!("http://127.0.0.1:{port}/?signature=opens-it")),
-        _ => Answer::Redirect("http://127.0.0.1:1/?signature=opens-it".into()),
+        "cut" => FaultyResponse::Redirect(format!("http://127.0.0.1:{port}/?signature=opens-it")),
+        _ => FaultyResponse::Redirect("http://127.0.0.1:1/?signature=opens-it".into()),
     });
     for tag in ["cut", "refused"] {
         let reference = format!("127.0.0.1:{}/x:{tag}", outer.port);
@@ -185,7 +187,7 @@ async fn private_registry() {
         ];
         move |path: &str| {
             let (_, url) = targets.iter().find(|(tag, _)| path.ends_with(tag)).expect("a tag of this test");
-            Answer::Redirect(format!("{url}{path}"))
+            FaultyResponse::Redirect(format!("{url}{path}"))
         }
     };
     let private = Fake::start_at("10.9.0.1", Some(tls.clone()), redirect.clone());

@@ -8,7 +8,7 @@ use holdfast_oci::{
     Descriptor, DockerConfig, FetchError, Login, Platform, Registries, RegistryAccess, Settings, Source,
     Trust, resolve,
 };
-use holdfast_testkit::oci::{Answer, Fake, Layer, Ranges, Registry, USER, digest};
+use holdfast_testkit::oci::{Fake, FaultyResponse, Layer, Ranges, Registry, USER, digest};
 use holdfast_types::{Digest, registry::Credential};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use std::{
@@ -107,7 +107,7 @@ async fn download_resumes_with_or_without_range_support() {
         [(Ranges::Honoured, CUT), (Ranges::Ignored, bytes.len()), (Ranges::Refused, bytes.len())]
     {
         let whole = bytes.clone();
-        let fake = Fake::start(move |_| Answer::Pieces(whole.clone(), cut, ranges));
+        let fake = Fake::start(move |_| FaultyResponse::Pieces(whole.clone(), cut, ranges));
         let reference = format!("127.0.0.1:{}/x:1", fake.port);
         let source = Source::new(&reference, &Policy::default().into(), Trust::Trusted, Login::None)
             .expect("a source");
@@ -137,8 +137,8 @@ async fn retry_after_of_a_registry_is_respected() {
     let request_count = AtomicUsize::new(0);
     let bytes = manifest.clone();
     let soon = Fake::start(move |_| match request_count.fetch_add(1, Ordering::SeqCst) {
-        0 => Answer::RetryAfter("1".into()),
-        _ => Answer::Bytes(bytes.clone()),
+        0 => FaultyResponse::RetryAfter("1".into()),
+        _ => FaultyResponse::Bytes(bytes.clone()),
     });
     let registries = Registries::from(Policy::default());
     let begun = Instant::now();
@@ -147,7 +147,7 @@ async fn retry_after_of_a_registry_is_respected() {
     assert!(begun.elapsed() >= Duration::from_secs(1) && soon.connections() == 2);
 
     // A date, as some proxies send it. It is far in the future, so the test does not wait for it.
-    let late = Fake::start(|_| Answer::RetryAfter("Fri, 31 Dec 2100 23:59:59 GMT".into()));
+    let late = Fake::start(|_| FaultyResponse::RetryAfter("Fri, 31 Dec 2100 23:59:59 GMT".into()));
     let reference = format!("127.0.0.1:{}/x:1", late.port);
     for _ in 0..3 {
         let limited = pinned(&reference, &registries, Login::None).await.expect_err("limited");
@@ -162,7 +162,7 @@ async fn tokens_use_credentials_and_are_cached_until_expiry() {
     let (_dir, mut layout) = temp_layout();
     let one = layout.image("1", &[]);
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
-    let fake = Fake::start(move |_| Answer::NeedsToken(manifest.clone()));
+    let fake = Fake::start(move |_| FaultyResponse::NeedsToken(manifest.clone()));
     let reference = format!("127.0.0.1:{}/x:1", fake.port);
     let registries = Registries::from(Policy::default());
     for (login, expected) in [

@@ -4,7 +4,7 @@ use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::Policy;
 use holdfast_golden::assert_wording;
 use holdfast_oci::{FetchError, Login, Trust};
-use holdfast_testkit::oci::{Answer, Fake, Layer, Registry, architecture, digest};
+use holdfast_testkit::oci::{Fake, FaultyResponse, Layer, Registry, architecture, digest};
 use holdfast_types::Digest;
 use std::fs;
 
@@ -70,14 +70,14 @@ async fn rejects_misbehaving_registry_by_name() {
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
     let bytes = manifest.clone();
     let fake = Fake::start(move |path| match path.rsplit('/').next().expect("a path") {
-        "endless" => Answer::Endless(bytes.clone()),
-        "cut" => Answer::Cut(bytes.clone()),
-        "broken" => Answer::Status("503 Service Unavailable"),
-        "forbidden" => Answer::Status("403 Forbidden"),
-        "odd" => Answer::Status("418 I am a teapot"),
-        "token" => Answer::NeedsToken(bytes.clone()),
-        "text" => Answer::Bytes(b"<html>".to_vec()),
-        _ => Answer::Bytes(b"{\"schemaVersion\": 2}".to_vec()),
+        "endless" => FaultyResponse::Endless(bytes.clone()),
+        "cut" => FaultyResponse::Cut(bytes.clone()),
+        "broken" => FaultyResponse::Status("503 Service Unavailable"),
+        "forbidden" => FaultyResponse::Status("403 Forbidden"),
+        "odd" => FaultyResponse::Status("418 I am a teapot"),
+        "token" => FaultyResponse::NeedsToken(bytes.clone()),
+        "text" => FaultyResponse::Bytes(b"<html>".to_vec()),
+        _ => FaultyResponse::Bytes(b"{\"schemaVersion\": 2}".to_vec()),
     });
     let name = format!("127.0.0.1:{}/x", fake.port);
     assert_eq!(pinned(&format!("{name}:token")).await.expect("with a token"), one);

@@ -29,7 +29,7 @@ use holdfast_server_http::{
     submission,
 };
 use holdfast_server_storage::images::{
-    CHUNK_BYTES, PushedImages, Quota, Store, StoreError, Upload, blocking,
+    CHUNK_BYTES, ImageStore, PushedImages, Quota, StoreError, Upload, blocking,
 };
 use holdfast_types::{ByteSize, Digest, DurationMs, RoleScope, quota::Resource, registry::Repository};
 use serde::Deserialize;
@@ -155,10 +155,10 @@ pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Respon
     }
 
     let (size, body) = if method == Method::HEAD {
-        (images.with_store(repository, &digest, Store::keep).await, Body::empty())
+        (images.with_store(repository, &digest, ImageStore::keep).await, Body::empty())
     } else {
         let chunks = images.read(repository.clone(), digest.clone(), 0).await;
-        let size = images.with_store(repository, &digest, Store::blob).await.map(|(_, size)| size);
+        let size = images.with_store(repository, &digest, ImageStore::blob).await.map(|(_, size)| size);
         match chunks {
             Ok(chunks) => (size, Body::from_stream(chunks)),
             Err(_) => (None, Body::empty()),
@@ -416,7 +416,7 @@ impl RegistryRequest {
         let blob = digest.clone();
         blocking(move || upload.finish(&blob)).await?;
         if self.pullable() != Pullable::All {
-            self.images.with_store(&self.repository, &digest, Store::note_sent).await?;
+            self.images.with_store(&self.repository, &digest, ImageStore::note_sent).await?;
         }
         Ok(self.created("blobs", &digest))
     }
@@ -486,12 +486,15 @@ impl RegistryRequest {
             // in the size check below.
             let _missing = images.ensure(repository, &blob.digest).await;
 
-            // A blob that is hidden from the caller counts as missing, even if this server has it. `Store::keep`
+            // A blob that is hidden from the caller counts as missing, even if this server has it. `ImageStore::keep`
             // returns the size of a stored blob, and protects the blob from removal for a while.
             let may_use = !hidden_blobs.contains(&blob.digest)
                 || images.was_sent_elsewhere(repository, &blob.digest).await;
-            let stored_size =
-                if may_use { images.with_store(repository, &blob.digest, Store::keep).await } else { None };
+            let stored_size = if may_use {
+                images.with_store(repository, &blob.digest, ImageStore::keep).await
+            } else {
+                None
+            };
             if stored_size != Some(blob.size) {
                 let detail = format!("{repository} has no {} of {} bytes", blob.digest, blob.size);
                 return Err(RegistryContent::Blob
@@ -500,7 +503,7 @@ impl RegistryRequest {
             }
         }
 
-        let has_manifest = images.with_store(repository, digest, Store::keep).await.is_some();
+        let has_manifest = images.with_store(repository, digest, ImageStore::keep).await.is_some();
         if !has_manifest {
             let lock = images.store.lock(repository, digest.hex()).await;
             let quota = self.quota();

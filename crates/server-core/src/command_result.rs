@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CommandResult {
     /// Executed and durable.
     Executed {
         /// What it created.
@@ -49,7 +49,7 @@ pub enum Answer {
     },
 }
 
-impl Answer {
+impl CommandResult {
     /// Why the command was not executed, or may not have been; none if it was.
     pub fn failure(self) -> Option<String> {
         match self {
@@ -68,18 +68,18 @@ pub type Guard = Arc<dyn Any + Send + Sync>;
 pub(crate) struct Responder {
     // Declared before the sender, so that it is dropped first.
     guard: Option<Guard>,
-    answer: oneshot::Sender<Answer>,
+    answer: oneshot::Sender<CommandResult>,
 }
 
 impl Responder {
     /// A responder and the receiver of its answer.
-    pub(crate) fn new(guard: Option<Guard>) -> (Self, oneshot::Receiver<Answer>) {
+    pub(crate) fn new(guard: Option<Guard>) -> (Self, oneshot::Receiver<CommandResult>) {
         let (answer, answered) = oneshot::channel();
         (Self { guard, answer }, answered)
     }
 
     /// Releases what was kept, then sends the answer.
-    pub(crate) fn respond(self, answer: Answer) {
+    pub(crate) fn respond(self, answer: CommandResult) {
         drop(self.guard);
         let _gone = self.answer.send(answer);
     }
@@ -94,7 +94,7 @@ mod tests {
 
     /// Looks for the answer when it is let go of.
     struct DropProbe {
-        answered: Mutex<Option<oneshot::Receiver<Answer>>>,
+        answered: Mutex<Option<oneshot::Receiver<CommandResult>>>,
         is_first: Arc<AtomicBool>,
     }
 
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn request_is_no_longer_in_flight_once_answered() {
-        let full = Answer::Unavailable { storage_full: true, why: "no space".to_owned() };
+        let full = CommandResult::Unavailable { storage_full: true, why: "no space".to_owned() };
         assert!(goes_first(|responder| responder.respond(full)));
         assert!(goes_first(drop), "dropped without a response");
     }

@@ -1,7 +1,7 @@
 //! Events, commands and a core over a log in memory, for the tests of all crates of the server.
 
 use crate::{
-    command_result::Answer,
+    command_result::CommandResult,
     writer::{Core, Driver},
 };
 use holdfast_domain::{
@@ -53,7 +53,7 @@ pub fn open_core(log: Arc<MemoryLog>, clock: Arc<SimClock>) -> (Core, Driver) {
 
 pub async fn execute(core: &Core, command: Command) {
     let answer = core.submit(command, Actor::System, None).await;
-    assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+    assert!(matches!(answer, CommandResult::Executed { .. }), "{answer:?}");
 }
 
 pub fn create_namespace(org: OrgId, path: &str, inherits: Inherits) -> ConfigCommand {

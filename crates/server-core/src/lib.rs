@@ -17,7 +17,7 @@ mod text;
 mod writer;
 
 pub use bearer_secret::Secret;
-pub use command_result::{Answer, Guard};
+pub use command_result::{CommandResult, Guard};
 pub use sequencer::{Decided, Proposal, Sequencer};
 pub use text::{LISTED_NAMES_MAX, truncated};
 pub use writer::{

@@ -7,7 +7,7 @@
 //! A learner gets its vote only while it answers, and a standby only when the number of voters becomes odd. So the
 //! loss of a standby costs no quorum, at any moment of its join.
 
-use crate::{command_result::Answer, writer::Core};
+use crate::{command_result::CommandResult, writer::Core};
 use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared,
 };
@@ -117,7 +117,7 @@ fn recovery_confirmation(core: &Core) -> Confirmed {
 
 async fn write(core: &Core, command: Command) {
     match core.submit(command, Actor::System, None).await {
-        Answer::Executed { .. } => {}
+        CommandResult::Executed { .. } => {}
         other => tracing::warn!(?other, "the membership is not written to the log yet"),
     }
 }

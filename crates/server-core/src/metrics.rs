@@ -1,6 +1,6 @@
 //! Counters of the log's writer, for `/metrics`. Counting never blocks.
 
-use crate::command_result::Answer;
+use crate::command_result::CommandResult;
 use holdfast_log::AppendError;
 use holdfast_rt::metrics::Histogram;
 use parking_lot::Mutex;
@@ -61,16 +61,16 @@ impl Metrics {
     }
 
     /// Counts the result of a command.
-    pub(crate) fn count_answer(&self, answer: &Answer) {
+    pub(crate) fn count_answer(&self, answer: &CommandResult) {
         let outcome = match answer {
-            Answer::Executed { .. } => Outcome::Executed,
-            Answer::Refused { code, .. } => {
+            CommandResult::Executed { .. } => Outcome::Executed,
+            CommandResult::Refused { code, .. } => {
                 self.refused(code);
                 Outcome::Refused
             }
-            Answer::Unavailable { storage_full: true, .. } => Outcome::NoSpace,
-            Answer::Unavailable { .. } => Outcome::Unavailable,
-            Answer::Unknown { .. } => Outcome::Unknown,
+            CommandResult::Unavailable { storage_full: true, .. } => Outcome::NoSpace,
+            CommandResult::Unavailable { .. } => Outcome::Unavailable,
+            CommandResult::Unknown { .. } => Outcome::Unknown,
         };
         self.outcomes[outcome as usize].fetch_add(1, Relaxed);
     }
@@ -104,7 +104,7 @@ mod tests {
         let metrics = Metrics::default();
         for nth in 0..CODES + 10 {
             let code = format!("code_{nth}");
-            metrics.count_answer(&Answer::Refused {
+            metrics.count_answer(&CommandResult::Refused {
                 code,
                 text: String::new(),
                 path: None,

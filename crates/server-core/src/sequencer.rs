@@ -11,7 +11,7 @@
 //!   answers.
 //! - A batch always fits into the log: the size of one command's events is bounded.
 
-use crate::command_result::Answer;
+use crate::command_result::CommandResult;
 use holdfast_domain::{
     Actor, Command, Context, Envelope, Event, Handled, Rejection, State, Verdict, codec, handle,
 };
@@ -47,7 +47,7 @@ pub struct Decided {
     /// The decoded events.
     pub envelopes: Vec<Envelope>,
     /// One answer for each proposal, in order; valid once the log is durable up to the last event.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<CommandResult>,
     /// The state after the batch; published once it is durable.
     pub state: State,
 }
@@ -166,7 +166,7 @@ impl Sequencer {
             // that a resent request gets the same answer.
             let answer = match outcome {
                 Ok(done) => {
-                    Answer::Executed { done, event: self.pending_state.head, replayed: false, caused }
+                    CommandResult::Executed { done, event: self.pending_state.head, replayed: false, caused }
                 }
                 Err(rejection) => refused(&rejection, last_event),
             };
@@ -219,8 +219,8 @@ fn seal(state: &State, epoch: Epoch, event: Event, context: &Context) -> Envelop
     }
 }
 
-fn refused(rejection: &Rejection, event: Option<EventId>) -> Answer {
-    Answer::Refused {
+fn refused(rejection: &Rejection, event: Option<EventId>) -> CommandResult {
+    CommandResult::Refused {
         code: rejection.code().into(),
         text: rejection.to_string(),
         path: rejection.path(),
@@ -230,11 +230,13 @@ fn refused(rejection: &Rejection, event: Option<EventId>) -> Answer {
     }
 }
 
-fn repeated(verdict: Verdict, event: EventId) -> Answer {
+fn repeated(verdict: Verdict, event: EventId) -> CommandResult {
     match verdict {
-        Verdict::Executed(done) => Answer::Executed { done, event, replayed: true, caused: Vec::new() },
+        Verdict::Executed(done) => {
+            CommandResult::Executed { done, event, replayed: true, caused: Vec::new() }
+        }
         Verdict::Refused { code, text, path } => {
-            Answer::Refused { code, text, path, event: Some(event), replayed: true, retry_after: None }
+            CommandResult::Refused { code, text, path, event: Some(event), replayed: true, retry_after: None }
         }
         Verdict::Voided => unreachable!("a voided request is unacceptable, never repeated"),
     }
@@ -264,9 +266,9 @@ mod tests {
         let large = begin("x".repeat(EVENT_BYTES));
         let decided = sequencer.decide(&[large, begin("small".into())], Timestamp::from_ms(1), || 7);
         assert!(
-            matches!(&decided.answers[0], Answer::Refused { code, event: None, .. } if code == "too_many")
+            matches!(&decided.answers[0], CommandResult::Refused { code, event: None, .. } if code == "too_many")
         );
-        assert!(matches!(decided.answers[1], Answer::Executed { .. }), "{:?}", decided.answers);
+        assert!(matches!(decided.answers[1], CommandResult::Executed { .. }), "{:?}", decided.answers);
         assert_eq!((decided.state.cluster.as_str(), decided.envelopes[0].id), ("small", EventId::new(1)));
     }
 
@@ -292,7 +294,7 @@ mod tests {
         let edits = (0..limits::CONFIG_KEYS_PER_WRITE_MAX).map(edit).collect();
         let large = proposal(ConfigCommand::Write { namespace, edits, note: "".into() });
         let decided = decide(&[create("b"), large, create("c")], 3);
-        assert!(matches!(&decided.answers[1], Answer::Refused { code, .. } if code == "too_many"));
+        assert!(matches!(&decided.answers[1], CommandResult::Refused { code, .. } if code == "too_many"));
         let namespaces = &decided.state.config.namespaces;
         assert_eq!((namespaces.len(), namespaces[&namespace].values, decided.envelopes.len()), (3, 0, 2));
     }

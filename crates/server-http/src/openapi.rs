@@ -6,7 +6,7 @@ use crate::permissions::PermissionRoles as _;
 use axum::{Json, response::IntoResponse};
 use holdfast_api::{
     LogLine, Problem, WebhookMessage,
-    operation::{Access, Answer, Body, Declared},
+    operation::{Access, Body, Declared, ResponseForm},
     routes,
 };
 use schemars::{SchemaGenerator, generate::SchemaSettings};
@@ -119,21 +119,21 @@ fn parameter(name: &str, location: &str) -> Value {
 }
 
 /// Builds the `responses` object of an operation, with only its successful response.
-fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
+fn success(answer: ResponseForm, types: &mut SchemaGenerator) -> Value {
     let content = match answer {
-        Answer::Nothing => return json!({ "204": { "description": "Done." } }),
-        Answer::Session => {
+        ResponseForm::Nothing => return json!({ "204": { "description": "Done." } }),
+        ResponseForm::Session => {
             return json!({ "101": { "description": "A WebSocket: see docs/guides/exec.md." } });
         }
-        Answer::Distribution => {
+        ResponseForm::Distribution => {
             return json!({ "2XX": { "description": "See the OCI distribution specification." } });
         }
 
-        Answer::Json(shape) => json_content(shape.schema(types)),
-        Answer::Either(done, alternative) => {
+        ResponseForm::Json(shape) => json_content(shape.schema(types)),
+        ResponseForm::Either(done, alternative) => {
             json_content(json!({ "oneOf": [done.schema(types), alternative.schema(types)] }))
         }
-        Answer::Page(row) => json_content(json!({
+        ResponseForm::Page(row) => json_content(json!({
             "type": "object",
             "required": ["rows"],
             "properties": {
@@ -142,7 +142,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
             },
         })),
 
-        Answer::Stream(page, message, other_message) => {
+        ResponseForm::Stream(page, message, other_message) => {
             // The description below names the message types, so `schema` is called to add them to the document.
             message.schema(types);
             let mut names = vec![message.name()];
@@ -156,12 +156,12 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
             content["text/event-stream"] = event_stream(&description);
             content
         }
-        Answer::Log => json!({
+        ResponseForm::Log => json!({
             "text/plain": {},
             "text/event-stream":
                 event_stream("With `follow`: server-sent events; the data of each is the next chunk, in base64."),
         }),
-        Answer::Text(media_type) => json!({ (media_type): {} }),
+        ResponseForm::Text(media_type) => json!({ (media_type): {} }),
     };
 
     json!({ "200": { "description": "Done.", "content": content } })

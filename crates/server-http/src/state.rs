@@ -29,7 +29,7 @@ use holdfast_server_services::{
 use holdfast_server_storage::{
     audit::{Audit, Mirrors},
     graphs::Graphs,
-    images::{PushedImages, Store},
+    images::{ImageStore, PushedImages},
 };
 use holdfast_types::EventId;
 use std::{collections::BTreeMap, sync::Arc};
@@ -49,7 +49,7 @@ pub struct Options {
     /// The clients of registries.
     pub registries: Registries,
     /// Where pushed images are kept. Without it none can be pushed.
-    pub image_store: Option<Store>,
+    pub image_store: Option<ImageStore>,
     /// Where graphs are kept.
     pub graphs: Graphs,
     /// The most streams and long polls of users and programs at a time.

@@ -21,7 +21,7 @@ use holdfast_api::{Code, Outcome, Problem, Receipt, routes};
 use holdfast_domain::{Actor, Command, Context, Event, Rejection, State, Verdict, config::Expect};
 use holdfast_rt::Failpoint;
 use holdfast_server_cluster::clock_warnings;
-use holdfast_server_core::{Answer, Proposal};
+use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -119,10 +119,10 @@ impl Submission {
             Failpoint::WriteAnswered.reached();
 
             match answer {
-                Answer::Executed { done, event, replayed, caused } => {
+                CommandResult::Executed { done, event, replayed, caused } => {
                     Ok(Executed { done, event, replayed, caused })
                 }
-                Answer::Refused { code, text, path, event, retry_after, .. } => {
+                CommandResult::Refused { code, text, path, event, retry_after, .. } => {
                     let mut refused =
                         with_retry_after(refusal(problem_code(&code), text, path, event), retry_after);
                     add_clock_hint(http, &mut refused.problem);
@@ -136,27 +136,28 @@ impl Submission {
                     }
                     Err(refused)
                 }
-                Answer::Unavailable { storage_full, why } => Err(unavailable(storage_full, why).into()),
-                Answer::Unknown { why } => Err(self.unknown_outcome(why)),
+                CommandResult::Unavailable { storage_full, why } => {
+                    Err(unavailable(storage_full, why).into())
+                }
+                CommandResult::Unknown { why } => Err(self.unknown_outcome(why)),
             }
         })
     }
 
     /// Proposes a command. If schemas must be parsed before it can be decided, they are parsed here, for up to
     /// [`CONFIG_SCHEMA_COMPILE_TIMEOUT`], and it is proposed again. So is one that a short stall has kept out of the log.
-    async fn decide(&self, http: &Http, proposal: Proposal) -> Answer {
+    async fn decide(&self, http: &Http, proposal: Proposal) -> CommandResult {
         let started = Instant::now();
         loop {
             // The request stays in flight until the log has answered, even if the client disconnects.
             let answer = http.core.propose_with(proposal.clone(), Some(self.copy.clone())).await;
-            if matches!(answer, Answer::Unavailable { storage_full: false, .. })
+            if matches!(answer, CommandResult::Unavailable { storage_full: false, .. })
                 && forwarding::wait_out_stall(http, started).await
             {
                 continue;
             }
 
-            let needs_schemas =
-                matches!(&answer, Answer::Refused { code, .. } if problem_code(code) == Code::Unavailable);
+            let needs_schemas = matches!(&answer, CommandResult::Refused { code, .. } if problem_code(code) == Code::Unavailable);
             if !needs_schemas || started.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
                 return answer;
             }
@@ -258,12 +259,14 @@ pub fn decide(
 
         let proposal = Proposal { command, actor, judged, request: None, cause: None };
         match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
-            Ok(Answer::Executed { event, .. }) => Ok(event),
-            Ok(Answer::Refused { code, text, retry_after, .. }) => {
+            Ok(CommandResult::Executed { event, .. }) => Ok(event),
+            Ok(CommandResult::Refused { code, text, retry_after, .. }) => {
                 Err(with_retry_after(refused(problem_code(&code), text), retry_after))
             }
-            Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
-            Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
+            Ok(CommandResult::Unavailable { storage_full, why }) => {
+                Err(unavailable(storage_full, why).into())
+            }
+            Ok(CommandResult::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
             Err(_) => Err(refused(Code::UnknownOutcome, no_answer())),
         }
     })

@@ -4,7 +4,7 @@
 //! The clock is synthetic, and skips the fine frames that would have expired by the end. The same files remain.
 
 use holdfast_api::graphs::GraphRange;
-use holdfast_server::graphs::{Frame, Key, Row, Selection, Series, Store};
+use holdfast_server::graphs::{Frame, FrameStore, Key, Row, Selection, Series};
 use holdfast_types::{EnvId, InstanceId, Name, RouteId, Timestamp, VolumeId};
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Instant};
 
@@ -59,7 +59,7 @@ fn main() {
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/bench");
     fs::create_dir_all(&target).expect("creates");
     let dir = tempfile::Builder::new().prefix("graphs-").tempdir_in(&target).expect("a directory");
-    let store = Store::new(dir.path().to_owned());
+    let store = FrameStore::new(dir.path().to_owned());
     let before_mb = status_mb("VmRSS:");
     let span_ms = |range: GraphRange| range.points() * range.step_ms();
     let mut now_ms = END_MS - span_ms(GraphRange::Week);

@@ -17,7 +17,7 @@ use holdfast_log::{
     wal::Wal,
 };
 use holdfast_rt::{Disk, OsRandom, RealDisk, SystemClock, ThreadSpawner};
-use holdfast_server::{Answer, Core};
+use holdfast_server::{CommandResult, Core};
 use holdfast_types::{
     AppId, ByteSize, DeployId, Digest, DurationMs, EnvId, Epoch, InstanceId, MilliCpu, Name, NodeId, OrgId,
     ReleaseId, Timestamp, TokenId,
@@ -162,7 +162,7 @@ async fn commands(core: &Core, number: &mut u64) -> Vec<u64> {
             Command::Token(TokenCommand::Create { org: OrgId::from_u128(1), role: Role::Viewer, token });
         let requested_at = Instant::now();
         let answer = core.submit(command, Actor::System, None).await;
-        assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+        assert!(matches!(answer, CommandResult::Executed { .. }), "{answer:?}");
         durations.push(requested_at.elapsed().as_micros() as u64);
     }
     durations.sort_unstable();

@@ -22,7 +22,7 @@ pub use holdfast_server_cluster::{
 };
 pub use holdfast_server_core::encryption;
 pub use holdfast_server_core::{
-    Answer, CLOCK_STABLE_PERIOD, COMMAND_QUEUE, Clocks, Core, Decided, Driver, NotVisible, Proposal,
+    CLOCK_STABLE_PERIOD, COMMAND_QUEUE, Clocks, CommandResult, Core, Decided, Driver, NotVisible, Proposal,
     RebuildResult, STALE_AFTER, Secret, Sequencer, StartError, heartbeats::Heartbeats, truncated,
 };
 pub use holdfast_server_http::browser;
@@ -48,7 +48,7 @@ pub use holdfast_server_storage::{
         Audit, Ended, Entry, FLOOD_LINES, FLOOD_WINDOW, Journal, JournalError, LogPosition, Note, Recorder,
         Verified,
     },
-    images::Store as ImageStore,
+    images::ImageStore,
 };
 pub use holdfast_server_storage::{backups, graphs};
 pub use router::{router, with_state as router_with_state};

@@ -17,14 +17,14 @@ use holdfast_domain::{
 use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
 use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_server_cluster::Settings;
-use holdfast_server_core::{Answer, Core, Secret};
+use holdfast_server_core::{CommandResult, Core, Secret};
 use holdfast_server_http::{ApiError, Result, refused};
 use holdfast_server_storage::{
     backups::{
         catalog, images,
-        store_setting::{self, Store},
+        store_setting::{self, StoreSettings},
     },
-    images::{PushedImages, Store as ImageStore},
+    images::{ImageStore, PushedImages},
 };
 use holdfast_types::{
     EventId, Name, NodeId, Timestamp, VolumeId,
@@ -44,7 +44,7 @@ const MASTER_KEYS: usize = 64;
 
 /// The cluster's backup store, opened with its recovery key.
 pub struct Recovery {
-    store: Store,
+    store: StoreSettings,
     key: Key,
 }
 
@@ -128,7 +128,8 @@ impl Recovery {
         key: &str,
         variables: BTreeMap<String, String>,
     ) -> std::result::Result<Self, Box<Problem>> {
-        let store = Store::new(url.trim_end_matches('/').to_owned(), key.trim().to_owned(), variables);
+        let store =
+            StoreSettings::new(url.trim_end_matches('/').to_owned(), key.trim().to_owned(), variables);
         let key =
             catalog::key_of(&store).map_err(|error| Problem::new(Code::InvalidValue, error.to_string()))?;
         Ok(Self { store, key })
@@ -169,9 +170,10 @@ impl Recovery {
         self.recover(cluster, host, dir).await.map_err(|error| error.problem)
     }
 
-    fn log_of(&self, cluster: &str) -> Result<holdfast_backup::Store> {
+    fn log_of(&self, cluster: &str) -> Result<holdfast_backup::BackupDestination> {
         let location = catalog::location(&self.store).map_err(failed)?;
-        Ok(holdfast_backup::Store::from(location).within(&catalog::log_folder(cluster, &self.key)))
+        Ok(holdfast_backup::BackupDestination::from(location)
+            .within(&catalog::log_folder(cluster, &self.key)))
     }
 
     fn failure(&self, error: &dyn std::error::Error) -> ApiError {
@@ -393,7 +395,7 @@ async fn find_backups(
 /// `repositories` holds the name and the URL of each repository in `store`. Having no backup is an error, unless the
 /// volume was itself restored and has not been backed up since.
 async fn backups_of(
-    store: &Store,
+    store: &StoreSettings,
     repositories: &[(RepositoryName, String)],
     id: VolumeId,
     volume: &Volume,
@@ -520,7 +522,7 @@ async fn replace_nodes(core: &Core, host: Host) -> Result<Enrolled> {
 /// Has a command decided, and waits until the state shows it.
 async fn submit(core: &Core, command: Command) -> Result<Done> {
     match core.submit(command, Actor::System, None).await {
-        Answer::Executed { done, event, .. } => {
+        CommandResult::Executed { done, event, .. } => {
             core.wait_for(event).await.map(|()| done).map_err(|late| failed(late.to_string()))
         }
         other => Err(failed(other.failure().unwrap_or_default())),

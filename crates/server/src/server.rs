@@ -13,7 +13,7 @@ use holdfast_server_cluster::{
     peer::{ApiCertificates, CaError, Identity, host_of},
 };
 use holdfast_server_core::{
-    Answer, Core, Secret, StartError,
+    CommandResult, Core, Secret, StartError,
     encryption::{Keyring, Source},
     reconciler,
 };
@@ -30,7 +30,7 @@ use holdfast_server_storage::{
     audit::Audit,
     backups::{self, Backups},
     graphs::Graphs,
-    images::Store,
+    images::ImageStore,
 };
 use holdfast_types::{DurationMs, HostName, Name, NodeId, PortRange, Timestamp};
 use std::{
@@ -301,7 +301,7 @@ impl Server {
         let pin = if can_have_socket(address) { None } else { fingerprint };
         let names = config.names();
         let webhooks = Webhooks::new(config.webhooks, config.egress.clone());
-        let images = Store::open(cluster.data_dir().join("registry"));
+        let images = ImageStore::open(cluster.data_dir().join("registry"));
         let graphs = Graphs::new(cluster.data_dir().join("graphs"));
         let options = Options {
             graphs: graphs.clone(),
@@ -765,7 +765,7 @@ async fn bootstrap(core: &Core, dir: &Path, org: &Name, cluster: String) -> Resu
     let answer = core.submit(bootstrap, Actor::System, None).await;
 
     // The log was not new after all: its events have become visible meanwhile.
-    if matches!(answer, Answer::Refused { .. }) && !core.state().cluster.is_empty() {
+    if matches!(answer, CommandResult::Refused { .. }) && !core.state().cluster.is_empty() {
         return Ok(stored_owner_token(dir));
     }
     match answer.failure() {

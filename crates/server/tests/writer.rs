@@ -6,7 +6,7 @@ use holdfast_domain::{Actor, ClusterCommand, Command, NewToken, RequestCommand, 
 use holdfast_log::{
     AppendError, AppendFuture, Batch, Head, Log, MemoryLog, ReadError, Record, SnapshotError, SnapshotWriter,
 };
-use holdfast_server::{Answer, Core, Options, Secret, router};
+use holdfast_server::{CommandResult, Core, Options, Secret, router};
 use holdfast_types::{EventId, RequestId, Timestamp};
 use std::sync::{
     Arc, Mutex,
@@ -135,11 +135,11 @@ impl WriterFixture {
         RequestId::from_parts(holdfast_rt::Clock::now(self.clock.as_ref()), n)
     }
 
-    async fn token(&self, n: u128, name: &str) -> Answer {
+    async fn token(&self, n: u128, name: &str) -> CommandResult {
         self.token_by(self.request(n), name).await
     }
 
-    async fn token_by(&self, request: RequestId, name: &str) -> Answer {
+    async fn token_by(&self, request: RequestId, name: &str) -> CommandResult {
         let org = *self.core.state().orgs.keys().next().expect("begun");
         let token = NewToken {
             name: name.parse().expect("a name"),
@@ -167,9 +167,9 @@ impl WriterFixture {
     }
 }
 
-fn event_of(answer: &Answer) -> EventId {
+fn event_of(answer: &CommandResult) -> EventId {
     match answer {
-        Answer::Executed { event, .. } => *event,
+        CommandResult::Executed { event, .. } => *event,
         other => panic!("not executed: {other:?}"),
     }
 }
@@ -180,10 +180,10 @@ async fn retry_returns_first_response_even_after_restart() {
     let first = fixture.token(9, "reader").await;
     let again = fixture.token(9, "reader").await;
     assert_eq!(event_of(&first), event_of(&again));
-    assert!(matches!(again, Answer::Executed { replayed: true, .. }));
+    assert!(matches!(again, CommandResult::Executed { replayed: true, .. }));
     let other = fixture.token(9, "writer").await;
     assert!(
-        matches!(&other, Answer::Refused { code, event: None, .. } if code == "request_id_reused"),
+        matches!(&other, CommandResult::Refused { code, event: None, .. } if code == "request_id_reused"),
         "{other:?}"
     );
     let head = fixture.core.head().event;
@@ -199,13 +199,13 @@ async fn full_disk_reports_not_executed_and_allows_retry() {
     let head = fixture.core.head().event;
     fixture.log.script.lock().expect("one test").push(AppendError::NoSpace);
     let refused = fixture.token(5, "reader").await;
-    assert!(matches!(refused, Answer::Unavailable { storage_full: true, .. }), "{refused:?}");
+    assert!(matches!(refused, CommandResult::Unavailable { storage_full: true, .. }), "{refused:?}");
     assert_eq!(fixture.core.state().head, head);
     assert!(fixture.core.is_full(), "it is known without a write");
     let later = fixture.token(5, "reader").await;
     assert!(!fixture.core.is_full(), "and is over with the first write that fits");
     assert!(
-        matches!(later, Answer::Executed { replayed: false, .. }),
+        matches!(later, CommandResult::Executed { replayed: false, .. }),
         "the overlay was thrown away: {later:?}"
     );
     assert_eq!(fixture.core.state().tokens.len(), 2);
@@ -216,7 +216,7 @@ async fn unknown_append_result_reports_unknown_outcome() {
     let fixture = WriterFixture::begun().await;
     fixture.log.script.lock().expect("one test").push(AppendError::Unknown);
     let unknown = fixture.token(5, "reader").await;
-    assert!(matches!(unknown, Answer::Unknown { .. }), "{unknown:?}");
+    assert!(matches!(unknown, CommandResult::Unknown { .. }), "{unknown:?}");
 }
 
 /// A write that depends on an in-doubt batch is in doubt too: here a duplicate of the same request, which
@@ -249,11 +249,11 @@ async fn writes_depending_on_in_doubt_batch_are_in_doubt() {
     fixture.log.inner.fail_held(AppendError::Unknown);
     for copy in copies.into_iter().chain([late]) {
         let answer = copy.await.expect("no panic");
-        assert!(matches!(answer, Answer::Unknown { .. }), "{answer:?}");
+        assert!(matches!(answer, CommandResult::Unknown { .. }), "{answer:?}");
     }
     // The log has stopped, so all later writes have an unknown outcome.
     let after = fixture.token(6, "reader").await;
-    assert!(matches!(after, Answer::Unknown { .. }), "{after:?}");
+    assert!(matches!(after, CommandResult::Unknown { .. }), "{after:?}");
     assert!(fixture.core.in_doubt());
 }
 
@@ -287,7 +287,7 @@ async fn writes_depending_on_overwritten_batch_are_not_published() {
     drop(let_go);
     for answer in [first, copy] {
         let answer = answer.await.expect("answered");
-        assert!(matches!(answer, Answer::Unknown { .. }), "{answer:?}");
+        assert!(matches!(answer, CommandResult::Unknown { .. }), "{answer:?}");
     }
     fixture.core.wait_for(fixture.core.head().event).await.expect("it follows the log");
     let state = fixture.core.state();
@@ -448,7 +448,10 @@ async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
     let second = holdfast_types::DurationMs::from_secs(1);
     while fixture.core.state().at >= ahead {
         let refused = fixture.token(7, "reader").await;
-        assert!(matches!(&refused, Answer::Refused { code, .. } if code == "request_expired"), "{refused:?}");
+        assert!(
+            matches!(&refused, CommandResult::Refused { code, .. } if code == "request_expired"),
+            "{refused:?}"
+        );
         tokio::time::sleep(second.into()).await;
         fixture.clock.advance(second);
         passed += 1000;
@@ -463,7 +466,10 @@ async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
     let head = fixture.core.head().event;
     for (request, expected) in [(old, "request_expired"), (late, "request_voided")] {
         let again = fixture.token_by(request, "reader").await;
-        assert!(matches!(&again, Answer::Refused { code, .. } if code == expected), "never twice: {again:?}");
+        assert!(
+            matches!(&again, CommandResult::Refused { code, .. } if code == expected),
+            "never twice: {again:?}"
+        );
     }
     assert_eq!(fixture.core.head().event, head);
     fixture.clock.advance(second);
@@ -477,11 +483,11 @@ async fn a_voided_request_never_runs() {
     let victim = fixture.request(77);
     let void = Command::Request(RequestCommand::Void { request: victim });
     let done = fixture.core.submit(void.clone(), Actor::System, Some((fixture.request(1), [1; 32]))).await;
-    assert!(matches!(done, Answer::Executed { .. }), "{done:?}");
+    assert!(matches!(done, CommandResult::Executed { .. }), "{done:?}");
     let late = fixture.token(77, "reader").await;
-    assert!(matches!(&late, Answer::Refused { code, .. } if code == "request_voided"), "{late:?}");
+    assert!(matches!(&late, CommandResult::Refused { code, .. } if code == "request_voided"), "{late:?}");
     let again = fixture.core.submit(void, Actor::System, Some((fixture.request(2), [2; 32]))).await;
-    assert!(matches!(again, Answer::Executed { .. }), "voiding twice is the same as once: {again:?}");
+    assert!(matches!(again, CommandResult::Executed { .. }), "voiding twice is the same as once: {again:?}");
 }
 
 #[tokio::test]
@@ -495,7 +501,7 @@ async fn ids_beyond_the_horizon_or_from_the_future_leave_no_trace() {
         let request = RequestId::from_parts(Timestamp::from_ms(ms), 1);
         let answer = fixture.core.submit(command, Actor::System, Some((request, [0; 32]))).await;
         assert!(
-            matches!(&answer, Answer::Refused { code: got, event: None, .. } if got == code),
+            matches!(&answer, CommandResult::Refused { code: got, event: None, .. } if got == code),
             "{answer:?}"
         );
     }

@@ -12,7 +12,7 @@ use holdfast_log::{
     wal::{self, GroupError, Mistake, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
 use holdfast_rt::{Disk, Fault, Operation, Random, SimDisk, SimRandom};
-use holdfast_server_core::{Answer, Proposal, Sequencer};
+use holdfast_server_core::{CommandResult, Proposal, Sequencer};
 use holdfast_types::{DurationMs, EventId, NodeId, Timestamp};
 use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};
 
@@ -352,8 +352,8 @@ fn opening(wal: &Wal) -> RawEntry {
 }
 
 /// Whether the response is recorded in the log, so that every retry must return it.
-fn in_log(outcome: &Answer) -> bool {
-    matches!(outcome, Answer::Executed { .. } | Answer::Refused { event: Some(_), .. })
+fn in_log(outcome: &CommandResult) -> bool {
+    matches!(outcome, CommandResult::Executed { .. } | CommandResult::Refused { event: Some(_), .. })
 }
 
 fn snapshot_content(at: EventId) -> Vec<u8> {

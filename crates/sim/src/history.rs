@@ -1,7 +1,7 @@
 //! The externally observed history of a log. It survives all crashes.
 
 use holdfast_log::Record;
-use holdfast_server_core::{Answer, Proposal};
+use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::EventId;
 use std::fmt;
 
@@ -37,7 +37,7 @@ pub struct Answered {
     /// The request.
     pub proposal: Proposal,
     /// The response.
-    pub outcome: Answer,
+    pub outcome: CommandResult,
 }
 
 /// Everything that clients have observed.

@@ -94,7 +94,7 @@ pub struct Connection {
 
 /// An answer.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct PlainResponse {
     /// The status code.
     pub status: u16,
     /// The content.
@@ -115,13 +115,13 @@ impl Connection {
     ///
     /// # Errors
     /// The connection ends before the answer does, or the answer is not HTTP.
-    pub async fn get(&mut self, path: &str) -> io::Result<Answer> {
+    pub async fn get(&mut self, path: &str) -> io::Result<PlainResponse> {
         let request = format!("GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n", self.host);
         self.stream.write_all(request.as_bytes()).await?;
         self.stream.flush().await?;
         loop {
             if let Some(answer) = parse(&mut self.buffer)? {
-                return Ok(Answer { certificate: self.certificate.clone(), ..answer });
+                return Ok(PlainResponse { certificate: self.certificate.clone(), ..answer });
             }
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 return Err(io::Error::new(
@@ -139,7 +139,7 @@ impl Connection {
     }
 }
 
-fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<Answer>> {
+fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<PlainResponse>> {
     let Some(end) = buffer.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let head = String::from_utf8_lossy(&buffer[..end]).to_ascii_lowercase();
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
@@ -157,19 +157,19 @@ fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<Answer>> {
     let closes = header("connection").is_some_and(|value| value == "close");
     let body = buffer[end + 4..end + 4 + length].to_vec();
     buffer.drain(..end + 4 + length);
-    Ok(Some(Answer { status, body, closes, certificate: None }))
+    Ok(Some(PlainResponse { status, body, closes, certificate: None }))
 }
 
 /// Requests a page with a new connection.
 ///
 /// # Errors
 /// The page does not answer within the time, or not with HTTP.
-pub async fn get_once(target: &Target, path: &str, limit: Duration) -> Outcome<Answer> {
+pub async fn get_once(target: &Target, path: &str, limit: Duration) -> Outcome<PlainResponse> {
     request(target, None, path, limit).await
 }
 
 /// Requests a page with a new connection. `host` replaces the target's own `Host` header.
-async fn request(target: &Target, host: Option<&str>, path: &str, limit: Duration) -> Outcome<Answer> {
+async fn request(target: &Target, host: Option<&str>, path: &str, limit: Duration) -> Outcome<PlainResponse> {
     let exchange = async {
         let mut connection = target.connect().await?;
         if let Some(host) = host {
@@ -190,7 +190,7 @@ async fn request(target: &Target, host: Option<&str>, path: &str, limit: Duratio
 ///
 /// # Errors
 /// As [`get_once`].
-pub fn get_plain(address: &str, path: &str, limit: Duration) -> Outcome<Answer> {
+pub fn get_plain(address: &str, path: &str, limit: Duration) -> Outcome<PlainResponse> {
     let address = address.parse().map_err(|error| Failure::new(address, error))?;
     get_blocking(&Target { address, tls: None }, path, limit)
 }
@@ -199,7 +199,7 @@ pub fn get_plain(address: &str, path: &str, limit: Duration) -> Outcome<Answer> 
 ///
 /// # Errors
 /// As [`get_once`].
-pub fn get_blocking(target: &Target, path: &str, limit: Duration) -> Outcome<Answer> {
+pub fn get_blocking(target: &Target, path: &str, limit: Duration) -> Outcome<PlainResponse> {
     block_on(get_once(target, path, limit))
 }
 
@@ -207,11 +207,11 @@ pub fn get_blocking(target: &Target, path: &str, limit: Duration) -> Outcome<Ans
 ///
 /// # Errors
 /// As [`get_once`].
-pub fn get_from_host(port: u16, host: &str, path: &str, limit: Duration) -> Outcome<Answer> {
+pub fn get_from_host(port: u16, host: &str, path: &str, limit: Duration) -> Outcome<PlainResponse> {
     block_on(request(&Target::plain(port), Some(host), path, limit))
 }
 
-fn block_on(request: impl Future<Output = Outcome<Answer>>) -> Outcome<Answer> {
+fn block_on(request: impl Future<Output = Outcome<PlainResponse>>) -> Outcome<PlainResponse> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

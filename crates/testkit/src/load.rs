@@ -8,7 +8,7 @@
 //! If an answer has `Connection: close`, the client opens a new connection, which is not a failure. If a
 //! connection ends without this, the next request on it fails.
 
-use crate::{Answer, Connection, Failure, Outcome, Target};
+use crate::{Connection, Failure, Outcome, PlainResponse, Target};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -291,7 +291,7 @@ async fn run_one(shared: Arc<LoadState>, index: usize, group: Arc<ClientGroup>) 
 }
 
 /// Sends one request. `connection`: the one to reuse, if there is one.
-async fn request(group: &ClientGroup, connection: &mut Option<Connection>) -> io::Result<Answer> {
+async fn request(group: &ClientGroup, connection: &mut Option<Connection>) -> io::Result<PlainResponse> {
     let mut open = match connection.take() {
         Some(open) => open,
         None => group.target.connect().await?,
@@ -305,7 +305,7 @@ async fn request(group: &ClientGroup, connection: &mut Option<Connection>) -> io
 }
 
 impl LoadState {
-    fn count(&self, client: &str, start: Instant, result: &io::Result<Answer>) {
+    fn count(&self, client: &str, start: Instant, result: &io::Result<PlainResponse>) {
         let mut tally = self.tally.lock();
         tally.requests += 1;
         let reason = match result {
@@ -331,14 +331,14 @@ impl LoadState {
 }
 
 /// The version in an answer of the demo app; `None` for any other answer.
-fn version(answer: &Answer) -> Option<String> {
+fn version(answer: &PlainResponse) -> Option<String> {
     let text = std::str::from_utf8(&answer.body).ok()?;
     let version = text.strip_prefix("version=")?.split(' ').next()?;
     (answer.status == 200).then(|| version.to_owned())
 }
 
 /// The host name in an answer of the demo app.
-fn host(answer: &Answer) -> String {
+fn host(answer: &PlainResponse) -> String {
     let text = String::from_utf8_lossy(&answer.body);
     text.split_whitespace().find_map(|word| word.strip_prefix("host=")).unwrap_or("unknown").to_owned()
 }

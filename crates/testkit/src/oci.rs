@@ -267,7 +267,7 @@ impl Drop for Registry {
 }
 
 /// The response of a faulty registry.
-pub enum Answer {
+pub enum FaultyResponse {
     /// These bytes.
     Bytes(Vec<u8>),
     /// Only a status.
@@ -314,7 +314,7 @@ const TOKEN: &str = "a-token-of-the-test";
 
 impl Fake {
     /// Starts it on a free port.
-    pub fn start(answer: impl Fn(&str) -> Answer + Send + Sync + 'static) -> Self {
+    pub fn start(answer: impl Fn(&str) -> FaultyResponse + Send + Sync + 'static) -> Self {
         Self::start_at("127.0.0.1", None, answer)
     }
 
@@ -322,7 +322,7 @@ impl Fake {
     pub fn start_at(
         address: &str,
         tls: Option<Arc<rustls::ServerConfig>>,
-        answer: impl Fn(&str) -> Answer + Send + Sync + 'static,
+        answer: impl Fn(&str) -> FaultyResponse + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind((address, 0)).expect("a port");
         let port = listener.local_addr().expect("bound").port();
@@ -385,7 +385,7 @@ fn request(stream: &mut impl Read) -> std::io::Result<String> {
 fn serve<S: Read + Write>(
     mut stream: S,
     port: u16,
-    answer: &dyn Fn(&str) -> Answer,
+    answer: &dyn Fn(&str) -> FaultyResponse,
     requests: &Mutex<Vec<String>>,
 ) -> std::io::Result<()> {
     let request = request(&mut stream)?;
@@ -408,27 +408,29 @@ fn serve<S: Read + Write>(
         return whole(&mut stream, json!({"token": TOKEN}).to_string().as_bytes());
     }
     match answer(&path) {
-        Answer::Bytes(bytes) => whole(&mut stream, &bytes),
-        Answer::Status(status) => head(&mut stream, status, "Content-Length: 0\r\n"),
-        Answer::NeedsToken(bytes) | Answer::TokenAt(_, bytes) if authorized => whole(&mut stream, &bytes),
-        Answer::NeedsToken(_) => {
+        FaultyResponse::Bytes(bytes) => whole(&mut stream, &bytes),
+        FaultyResponse::Status(status) => head(&mut stream, status, "Content-Length: 0\r\n"),
+        FaultyResponse::NeedsToken(bytes) | FaultyResponse::TokenAt(_, bytes) if authorized => {
+            whole(&mut stream, &bytes)
+        }
+        FaultyResponse::NeedsToken(_) => {
             head(&mut stream, "401 Unauthorized", &challenge(&format!("http://127.0.0.1:{port}/token")))
         }
-        Answer::TokenAt(url, _) => head(&mut stream, "401 Unauthorized", &challenge(&url)),
-        Answer::Redirect(url) => {
+        FaultyResponse::TokenAt(url, _) => head(&mut stream, "401 Unauthorized", &challenge(&url)),
+        FaultyResponse::Redirect(url) => {
             let more = format!("Location: {url}\r\nContent-Length: 0\r\n");
             head(&mut stream, "307 Temporary Redirect", &more)
         }
-        Answer::Cut(bytes) => {
+        FaultyResponse::Cut(bytes) => {
             head(&mut stream, "200 OK", &format!("Content-Length: {}\r\n", bytes.len()))?;
             stream.write_all(&bytes[..bytes.len() / 2])
         }
-        Answer::RetryAfter(after) => head(
+        FaultyResponse::RetryAfter(after) => head(
             &mut stream,
             "429 Too Many Requests",
             &format!("Retry-After: {after}\r\nContent-Length: 0\r\n"),
         ),
-        Answer::Pieces(bytes, cut, ranges) => {
+        FaultyResponse::Pieces(bytes, cut, ranges) => {
             let from = range.filter(|_| ranges == Ranges::Honoured).unwrap_or(0);
             let size = bytes.len();
             let length = format!("Content-Length: {}\r\n", bytes.len() - from);
@@ -444,7 +446,7 @@ fn serve<S: Read + Write>(
             }
             stream.write_all(&bytes[from..size.min(from + cut)])
         }
-        Answer::Endless(start) => {
+        FaultyResponse::Endless(start) => {
             head(&mut stream, "200 OK", "")?;
             stream.write_all(&start)?;
             loop {

@@ -28,7 +28,7 @@ use std::{
 };
 use tokio::net::TcpListener;
 
-type Answer = Response<Full<Bytes>>;
+type ProxyResponse = Response<Full<Bytes>>;
 
 #[derive(Default)]
 pub struct State {
@@ -159,7 +159,7 @@ impl FaultProxy {
     }
 
     /// Returning an error closes the connection.
-    async fn answer(&self, request: Request<Incoming>) -> Result<Answer, &'static str> {
+    async fn answer(&self, request: Request<Incoming>) -> Result<ProxyResponse, &'static str> {
         let now = self.host.now();
         let roll = getrandom::u32().expect("randomness") % 8;
         let fails = {
@@ -185,7 +185,11 @@ impl FaultProxy {
         }
     }
 
-    async fn forward(&self, request: Request<Incoming>, now: Timestamp) -> Result<Answer, &'static str> {
+    async fn forward(
+        &self,
+        request: Request<Incoming>,
+        now: Timestamp,
+    ) -> Result<ProxyResponse, &'static str> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
         let body = body.collect().await.map_err(|_| "cut")?.to_bytes();
@@ -224,7 +228,7 @@ impl FaultProxy {
         Ok(answer)
     }
 
-    fn own_answer(&self, path: &str, payload: &Value) -> Option<Answer> {
+    fn own_answer(&self, path: &str, payload: &Value) -> Option<ProxyResponse> {
         let mut state = self.state();
         if let Some(id) = path.strip_prefix("/renewal-info/") {
             state.suggestions += 1;
@@ -273,7 +277,7 @@ impl PublicKeyData for PublicKey<'_> {
     }
 }
 
-fn problem(status: u16, kind: &str, detail: &str, retry_after: Option<u64>) -> Answer {
+fn problem(status: u16, kind: &str, detail: &str, retry_after: Option<u64>) -> ProxyResponse {
     let body = json!({ "type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail });
     let mut answer = Response::builder().status(status).body(body.to_string().into()).expect("valid");
     answer.headers_mut().extend(retry_after.map(|seconds| (header::RETRY_AFTER, seconds.into())));

@@ -4,7 +4,7 @@ use super::Entry;
 use crate::{
     cursor::{Cursor, LogSource, Step},
     lines::{Line, LineJoiner},
-    store::{ListedLog, Origin, Position, Store, Writer, origin},
+    store::{ListedLog, LogStore, Origin, Position, Writer, origin},
 };
 use holdfast_api::LogStream;
 use holdfast_rt::{Clock, SystemClock};
@@ -82,7 +82,7 @@ impl Batch {
 
 /// Collects batches.
 pub(super) struct Collector {
-    store: Arc<Store>,
+    store: Arc<LogStore>,
     /// How much was delivered.
     pub(super) offsets: Offsets,
     /// The version of each log that was read to its end.
@@ -92,7 +92,7 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub(super) fn new(store: Arc<Store>, offsets: Offsets) -> Self {
+    pub(super) fn new(store: Arc<LogStore>, offsets: Offsets) -> Self {
         Self { store, offsets, fully_read_versions: HashMap::new(), last_read_log: None }
     }
 

@@ -26,7 +26,7 @@ use crate::{
         receiver::Sender,
     },
     lines::Line,
-    store::{LOG_SIZE_CHECK_INTERVAL, Store},
+    store::{LOG_SIZE_CHECK_INTERVAL, LogStore},
 };
 use holdfast_rt::{Clock, SystemClock, jittered};
 use holdfast_types::{Backoff, DurationMs, InstanceId};
@@ -90,7 +90,7 @@ impl SendError {
 }
 
 /// Sends the logs of all instances to one receiver, until this future is dropped. The offsets are stored in `dir`.
-pub async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Delivery>) {
+pub async fn deliver(store: Arc<LogStore>, dir: PathBuf, delivery: Arc<Delivery>) {
     let to = delivery.to.clone();
     let path = dir.join(file_name(&to));
     let mut collector = Collector::new(store, Offsets::read(&path));

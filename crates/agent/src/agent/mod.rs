@@ -228,7 +228,7 @@ impl Agent {
             caps: Default::default(),
             runtime: runtimes.instances,
             network,
-            logs: Arc::new(logs::Store::new(paths.clone())),
+            logs: Arc::new(logs::LogStore::new(paths.clone())),
             tools,
             volumes,
             copies: Copies::default(),

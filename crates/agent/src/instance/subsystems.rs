@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools, tenant::TenantPool};
 use holdfast_agent_images::ImageStore;
-use holdfast_agent_logs::Store;
+use holdfast_agent_logs::LogStore;
 use holdfast_agent_network::{Network, dns::ResolverSupervisor};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
@@ -23,7 +23,7 @@ pub(crate) struct Subsystems {
     pub(crate) plans: watch::Receiver<Option<Arc<holdfast_types::plan::NodePlan>>>,
     pub(crate) network: Network,
     /// Output of the instances.
-    pub(crate) logs: Arc<Store>,
+    pub(crate) logs: Arc<LogStore>,
     pub(crate) paths: AgentPaths,
     pub(crate) tools: Tools,
     pub(crate) images: ImageStore,

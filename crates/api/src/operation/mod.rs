@@ -45,7 +45,7 @@ pub struct Declared {
     /// Whether it takes an `Idempotency-Key`, and its outcome is recorded in the log.
     pub has_verdict: bool,
     /// The response of the operation when it succeeds.
-    pub answer: Answer,
+    pub answer: ResponseForm,
 }
 
 /// The callers that may use an operation.
@@ -164,7 +164,7 @@ pub enum Body {
 
 /// The form of an operation's response when it succeeds.
 #[derive(Clone, Copy, Debug)]
-pub enum Answer {
+pub enum ResponseForm {
     /// JSON of this type.
     Json(Shape),
     /// JSON of one of these types: the second for a dry run.
@@ -262,7 +262,7 @@ pub type Order = Operation<(), Receipt>;
 pub type Act<T = ActRequest> = Operation<T, ActDone>;
 
 pub(crate) const fn get<T: JsonSchema>(path: &'static str, access: Access) -> One<T> {
-    Operation::new("GET", path, access, Answer::Json(Shape::of::<T>()))
+    Operation::new("GET", path, access, ResponseForm::Json(Shape::of::<T>()))
 }
 
 /// A read of one object, which can wait for an event.
@@ -272,45 +272,47 @@ pub(crate) const fn one<T: JsonSchema>(path: &'static str) -> One<T> {
 
 /// A read of a list, which can wait for an event.
 pub(crate) const fn list<T: JsonSchema>(path: &'static str, may: Permission) -> List<T> {
-    Operation::new("GET", path, Access::May(may), Answer::Page(Shape::of::<T>()))
+    Operation::new("GET", path, Access::May(may), ResponseForm::Page(Shape::of::<T>()))
         .query(&["cursor", "limit", "at_least"])
 }
 
 /// A page of type `T`, or a stream of messages of type `M`.
 pub(crate) const fn stream<T: JsonSchema, M: JsonSchema>(path: &'static str, access: Access) -> Stream<T> {
-    let answer = Answer::Stream(Shape::of::<T>(), Shape::of::<M>(), None);
+    let answer = ResponseForm::Stream(Shape::of::<T>(), Shape::of::<M>(), None);
     Operation::new("GET", path, access, answer).by_local()
 }
 
 pub(crate) const fn text(path: &'static str, access: Access, media: &'static str) -> Text {
-    Operation::new("GET", path, access, Answer::Text(media))
+    Operation::new("GET", path, access, ResponseForm::Text(media))
 }
 
 pub(crate) const fn log(path: &'static str, may: Permission) -> Text {
-    Operation::new("GET", path, Access::May(may), Answer::Log).by_local()
+    Operation::new("GET", path, Access::May(may), ResponseForm::Log).by_local()
 }
 
 /// An operation of the registry. Images belong to the whole app, so a role on any part of it counts.
 pub(crate) const fn registry(method: &'static str, path: &'static str) -> Operation {
-    Operation::new(method, path, Access::May(Permission::Deploy), Answer::Distribution).by_local().filtered()
+    Operation::new(method, path, Access::May(Permission::Deploy), ResponseForm::Distribution)
+        .by_local()
+        .filtered()
 }
 
 pub(crate) const fn session(path: &'static str, access: Access) -> Operation {
-    Operation::new("GET", path, access, Answer::Session).by_local()
+    Operation::new("GET", path, access, ResponseForm::Session).by_local()
 }
 
 pub(crate) const fn write<T: JsonSchema>(path: &'static str, may: Permission) -> Write<T> {
-    Operation::new("POST", path, Access::May(may), Answer::Json(Shape::of::<Receipt>()))
+    Operation::new("POST", path, Access::May(may), ResponseForm::Json(Shape::of::<Receipt>()))
         .body::<T>()
         .with_verdict()
 }
 
 pub(crate) const fn order(path: &'static str, may: Permission) -> Order {
-    Operation::new("POST", path, Access::May(may), Answer::Json(Shape::of::<Receipt>())).with_verdict()
+    Operation::new("POST", path, Access::May(may), ResponseForm::Json(Shape::of::<Receipt>())).with_verdict()
 }
 
 pub(crate) const fn guarded<T: JsonSchema>(path: &'static str) -> Act<T> {
-    let answer = Answer::Either(Shape::of::<ActDone>(), Shape::of::<Explained>());
+    let answer = ResponseForm::Either(Shape::of::<ActDone>(), Shape::of::<Explained>());
     Operation::new("POST", path, Access::May(Permission::Guarded), answer)
         .body::<T>()
         .query(&["explain"])
@@ -322,21 +324,21 @@ pub(crate) const fn post<I: JsonSchema, O: JsonSchema>(
     path: &'static str,
     access: Access,
 ) -> Operation<I, O> {
-    Operation::new("POST", path, access, Answer::Json(Shape::of::<O>())).body::<I>()
+    Operation::new("POST", path, access, ResponseForm::Json(Shape::of::<O>())).body::<I>()
 }
 
 /// The same without a body.
 pub(crate) const fn start<O: JsonSchema>(path: &'static str, access: Access) -> Operation<(), O> {
-    Operation::new("POST", path, access, Answer::Json(Shape::of::<O>()))
+    Operation::new("POST", path, access, ResponseForm::Json(Shape::of::<O>()))
 }
 
 /// A POST without an answer body.
 pub(crate) const fn nothing<I>(path: &'static str, access: Access) -> Operation<I> {
-    Operation::new("POST", path, access, Answer::Nothing)
+    Operation::new("POST", path, access, ResponseForm::Nothing)
 }
 
 impl<I, O> Operation<I, O> {
-    const fn new(method: &'static str, path: &'static str, access: Access, answer: Answer) -> Self {
+    const fn new(method: &'static str, path: &'static str, access: Access, answer: ResponseForm) -> Self {
         let is_read = matches!(method.as_bytes(), b"GET");
         // Open operations and those of nodes are about the contacted server.
         let served_by = match access {
@@ -445,8 +447,8 @@ impl<I, O> Operation<I, O> {
     pub(crate) const fn or<T: JsonSchema>(mut self) -> Self {
         let other = Shape::of::<T>();
         self.declared.answer = match self.declared.answer {
-            Answer::Json(done) => Answer::Either(done, other),
-            Answer::Stream(page, message, _) => Answer::Stream(page, message, Some(other)),
+            ResponseForm::Json(done) => ResponseForm::Either(done, other),
+            ResponseForm::Stream(page, message, _) => ResponseForm::Stream(page, message, Some(other)),
             same => same,
         };
         self

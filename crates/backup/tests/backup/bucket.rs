@@ -2,8 +2,8 @@
 
 use crate::fixture::*;
 use holdfast_backup::{
-    AmazonS3Builder, Archiver, ObjectError, Reuse, Store, To, VerifyError, backup, list, prune, restore,
-    verify,
+    AmazonS3Builder, Archiver, BackupDestination, ObjectError, Reuse, To, VerifyError, backup, list, prune,
+    restore, verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
@@ -39,14 +39,14 @@ async fn serve(root: &Path) -> (SocketAddr, JoinHandle<()>) {
     (at, serving)
 }
 
-fn bucket(at: SocketAddr, secret: &str) -> Store {
+fn bucket(at: SocketAddr, secret: &str) -> BackupDestination {
     let builder = AmazonS3Builder::new()
         .with_endpoint(format!("http://{at}"))
         .with_allow_http(true)
         .with_region("eu-central-1")
         .with_access_key_id("the-user")
         .with_secret_access_key(secret);
-    Store::bucket(builder, &format!("s3://{BUCKET}/of/this/cluster")).expect("a store")
+    BackupDestination::bucket(builder, &format!("s3://{BUCKET}/of/this/cluster")).expect("a store")
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use crate::fixture::*;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use holdfast_backup::{
-    BackupError, ObjectError, RestoreError, Reuse, Store, To, VerifyError, backup, verify,
+    BackupDestination, BackupError, ObjectError, RestoreError, Reuse, To, VerifyError, backup, verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::EventId;
@@ -185,9 +185,12 @@ impl fmt::Display for Failing {
 
 impl Failing {
     /// The store of a fixture, failing after this many calls.
-    pub fn store(fixture: &BackupFixture, calls: i64) -> Store {
+    pub fn store(fixture: &BackupFixture, calls: i64) -> BackupDestination {
         let inner = LocalFileSystem::new_with_prefix(&fixture.objects).expect("a store");
-        Store::on(Arc::new(Self { inner, left: AtomicI64::new(calls) }), "a store that fails".into())
+        BackupDestination::on(
+            Arc::new(Self { inner, left: AtomicI64::new(calls) }),
+            "a store that fails".into(),
+        )
     }
 
     fn call(&self) -> Result<()> {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use holdfast_backup::{
-    Archiver, BackupError, Directory, Done, Id, Key, Listed, NewIdentity, Pruned, RestoreError, Restored,
-    Reuse, Source, Store, To, Verified, VerifyError, backup, list, prune, restore, verify,
+    Archiver, BackupDestination, BackupError, Directory, Done, Id, Key, Listed, NewIdentity, Pruned,
+    RestoreError, Restored, Reuse, Source, To, Verified, VerifyError, backup, list, prune, restore, verify,
 };
 use holdfast_log::{
     Head, Log, Record,
@@ -61,7 +61,7 @@ pub struct BackupFixture {
     pub tmp: TempDir,
     pub log: PathBuf,
     pub objects: PathBuf,
-    pub store: Store,
+    pub store: BackupDestination,
 }
 
 impl BackupFixture {
@@ -80,7 +80,7 @@ impl BackupFixture {
         let log = tmp.path().join("log");
         let objects = tmp.path().join("store");
         Wal::create(&disk(), &log, cluster, node).expect("a log");
-        let store = Store::directory(&objects).expect("a store");
+        let store = BackupDestination::directory(&objects).expect("a store");
         Self { tmp, log, objects, store }
     }
 

@@ -1,7 +1,7 @@
 //! A backup and a restore that are killed, at any point.
 
 use crate::fixture::*;
-use holdfast_backup::{RestoreError, Reuse, Store, To, backup, restore};
+use holdfast_backup::{BackupDestination, RestoreError, Reuse, To, backup, restore};
 use holdfast_log::wal::NewLogError;
 use holdfast_rt::SystemClock;
 use std::{
@@ -20,7 +20,7 @@ const DIR: &str = "HOLDFAST_TEST_BACKUP_DIR";
 async fn child() {
     let (Ok(what), Some(dir)) = (env::var(WHAT), env::var_os(DIR)) else { return };
     let dir = PathBuf::from(dir);
-    let store = Store::directory(&dir.join("store")).expect("a store");
+    let store = BackupDestination::directory(&dir.join("store")).expect("a store");
     if what == "backup" {
         let source = Arc::new(holdfast_backup::Directory::new(disk(), &dir.join("log")));
         backup(&store, &key(), source, &SystemClock, Reuse::Objects).await.expect("a backup");

@@ -2,8 +2,8 @@
 
 use crate::{damage::Failing, fixture::*};
 use holdfast_backup::{
-    ArchiveError, Archiver, BackupError, Key, ObjectError, Origin, RepairError, RestoreError, Store, To,
-    VerifyError, plan_repair, prune, repair, restore, survey, verify,
+    ArchiveError, Archiver, BackupDestination, BackupError, Key, ObjectError, Origin, RepairError,
+    RestoreError, To, VerifyError, plan_repair, prune, repair, restore, survey, verify,
 };
 use holdfast_golden::assert_wording;
 use holdfast_rt::SystemClock;
@@ -166,7 +166,8 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
 
         // The other cluster's backups are intact in their own directory.
         let name = if shares_key { OTHER_CLUSTER.to_owned() } else { format!("key-{}", others_key.id()) };
-        let moved = Store::directory(&fixture.objects.join("others").join(name)).expect("a store");
+        let moved =
+            BackupDestination::directory(&fixture.objects.join("others").join(name)).expect("a store");
         if !shares_key {
             let found = plan_repair(&moved, &others_key, None).await.expect("one cluster");
             repair(&moved, &others_key, &found).await.expect("marked");

@@ -4,7 +4,7 @@
 //! from a backup. No app starts before its volume is ready. The new volumes have new ids and so new repositories.
 
 use super::{
-    PassedOver, Restored, Rooms, Store, Volume, VolumeChange, VolumeEvent, Volumes,
+    PassedOver, Restored, Rooms, StoreRecord, Volume, VolumeChange, VolumeEvent, Volumes,
     decide::{check_url, decision_for_env, find},
     restore_sources::ResolvedSource,
 };
@@ -54,7 +54,7 @@ pub struct VolumeRecovery {
 
 impl Volumes {
     /// The store that an org's volumes are backed up to: its own, else the cluster's.
-    pub fn store_of(&self, org: OrgId) -> Option<&Store> {
+    pub fn store_of(&self, org: OrgId) -> Option<&StoreRecord> {
         self.stores.get(&org).or(self.cluster_store.as_ref())
     }
 }
@@ -71,8 +71,12 @@ impl State {
 
     pub(super) fn set_cluster_store(&mut self, envelope: &Envelope, url: &str, sealed: &Sealed) {
         self.cluster_sequence = envelope.sequence;
-        self.volumes.cluster_store =
-            Some(Store { url: url.to_owned(), sealed: sealed.clone(), by: envelope.actor, at: envelope.at });
+        self.volumes.cluster_store = Some(StoreRecord {
+            url: url.to_owned(),
+            sealed: sealed.clone(),
+            by: envelope.actor,
+            at: envelope.at,
+        });
         let all = self.volumes.all.clone();
         for (id, old) in
             all.iter().filter(|(_, it)| it.desired == DesiredVolume::Active && it.backup.is_none())

@@ -41,7 +41,7 @@ pub use recovery_advice::{PassedOver, RecoveryAdvice};
 pub use recovery_points::{DataCopy, History, RecoveryPoint};
 pub use renames::VolumeNames;
 pub use restore::{Loss, Restoration, Restore, Source};
-pub use state::{Store, Volume, Volumes};
+pub use state::{StoreRecord, Volume, Volumes};
 
 use crate::{
     alert_kinds::Alert,

@@ -189,7 +189,7 @@ impl Volume {
 
 /// The backup store of an org, or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Store {
+pub struct StoreRecord {
     /// A directory, or `s3://BUCKET/PREFIX`.
     pub url: String,
     /// The password and the variables, sealed for the org.
@@ -204,9 +204,9 @@ pub struct Volumes {
     /// Every volume, also the deleted ones that are not forgotten yet.
     pub all: OrdMap<VolumeId, Arc<Volume>>,
     /// The backup store of each org.
-    pub stores: OrdMap<OrgId, Store>,
+    pub stores: OrdMap<OrgId, StoreRecord>,
     /// The store for the log, for pushed images, and for orgs without one of their own.
-    pub cluster_store: Option<Store>,
+    pub cluster_store: Option<StoreRecord>,
     /// The cluster is a copy beside one that runs. It schedules no backups or tasks, sends no webhooks or notifications,
     /// and orders no certificates.
     pub is_rehearsal: bool,
@@ -368,7 +368,7 @@ impl State {
             let Some(record) = self.orgs.get_mut(org) else { return };
             record.sequence = envelope.sequence;
             let store =
-                Store { url: url.clone(), sealed: sealed.clone(), by: envelope.actor, at: envelope.at };
+                StoreRecord { url: url.clone(), sealed: sealed.clone(), by: envelope.actor, at: envelope.at };
             self.volumes.stores.insert(*org, store);
         }
 

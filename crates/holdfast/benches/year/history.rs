@@ -12,7 +12,7 @@ use holdfast_domain::{
 };
 use holdfast_rt::{Clock as _, OsRandom, Random as _, SimRandom, SystemClock};
 use holdfast_server::{
-    Answer, Proposal, Secret, Sequencer,
+    CommandResult, Proposal, Secret, Sequencer,
     encryption::{AssociatedData, Keyring, Source},
 };
 use holdfast_types::{
@@ -327,13 +327,13 @@ impl Simulation {
     fn execute(&mut self, proposals: &[Proposal]) -> Vec<Envelope> {
         let (answers, envelopes) = self.decide(proposals);
         for (answer, proposal) in answers.iter().zip(proposals) {
-            assert!(matches!(answer, Answer::Executed { .. }), "{:?}: {answer:?}", proposal.command);
+            assert!(matches!(answer, CommandResult::Executed { .. }), "{:?}: {answer:?}", proposal.command);
         }
         envelopes
     }
 
     /// Decides commands, and stores the events of each as a batch of its own.
-    fn decide(&mut self, proposals: &[Proposal]) -> (Vec<Answer>, Vec<Envelope>) {
+    fn decide(&mut self, proposals: &[Proposal]) -> (Vec<CommandResult>, Vec<Envelope>) {
         if proposals.is_empty() {
             return (Vec::new(), Vec::new());
         }
@@ -342,7 +342,7 @@ impl Simulation {
         assert_eq!(decided.answers.len(), proposals.len(), "all commands fit into one batch");
         let mut encoded = decided.batch.events.into_iter();
         for answer in &decided.answers {
-            let Answer::Executed { event, .. } = answer else { continue };
+            let CommandResult::Executed { event, .. } = answer else { continue };
             let count = event.get() - self.history.events;
             if count > 0 {
                 self.storage.append(encoded.by_ref().take(count as usize).collect());

@@ -5,7 +5,7 @@ use crate::{
         Global,
         declarations::{GlobalFlag, Uses},
     },
-    consent::{Consent, Grants, Store, Thing},
+    consent::{Consent, ConsentFile, Grants, Thing},
     context::{Context, saved::saved_path},
     failure::Failure,
     images::Sources,
@@ -118,8 +118,8 @@ fn not_saved(error: std::io::Error) -> Failure {
     Failure::local(format!("the consent cannot be saved: {error}"))
 }
 
-fn store() -> Option<Store> {
-    saved_path().map(|contexts| Store::beside(&contexts))
+fn store() -> Option<ConsentFile> {
+    saved_path().map(|contexts| ConsentFile::beside(&contexts))
 }
 
 fn real_folder(folder: &Path) -> Result<PathBuf, Failure> {

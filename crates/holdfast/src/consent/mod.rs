@@ -8,7 +8,7 @@
 mod store;
 mod thing;
 
-pub use store::Store;
+pub use store::ConsentFile;
 pub use thing::Thing;
 
 use crate::files::directory::{Directory, Entry};
@@ -31,7 +31,7 @@ pub struct Grants {
     /// The values of `--allow`.
     pub typed: Vec<String>,
     /// The consent that was given earlier; none if the user has no place for settings.
-    pub store: Option<Store>,
+    pub store: Option<ConsentFile>,
 }
 
 /// One project's access to this machine during one command.
@@ -44,7 +44,7 @@ pub struct Consent {
     checkout: PathBuf,
     /// The real path of the user's home directory.
     user_home: Option<PathBuf>,
-    store: Option<Store>,
+    store: Option<ConsentFile>,
     allowed: RefCell<BTreeSet<Thing>>,
     /// What the project has asked for without having consent.
     wanted: RefCell<BTreeSet<Thing>>,

@@ -21,7 +21,7 @@ const GIT_CONFIG_BYTES: u64 = 1 << 20;
 
 /// The file with the remembered consent.
 #[derive(Clone, Debug)]
-pub struct Store {
+pub struct ConsentFile {
     path: PathBuf,
 }
 
@@ -38,7 +38,7 @@ struct Remembered {
     things: BTreeSet<Thing>,
 }
 
-impl Store {
+impl ConsentFile {
     /// The store in the directory of this file of saved contexts.
     pub fn beside(contexts: &Path) -> Self {
         Self { path: contexts.with_file_name("consent.json") }

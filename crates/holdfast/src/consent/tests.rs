@@ -25,7 +25,7 @@ impl Fixture {
         let typed = typed.iter().map(|path| path.display().to_string()).collect();
         Consent::new(
             &self.shop,
-            &Grants { typed, store: Some(Store::beside(&self.root.join("context.toml"))) },
+            &Grants { typed, store: Some(ConsentFile::beside(&self.root.join("context.toml"))) },
         )
     }
 }
@@ -120,7 +120,8 @@ fn link_to_another_project_gives_neither_its_files_nor_its_consent() {
     fixture.consent(&[]).give(std::slice::from_ref(&variable)).expect("remembered");
     let stranger = fixture.root.join("private");
     symlink(&fixture.shop, stranger.join("deploy")).expect("a link");
-    let grants = Grants { typed: Vec::new(), store: Some(Store::beside(&fixture.root.join("context.toml"))) };
+    let grants =
+        Grants { typed: Vec::new(), store: Some(ConsentFile::beside(&fixture.root.join("context.toml"))) };
     let by_link = Consent::from_directory(&stranger, &stranger.join("deploy"), &grants);
     assert_eq!(by_link.missing(), [Thing::Path(fixture.shop.clone())]);
     assert!(!by_link.allows(&variable));

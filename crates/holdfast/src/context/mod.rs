@@ -13,7 +13,7 @@ pub mod sudo_user;
 use crate::{
     advice,
     args::{Global, TypedScope},
-    consent::{Grants, Store},
+    consent::{ConsentFile, Grants},
     failure::Failure,
     manifest,
     output::{self, Form},
@@ -125,7 +125,7 @@ impl Context {
         let path = saved_path();
         let saved = SavedContexts::load(path.as_deref())?;
 
-        let grants = Grants { typed: Vec::new(), store: path.as_deref().map(Store::beside) };
+        let grants = Grants { typed: Vec::new(), store: path.as_deref().map(ConsentFile::beside) };
         let app_of_manifest = manifest::here().ok().and_then(|text| app_of(&text));
         let app_here = app_of_manifest.or_else(|| manifest::compose::app_here(&grants));
 

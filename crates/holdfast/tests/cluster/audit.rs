@@ -4,7 +4,7 @@
 use crate::cluster::{ALL, faulty_disk::Disk};
 use crate::support::without_cause;
 use holdfast_golden::assert_wording;
-use holdfast_testkit::cluster::http_client::{self, Answer, Call};
+use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call};
 use holdfast_testkit::cluster::ledger::{self, new_request_id};
 use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, retry, wait_some};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ fn id() -> String {
     new_request_id().to_string()
 }
 
-fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> Answer {
+fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> ApiResponse {
     cluster.post(at, path, &[("idempotency-key", id)], body)
 }
 

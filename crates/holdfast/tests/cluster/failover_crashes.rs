@@ -6,7 +6,7 @@ use crate::cluster::{ALL, log_corruption::REPAIR, others};
 use holdfast_log::{Kind, wal};
 use holdfast_rt::Failpoint::{self, *};
 use holdfast_rt::RealDisk;
-use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
+use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call, TransportError};
 use holdfast_testkit::cluster::ledger::{Ledger, Writers, wait_writable};
 use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, retry};
 use holdfast_testkit::net::Direction;
@@ -156,7 +156,7 @@ fn fm_p2_every_boundary_is_covered() {
 struct Act {
     why: String,
     expected: Expected,
-    response: Result<Answer, TransportError>,
+    response: Result<ApiResponse, TransportError>,
     moved: bool,
 }
 
@@ -203,7 +203,7 @@ impl Trial {
     }
 
     /// Confirms an action in a background thread.
-    fn confirm(&self, request: Confirmation) -> JoinHandle<Result<Answer, TransportError>> {
+    fn confirm(&self, request: Confirmation) -> JoinHandle<Result<ApiResponse, TransportError>> {
         let host = self.cluster.host(request.at).clone();
         let token = self.cluster.token().to_owned();
         std::thread::spawn(move || {

@@ -1,7 +1,7 @@
 //! Master key rotation on three members: each has its own key file, and the leader rewraps the data keys.
 
 use crate::cluster::{ALL, others, run_confirmed};
-use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
+use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call, TransportError};
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, wait_some};
 use holdfast_testkit::wait_for;
@@ -15,7 +15,7 @@ const SECRET: &str = "hunter2";
 fn wait_reported(cluster: &Cluster, members: &[usize], is_closed: bool) {
     let answers = || members.iter().map(|at| cluster.get(*at, "/health/ready"));
     // A member that has just started may know no leader yet, and then reports only that.
-    let matches = |answer: Result<Answer, TransportError>| {
+    let matches = |answer: Result<ApiResponse, TransportError>| {
         let body = answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body.to_string());
         body.is_some_and(|body| body.contains("no secret opens here") == is_closed)
     };

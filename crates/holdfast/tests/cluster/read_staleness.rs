@@ -2,7 +2,7 @@
 //! write acknowledged earlier than that age.
 
 use crate::cluster::{ALL, others};
-use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
+use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call, TransportError};
 use holdfast_testkit::cluster::ledger::Writers;
 use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some, wait_until};
 use holdfast_testkit::net::Host;
@@ -29,11 +29,11 @@ struct Read {
     age: Option<String>,
 }
 
-fn read(host: &Host, token: &str) -> Result<Answer, TransportError> {
+fn read(host: &Host, token: &str) -> Result<ApiResponse, TransportError> {
     http_client::call_as(host, token, &Call::get("/v1/tokens"), TIMEOUT)
 }
 
-fn answered(after: Instant, answer: Result<Answer, TransportError>) -> Option<Read> {
+fn answered(after: Instant, answer: Result<ApiResponse, TransportError>) -> Option<Read> {
     let answer = answer.ok().filter(|answer| answer.status == 200)?;
     let event = answer.header("holdfast-event")?.parse().expect("an event");
     Some(Read { after, event, age: answer.header("holdfast-age").map(str::to_owned) })

@@ -3,7 +3,7 @@
 use crate::cluster::ALL;
 use holdfast_rt::{Clock as _, SystemClock};
 use holdfast_server::totp;
-use holdfast_testkit::cluster::http_client::{self, Answer, Call};
+use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call};
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some};
 use serde_json::{Value, json};
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 const PASSWORD: &str = "tables of green rain";
 
 /// Sends a request without the owner's token.
-fn call(cluster: &Cluster, at: usize, request: &Call<'_>) -> Answer {
+fn call(cluster: &Cluster, at: usize, request: &Call<'_>) -> ApiResponse {
     http_client::call(cluster.host(at), request, TIMEOUT).expect("a response")
 }
 
-fn get(cluster: &Cluster, at: usize, path: &str, headers: &[(&str, &str)]) -> Answer {
+fn get(cluster: &Cluster, at: usize, path: &str, headers: &[(&str, &str)]) -> ApiResponse {
     call(cluster, at, &Call { method: "GET", path, headers, body: None })
 }
 
 /// A null body is not sent.
-fn post(cluster: &Cluster, at: usize, path: &str, headers: &[(&str, &str)], body: &Value) -> Answer {
+fn post(cluster: &Cluster, at: usize, path: &str, headers: &[(&str, &str)], body: &Value) -> ApiResponse {
     let body = Some(body).filter(|body| !body.is_null());
     call(cluster, at, &Call { method: "POST", path, headers, body })
 }

@@ -6,7 +6,7 @@ use holdfast_testkit::{
     Outcome, Platform,
     microvm::{is_emulated, qemu_of},
     net::{Host, Net},
-    oci::{Answer, Fake},
+    oci::{Fake, FaultyResponse},
 };
 
 const HEALTH: &str =
@@ -58,7 +58,8 @@ fn deploy_with_task(fixture: &Fixture) {
 fn assert_connections(fixture: &Fixture, host: &Host, outside: &Host) {
     let [(_own, own), (_remote, remote)] = [host, outside].map(|machine| {
         let address = machine.address().to_string();
-        let server = machine.inside(|| Fake::start_at(&address, None, |_| Answer::Bytes("hello\n".into())));
+        let server =
+            machine.inside(|| Fake::start_at(&address, None, |_| FaultyResponse::Bytes("hello\n".into())));
         let address = format!("{address}:{}", server.port);
         (server, address)
     });

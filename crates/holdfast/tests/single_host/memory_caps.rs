@@ -3,7 +3,7 @@
 //! Peaks are really measured. Only the length of the observation is made up, by an empty history in the server's graphs.
 
 use holdfast_api::{graphs::GraphRange, memory_caps::ProcessMemory};
-use holdfast_server::graphs::{Key, Row, Series, Store};
+use holdfast_server::graphs::{FrameStore, Key, Row, Series};
 use holdfast_testkit::{
     Database, Outcome, Platform, Programs, Role, get_from_host, now_ms, postgres_version, program, wait_for,
 };
@@ -92,7 +92,7 @@ fn add_history(platform: &Platform, app: &str, nth: u64) -> Outcome {
     let ago = |steps: u64| Timestamp::from_ms(now_ms() - steps * GraphRange::Week.step_ms());
     // The frames are made aside, because only the server may write partial files among its own.
     let aside = platform.dir().join("history");
-    let store = Store::new(aside.clone());
+    let store = FrameStore::new(aside.clone());
     store
         .append(["web", "db"].map(|name| (key(name), row.clone())).into(), ago(2 * nth + 4))
         .expect("stored");

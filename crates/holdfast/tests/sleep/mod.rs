@@ -4,7 +4,7 @@ mod faults;
 mod hosts;
 
 use crate::support::{CliExt as _, eventually, new_platform, temp_dir, wait_until};
-use holdfast_testkit::{Answer, Database, Platform, Role, get_from_host};
+use holdfast_testkit::{Database, PlainResponse, Platform, Role, get_from_host};
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
@@ -121,7 +121,7 @@ impl Fixture {
     }
 }
 
-fn get(port: u16, app: &str, text: &str) -> Answer {
+fn get(port: u16, app: &str, text: &str) -> PlainResponse {
     let answer =
         get_from_host(port, &format!("{app}.localhost"), &format!("/cgi-bin/add?{text}"), REQUEST_TIMEOUT);
     answer.expect("an answer")

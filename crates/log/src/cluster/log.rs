@@ -402,7 +402,7 @@ impl ClusterLog {
         }
     }
 
-    /// Checks one archived segment: see [`crate::wal::Store::scrub`]. Damage has the same effect as in a read. Blocks.
+    /// Checks one archived segment: see [`crate::wal::LogDirectory::scrub`]. Damage has the same effect as in a read. Blocks.
     pub fn scrub(&self, after: Index) -> Option<Scrubbed> {
         let scrubbed = self.0.log.scrub(after)?;
         if let Err(error) = &scrubbed.result {

@@ -47,7 +47,7 @@ pub use self::{
     log::{ClusterLog, Failover, OpenClusterError, Options},
     members::{ChangeError, Joined, Status, recover},
     promotion::{Denied, Position, PreVote, Promotion, Validation},
-    repair::{Answer, NotRepaired, Others, Question, repair},
+    repair::{NotRepaired, Others, Question, RepairResponse, repair},
     transport::{Alone, Message, Transport, TransportError},
 };
 pub use leader_transfer::{HandOverError, HandedOver};

@@ -6,7 +6,7 @@
 //!   hanging disk would never learn of a new leader. So only a candidate's own vote blocks here. For other
 //!   votes the answer waits, see [`MemberLog::promised`]. Whether a vote had won is not stored, so a
 //!   restarted leader needs a new election.
-//! - Committed entries become visible in order: [`crate::wal::Store::commit`]. The state machine does nothing
+//! - Committed entries become visible in order: [`crate::wal::LogDirectory::commit`]. The state machine does nothing
 //!   else; readers fold the events.
 //! - Nothing is purged. A member that is far behind receives entries from the archive, so snapshots are never
 //!   sent between members.

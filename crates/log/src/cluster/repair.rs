@@ -59,7 +59,7 @@ pub enum Question {
 
 /// The response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum RepairResponse {
     /// The receiver leads. The end of its log, as encoded by [`Head::to_bytes`].
     Leads(Vec<u8>),
     /// Entries, as encoded by [`crate::wal::ExportedEntry::put`].
@@ -78,7 +78,7 @@ pub trait Others: Send + Sync {
         to: NodeId,
         member: &Member,
         question: &Question,
-    ) -> BoxFuture<'static, Result<Answer, TransportError>>;
+    ) -> BoxFuture<'static, Result<RepairResponse, TransportError>>;
 
     /// Reports progress.
     fn report_status(&self, how: &str);
@@ -332,7 +332,7 @@ impl RepairRun<'_> {
         let mut leader = None;
         for (node, answer) in join_all(requests).await {
             match answer {
-                Ok(Answer::Leads(end)) => {
+                Ok(RepairResponse::Leads(end)) => {
                     replies.record(node, Ok("it leads"));
                     let end = end.try_into().ok().map(|end| Head::from_bytes(&end));
                     leader = leader.or(end.map(|end| (node, end)));
@@ -378,7 +378,7 @@ impl RepairRun<'_> {
             let answer = self.others.ask(node, member, &question).await;
             replies.record(node, answer.as_ref().map(|_| "it answers"));
             match answer {
-                Ok(Answer::Entries(entries)) if !entries.is_empty() => {
+                Ok(RepairResponse::Entries(entries)) if !entries.is_empty() => {
                     match work.take(Bytes::from(entries)) {
                         Ok(()) => self.others.report_status(&format!(
                             "{}; recovered entry {} of {}",
@@ -394,9 +394,9 @@ impl RepairRun<'_> {
                     }
                 }
                 // The entries from an earlier attempt may have been truncated in the cluster since, so drop them.
-                Ok(Answer::Differs) if has_fetched_entries => work.start_over()?,
-                Ok(Answer::Differs) => return Ok(Fetched::Differs),
-                Ok(Answer::Short) => return Ok(Fetched::Failed("its log is too short".into())),
+                Ok(RepairResponse::Differs) if has_fetched_entries => work.start_over()?,
+                Ok(RepairResponse::Differs) => return Ok(Fetched::Differs),
+                Ok(RepairResponse::Short) => return Ok(Fetched::Failed("its log is too short".into())),
                 Ok(_) => return Ok(Fetched::Failed("unexpected response".into())),
                 Err(error) => return Ok(Fetched::Failed(error.to_string())),
             }
@@ -409,14 +409,14 @@ impl ClusterLog {
     ///
     /// # Errors
     /// The request cannot be answered. The message is sent to the other member.
-    pub async fn answer(&self, question: Question) -> Result<Answer, String> {
+    pub async fn answer(&self, question: Question) -> Result<RepairResponse, String> {
         match question {
             Question::Lead => {
                 let confirmation =
                     tokio::time::timeout(REPAIR_LEADER_SYNC_TIMEOUT.into(), self.end_of_leader()).await;
                 let end =
                     confirmation.map_err(|_| "it did not confirm its leadership in time".to_owned())??;
-                Ok(Answer::Leads(end.to_bytes().to_vec()))
+                Ok(RepairResponse::Leads(end.to_bytes().to_vec()))
             }
             Question::Entries { after, until } => {
                 let after: [u8; Head::BYTES] =
@@ -430,9 +430,9 @@ impl ClusterLog {
                     exported.inspect_err(|error| member_log.note_damage(error))
                 });
                 match export_task.await.map_err(|error| error.to_string())? {
-                    Ok(Export::Entries(entries)) => Ok(Answer::Entries(entries)),
-                    Ok(Export::Differs) => Ok(Answer::Differs),
-                    Ok(Export::Short) => Ok(Answer::Short),
+                    Ok(Export::Entries(entries)) => Ok(RepairResponse::Entries(entries)),
+                    Ok(Export::Differs) => Ok(RepairResponse::Differs),
+                    Ok(Export::Short) => Ok(RepairResponse::Short),
                     Err(error) => Err(error.to_string()),
                 }
             }

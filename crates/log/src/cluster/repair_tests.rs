@@ -2,7 +2,7 @@
 //! afterwards the log is what it was, or what the leader has, and never a shorter one that looks whole.
 
 use super::{
-    repair::{Answer, NotRepaired, Others, Question, RepairTimeouts, repair_within},
+    repair::{NotRepaired, Others, Question, RepairResponse, RepairTimeouts, repair_within},
     transport::TransportError,
     type_config::{Member, encode_members},
 };
@@ -100,21 +100,21 @@ impl Others for TwoPeers {
         to: NodeId,
         _member: &Member,
         question: &Question,
-    ) -> BoxFuture<'static, Result<Answer, TransportError>> {
+    ) -> BoxFuture<'static, Result<RepairResponse, TransportError>> {
         let mut left = self.questions.lock().expect("no panics");
         let log = self.logs[&to].clone();
         let answer = match (*left, question) {
             (0, _) => Err(TransportError::Unreachable("cut".into())),
             (_, Question::Lead) if self.leader == Some(to) => {
-                Ok(Answer::Leads(log.tail().to_bytes().to_vec()))
+                Ok(RepairResponse::Leads(log.tail().to_bytes().to_vec()))
             }
             (_, Question::Lead) => Err(TransportError::Refused("it does not lead".into())),
             (_, Question::Entries { after, until }) => {
                 let after = crate::Head::from_bytes(&after.clone().try_into().expect("a head"));
                 Ok(match log.export(&after, *until, self.piece).expect("reads") {
-                    Export::Entries(entries) => Answer::Entries(entries),
-                    Export::Differs => Answer::Differs,
-                    Export::Short => Answer::Short,
+                    Export::Entries(entries) => RepairResponse::Entries(entries),
+                    Export::Differs => RepairResponse::Differs,
+                    Export::Short => RepairResponse::Short,
                 })
             }
         };
@@ -472,7 +472,7 @@ impl Others for Slow {
         to: NodeId,
         member: &Member,
         question: &Question,
-    ) -> BoxFuture<'static, Result<Answer, TransportError>> {
+    ) -> BoxFuture<'static, Result<RepairResponse, TransportError>> {
         let mut request_count = self.requests.lock().expect("no panics");
         *request_count += 1;
         if self.silent.contains(&*request_count) {

@@ -1,7 +1,7 @@
 //! This build writes the bytes of version 1.0, and openraft gets from those bytes what the sender meant.
 
 use super::{
-    Answer, Health, Position, Question, Unfit, transport,
+    Health, Position, Question, RepairResponse, Unfit, transport,
     type_config::{Candidate, Data, Leader, LogEntry, Member, TypeConfig, decode_members, encode_members},
     wire::{
         AppendAnswer, AppendRequest, TransferAnswer, TransferRejection, TransferRequest, VoteAnswer,
@@ -169,8 +169,8 @@ fn repairs_keep_their_bytes() {
     check("repair.ask_lead", &Question::Lead);
     check("repair.ask_entries", &Question::Entries { after: vec![1, 2], until: Index::new(999) });
 
-    check("repair.leads", &Answer::Leads(vec![1, 2]));
-    check("repair.entries", &Answer::Entries(vec![1, 2]));
-    check("repair.differs", &Answer::Differs);
-    check("repair.short", &Answer::Short);
+    check("repair.leads", &RepairResponse::Leads(vec![1, 2]));
+    check("repair.entries", &RepairResponse::Entries(vec![1, 2]));
+    check("repair.differs", &RepairResponse::Differs);
+    check("repair.short", &RepairResponse::Short);
 }

@@ -7,7 +7,7 @@ use super::{
     },
     frame::{self, Check},
     preallocated_file::is_only_space,
-    readable_state::{Segment, Store},
+    readable_state::{LogDirectory, Segment},
     recover::{self, OpenError, Recovered},
     replica::{RawEntry, Uncommitted, epoch_payload},
     segment_reader::{Reader, Source, Step},
@@ -101,7 +101,7 @@ impl GroupError {
 /// The write-ahead log in one directory, opened for writing.
 #[derive(Debug)]
 pub struct Wal {
-    pub(super) store: Arc<Store>,
+    pub(super) store: Arc<LogDirectory>,
     options: Options,
     node: NodeId,
     /// The length of the last segment's file. Everything after its last record is zero.
@@ -113,11 +113,11 @@ pub struct Wal {
     _lock: Box<dyn DiskLock>,
 }
 
-/// Everything that only reads is in [`Store`].
+/// Everything that only reads is in [`LogDirectory`].
 impl Deref for Wal {
-    type Target = Store;
+    type Target = LogDirectory;
 
-    fn deref(&self) -> &Store {
+    fn deref(&self) -> &LogDirectory {
         &self.store
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{
     format::{ARCHIVE, HEAD, archive_path, get_head, put_head},
-    readable_state::Store,
+    readable_state::LogDirectory,
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;
@@ -97,8 +97,8 @@ pub(super) enum SealError {
 }
 
 /// Archives every segment whose events are all at or before `at`, and returns how many. The caller holds
-/// [`Store::sealing`].
-pub(super) fn seal(store: &Store, at: EventId) -> Result<usize, SealError> {
+/// [`LogDirectory::sealing`].
+pub(super) fn seal(store: &LogDirectory, at: EventId) -> Result<usize, SealError> {
     let mut sealed = 0;
     loop {
         let next = {
@@ -140,7 +140,13 @@ pub(super) fn packed(
     Ok([archived.encode().as_slice(), &body].concat())
 }
 
-fn pack(store: &Store, path: &Path, before: Head, end: Head, used: u64) -> Result<Archived, SealError> {
+fn pack(
+    store: &LogDirectory,
+    path: &Path,
+    before: Head,
+    end: Head,
+    used: u64,
+) -> Result<Archived, SealError> {
     let disk = &*store.disk;
     let mut plain = disk.read(path)?;
     plain.truncate(usize::try_from(used).expect("a segment fits the address space"));

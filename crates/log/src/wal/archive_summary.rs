@@ -15,7 +15,7 @@
 
 use super::{
     format::{HEAD, checked, get_head, put_head, unchecked},
-    readable_state::Store,
+    readable_state::LogDirectory,
     replica::RawEntry,
 };
 use crate::{Head, Kind, ReadError};
@@ -40,14 +40,14 @@ pub(super) struct Summary {
 
 impl Summary {
     /// The stored summary; none if it is missing, unreadable, damaged or of another history.
-    pub(super) fn load(store: &Store) -> Option<Self> {
+    pub(super) fn load(store: &LogDirectory) -> Option<Self> {
         let bytes = store.disk.read(&store.dir.join(FILE)).ok()?;
         let summary = Self::decode(unchecked(MAGIC, &bytes, bytes.len().checked_sub(OVERHEAD)?)?)?;
         let is_ours = store.view().archived.iter().any(|archived| archived.end == summary.end);
         is_ours.then_some(summary)
     }
 
-    /// As [`Store::leaders`], for the part of the range that is summarised.
+    /// As [`LogDirectory::leaders`], for the part of the range that is summarised.
     pub(super) fn leaders(&self, first: Index, last: Index) -> Vec<EntryId> {
         if first > self.end.index {
             return Vec::new();
@@ -83,8 +83,8 @@ impl Summary {
 }
 
 /// Extends the summary to the end of the archive. It reads only segments that are not summarised yet, and in which a
-/// term or an epoch begins. The caller holds [`Store::sealing`].
-pub(super) fn update(store: &Store) -> Result<(), ReadError> {
+/// term or an epoch begins. The caller holds [`LogDirectory::sealing`].
+pub(super) fn update(store: &LogDirectory) -> Result<(), ReadError> {
     let Some(end) = store.view().archived.last().map(|archived| archived.end) else { return Ok(()) };
     if Summary::load(store).is_some_and(|summary| summary.end == end) {
         return Ok(());

@@ -14,7 +14,7 @@
 use super::{
     format::{HEAD, get_head, put_head},
     frame::{Check, Frame},
-    readable_state::Store,
+    readable_state::LogDirectory,
     replica::RawEntry,
 };
 use crate::{EntryHeader, Head, ReadError, Record, entry::FIELDS};
@@ -119,7 +119,7 @@ pub enum Export {
     Short,
 }
 
-impl Store {
+impl LogDirectory {
     /// The durable entries after `after`, up to `until`: at least one, and about `max_bytes` in total.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use super::{
     incarnation::{DurableState, Incarnations},
     preallocated_file::{PreallocatedFile, is_only_space},
     quarantine,
-    readable_state::Store,
+    readable_state::LogDirectory,
     recover::{OpenError, Recovered},
     replica::{self, RawEntry},
     stale_copy_marker,
@@ -53,7 +53,7 @@ pub type OnDurable = Box<dyn FnOnce(Result<(), LogStopped>) + Send>;
 
 /// The write-ahead log of a member, with a writer thread.
 pub struct MemberLog {
-    store: Arc<Store>,
+    store: Arc<LogDirectory>,
     shared: Arc<WriterState>,
     writer: Mutex<Option<TaskHandle>>,
     durable: watch::Receiver<Index>,
@@ -75,11 +75,11 @@ impl fmt::Debug for MemberLog {
     }
 }
 
-/// Everything that only reads is in [`Store`].
+/// Everything that only reads is in [`LogDirectory`].
 impl Deref for MemberLog {
-    type Target = Store;
+    type Target = LogDirectory;
 
-    fn deref(&self) -> &Store {
+    fn deref(&self) -> &LogDirectory {
         &self.store
     }
 }

@@ -71,7 +71,7 @@ pub use live_reader::{Entries, EntriesError, Identity};
 pub use member::{LogStopped, MemberLog, OnDurable};
 pub use offline::{NewCluster, Position, RecoverError, fence, position, recover};
 pub use quarantine::quarantined;
-pub use readable_state::Store;
+pub use readable_state::LogDirectory;
 pub use recover::{Dropped, OpenError, Recovered, lock, node_of, owner, raise_version};
 pub use repair::{Repair, RepairError, Repaired};
 pub use replica::{Committed, RawEntry, check as check_entry, epoch_payload, read_epoch};

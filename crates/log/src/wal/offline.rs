@@ -13,7 +13,7 @@ use super::{
     appender::{Options, Wal},
     fence_marker::{self as marker, Fence},
     format::{CommittedNote, FORMAT, Format, Mode, Recovering, Vote},
-    readable_state::{Recent, Store, View},
+    readable_state::{LogDirectory, Recent, View},
     recover::{self, Inspected, OpenError, read_format},
     replica::{RawEntry, Replica, epoch_payload, founding_error},
     stale_copy_marker,
@@ -66,7 +66,7 @@ fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError
     let recent = Recent::new(0);
     let replica = Replica::default();
     let view = View { head: tail, segments, archived, recent, replica };
-    let store = Store::new(Arc::clone(disk), dir, log_id, check, view);
+    let store = LogDirectory::new(Arc::clone(disk), dir, log_id, check, view);
     let committed = store.known_committed(noted?, format.mode == Mode::Standalone)?.committed;
     let vote = Vote::load(&**disk, dir)?;
     let fence = marker::load(&**disk, &marker::file(dir), committed.epoch);

@@ -139,7 +139,7 @@ pub(super) struct View {
 
 /// A log directory, for reading.
 #[derive(Debug)]
-pub struct Store {
+pub struct LogDirectory {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(super) log_id: [u8; 16],
@@ -163,7 +163,7 @@ enum Location {
     Archived(Archived),
 }
 
-impl Store {
+impl LogDirectory {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, log_id: [u8; 16], check: Check, view: View) -> Self {
         Self {
             disk,

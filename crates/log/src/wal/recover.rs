@@ -22,7 +22,7 @@ use super::{
     },
     frame::{self, Check, Decoded},
     quarantine,
-    readable_state::{Recent, Segment, Store, View},
+    readable_state::{LogDirectory, Recent, Segment, View},
     repair,
     replica::Replica,
     segment_reader::{self, Source, Stop},
@@ -193,7 +193,7 @@ impl OpenError {
 
 /// A checked log directory. Nothing was changed.
 pub(super) struct Opened {
-    pub store: Store,
+    pub store: LogDirectory,
     pub node: NodeId,
     pub reserved: u64,
     pub lock: Box<dyn DiskLock>,
@@ -301,7 +301,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     };
     let recent = Recent::new(options.recent_bytes);
     let view = View { head, segments, archived, recent, replica: Replica::default() };
-    let store = Store::new(disk, dir, log_id, check, view);
+    let store = LogDirectory::new(disk, dir, log_id, check, view);
     store.show_committed(format.mode == Mode::Standalone)?;
     Ok(Opened { store, node: format.node, reserved, lock, recovered })
 }

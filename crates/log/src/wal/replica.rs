@@ -17,7 +17,7 @@ use super::{
     archive_summary::Summary,
     format::{COMMITTED, CommittedNote, FORMAT, Format, MembersNote, Mode, NOTHING, Vote},
     frame::Frame,
-    readable_state::{Store, View},
+    readable_state::{LogDirectory, View},
     recover::{OpenError, read_format},
     segment_reader::{Reader, Source, Step},
     snapshot,
@@ -216,7 +216,7 @@ impl View {
     }
 }
 
-impl Store {
+impl LogDirectory {
     /// Works out how much of the log is known to be committed when it is opened.
     ///
     /// `commit_note` is the stored commit position, which may lag. Returns the committed head, the membership at that

@@ -3,7 +3,7 @@
 
 use super::{
     archive::{self, Archived, HEADER},
-    readable_state::Store,
+    readable_state::LogDirectory,
 };
 use crate::ReadError;
 use holdfast_rt::{Disk, DiskFile};
@@ -22,7 +22,7 @@ pub struct Scrubbed {
     pub result: Result<(), ReadError>,
 }
 
-impl Store {
+impl LogDirectory {
     /// Checks the archived segment that has the entry after `after`; none if that entry is not archived. Blocks.
     pub fn scrub(&self, after: Index) -> Option<Scrubbed> {
         let archived = self.view().archived.iter().find(|archived| archived.end.index > after).cloned()?;

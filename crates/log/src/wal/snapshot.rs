@@ -11,7 +11,7 @@ use super::{
     archive, archive_summary,
     format::{Inventory, SNAPSHOTS, UNFINISHED, snapshot_path},
     quarantine,
-    readable_state::Store,
+    readable_state::LogDirectory,
 };
 use crate::{SnapshotError, SnapshotWriter};
 use holdfast_rt::{DiskError, DiskFile, if_exists};
@@ -66,7 +66,7 @@ impl Write for Output<'_> {
     }
 }
 
-impl Store {
+impl LogDirectory {
     /// Saves a snapshot, removes all but the last two, and archives the segments before the oldest one. See
     /// [`crate::Log::save_snapshot`].
     ///
@@ -88,7 +88,7 @@ impl Store {
 
 /// Saves a snapshot of the state at the event `at`. Then it removes old snapshots, and archives the segments before
 /// the oldest remaining snapshot.
-fn save(store: &Store, at: EventId, write: SnapshotWriter) -> Result<(), SnapshotError> {
+fn save(store: &LogDirectory, at: EventId, write: SnapshotWriter) -> Result<(), SnapshotError> {
     let head = store.head().event;
     if at > head {
         return Err(SnapshotError::Ahead { at, head });
@@ -120,7 +120,12 @@ fn save(store: &Store, at: EventId, write: SnapshotWriter) -> Result<(), Snapsho
     Ok(())
 }
 
-fn write_file(store: &Store, new: &Path, at: EventId, write: SnapshotWriter) -> Result<(), SnapshotError> {
+fn write_file(
+    store: &LogDirectory,
+    new: &Path,
+    at: EventId,
+    write: SnapshotWriter,
+) -> Result<(), SnapshotError> {
     let file = store.disk.create(new).map_err(SnapshotError::Disk)?;
     let mut buffer = Vec::with_capacity(2 * BUFFER);
     buffer.extend_from_slice(MAGIC);
@@ -149,7 +154,7 @@ fn write_file(store: &Store, new: &Path, at: EventId, write: SnapshotWriter) -> 
 
 /// Removes all but the last snapshots, and returns the oldest one that is kept. Damaged snapshots do not
 /// count.
-fn drop_old(store: &Store) -> Result<EventId, DiskError> {
+fn drop_old(store: &LogDirectory) -> Result<EventId, DiskError> {
     let disk = &*store.disk;
     let mut retained = Vec::new();
     for event in Inventory::take(disk, &store.dir)?.snapshots.into_iter().rev() {
@@ -163,14 +168,14 @@ fn drop_old(store: &Store) -> Result<EventId, DiskError> {
     Ok(retained.last().copied().unwrap_or(EventId::ZERO))
 }
 
-fn set_aside(store: &Store, path: &Path) -> Result<(), DiskError> {
+fn set_aside(store: &LogDirectory, path: &Path) -> Result<(), DiskError> {
     let _not_while_one_is_saved = store.sealing.lock().expect("no code panics while it holds this lock");
     quarantine::keep(&*store.disk, &store.dir, path)?;
     store.disk.remove(path)?;
     store.disk.sync_dir(&store.dir.join(SNAPSHOTS))
 }
 
-fn load(store: &Store) -> Result<Option<(EventId, Vec<u8>)>, DiskError> {
+fn load(store: &LogDirectory) -> Result<Option<(EventId, Vec<u8>)>, DiskError> {
     let disk = &*store.disk;
     for at in Inventory::take(disk, &store.dir)?.snapshots.into_iter().rev() {
         let path = snapshot_path(&store.dir, at);
@@ -189,7 +194,7 @@ fn load(store: &Store) -> Result<Option<(EventId, Vec<u8>)>, DiskError> {
 }
 
 /// The event of the newest valid snapshot, or `event` if none is newer.
-pub(super) fn newest_after(store: &Store, event: EventId) -> Result<EventId, DiskError> {
+pub(super) fn newest_after(store: &LogDirectory, event: EventId) -> Result<EventId, DiskError> {
     let snapshots = Inventory::take(&*store.disk, &store.dir)?.snapshots;
     for at in snapshots.into_iter().rev().take_while(|at| *at > event) {
         let content = store.disk.read(&snapshot_path(&store.dir, at))?;

@@ -8,7 +8,7 @@ use super::{
     TRUNCATED_ENTRY_FILES_MAX,
     format::{SEGMENT_HEADER, SegmentHeader, UNFINISHED},
     frame,
-    readable_state::Store,
+    readable_state::LogDirectory,
 };
 use crate::{Head, Kind, ReadError};
 use holdfast_rt::{Disk, DiskError, if_exists};
@@ -65,7 +65,7 @@ pub(super) enum TruncatedError {
 }
 
 /// Saves a copy of the entries after `last`, which are about to be truncated. Nothing is saved if they hold no events.
-pub(super) fn save_copy(store: &Store, last: Index) -> Result<(), TruncatedError> {
+pub(super) fn save_copy(store: &LogDirectory, last: Index) -> Result<(), TruncatedError> {
     let tail = store.view().tail().index;
 
     // Find the log's head at `last`, and walk on until the first later entry with events.
@@ -107,7 +107,7 @@ pub(super) fn save_copy(store: &Store, last: Index) -> Result<(), TruncatedError
     Ok(())
 }
 
-fn write(store: &Store, path: &Path, before: Head) -> Result<(), TruncatedError> {
+fn write(store: &LogDirectory, path: &Path, before: Head) -> Result<(), TruncatedError> {
     let disk = &*store.disk;
     let dir = store.dir.join(ASIDE);
     disk.create_dir(&dir).and_then(|()| disk.sync_dir(&store.dir)).map_err(TruncatedError::Disk)?;
@@ -122,7 +122,7 @@ fn write(store: &Store, path: &Path, before: Head) -> Result<(), TruncatedError>
 }
 
 /// Writes the entries after `before` to the file `new`, in the format of a segment.
-fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
+fn fill(store: &LogDirectory, new: &Path, before: Head) -> Result<(), TruncatedError> {
     let disk = &*store.disk;
     if_exists(disk.remove(new)).map_err(TruncatedError::Disk)?;
     let file = disk.create(new).map_err(TruncatedError::Disk)?;

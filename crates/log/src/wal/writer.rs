@@ -6,7 +6,7 @@ use super::{
     format::Vote,
     incarnation::Incarnations,
     member::{LogStopped, OnDurable},
-    readable_state::Store,
+    readable_state::LogDirectory,
     replica::RawEntry,
 };
 use futures_util::FutureExt;
@@ -162,7 +162,7 @@ impl Job {
 pub(super) struct Writer {
     pub(super) wal: Wal,
     pub(super) shared: Arc<WriterState>,
-    pub(super) store: Arc<Store>,
+    pub(super) store: Arc<LogDirectory>,
     pub(super) durable: watch::Sender<Index>,
     pub(super) promised: watch::Sender<Vote>,
     pub(super) is_short_of_space: Arc<AtomicBool>,

@@ -26,7 +26,7 @@ use holdfast_server_http::{
 use holdfast_server_services::actor_names::name_of;
 use holdfast_server_storage::backups::{
     catalog,
-    store_setting::{ACCESS_KEY, CLUSTER, ENCRYPTION_CONTEXT, Store, decrypt},
+    store_setting::{ACCESS_KEY, CLUSTER, ENCRYPTION_CONTEXT, StoreSettings, decrypt},
 };
 use holdfast_types::{NodeId, OrgId, limits};
 use serde_json::json;
@@ -218,12 +218,12 @@ async fn replace_store(write: Write<BackupStoreReplaceRequest>, org: Option<OrgI
 }
 
 /// Decrypts the store of an org's volumes, if there is one.
-pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<Store>> {
+pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<StoreSettings>> {
     Ok(decrypt(&http.core, state, Some(org)).await?)
 }
 
 /// The command that sets the store of an org or of the cluster.
-pub async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {
+pub async fn command(core: &Core, org: Option<OrgId>, store: &StoreSettings) -> Result<Command> {
     if org.is_none() {
         catalog::key_of(store).map_err(|why| invalid("password", why.to_string()))?;
     }
@@ -254,7 +254,12 @@ fn backups_in(state: &State, org: Option<OrgId>, url: &str) -> usize {
 }
 
 /// What a change of the store would cost.
-fn risks_of_change(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<String> {
+fn risks_of_change(
+    state: &State,
+    org: Option<OrgId>,
+    old: &StoreSettings,
+    new: &StoreSettings,
+) -> Vec<String> {
     // The cluster's store has backups of the log from the start.
     let has_backups = org.is_none()
         || volumes_of(state, org).any(|volume| !volume.report.backups.is_empty() || volume.source.is_some());
@@ -286,7 +291,11 @@ fn endpoint(variables: &BTreeMap<String, String>) -> Option<&String> {
 
 /// Merges a request into the settings of the old store, if there is one. Errors never quote a value, because it may be
 /// a secret.
-fn merge_request(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
+fn merge_request(
+    old: Option<&StoreSettings>,
+    request: BackupStoreRequest,
+    node: Option<NodeId>,
+) -> Result<StoreSettings> {
     let url = match (request.url, old) {
         (Some(url), _) => url.trim_end_matches('/').to_owned(),
         (None, Some(old)) => old.url.clone(),
@@ -297,7 +306,7 @@ fn merge_request(old: Option<&Store>, request: BackupStoreRequest, node: Option<
     let password = request.password.map(|text| text.reveal().to_owned());
     let mut new = match old {
         Some(old) => old.clone(),
-        None => Store { password: password.clone().unwrap_or_default(), ..Store::default() },
+        None => StoreSettings { password: password.clone().unwrap_or_default(), ..StoreSettings::default() },
     };
     new.url = url;
     if let Some(password) = password {

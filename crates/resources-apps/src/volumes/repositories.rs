@@ -8,7 +8,7 @@ use holdfast_api::{Code, VolumeProblem};
 use holdfast_domain::{State, volumes::Volume};
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{Result, refused};
-use holdfast_server_storage::backups::store_setting::Store;
+use holdfast_server_storage::backups::store_setting::StoreSettings;
 use holdfast_types::{
     NodeId, OrgId, VolumeId, hex,
     volume::{EarlierRepository, Origin, RepositoryAccess, RepositoryName},
@@ -32,7 +32,7 @@ static DERIVING: Semaphore = Semaphore::const_new(1);
 /// What the node of an active volume is given.
 pub(super) async fn access(
     state: &State,
-    store: &Store,
+    store: &StoreSettings,
     id: VolumeId,
     volume: &Volume,
 ) -> Result<RepositoryAccess> {
@@ -47,7 +47,12 @@ pub(super) async fn access(
 }
 
 /// The other repositories in the history of a volume. None of them gets a new backup.
-async fn earlier(state: &State, store: &Store, id: VolumeId, own: &str) -> Result<Vec<EarlierRepository>> {
+async fn earlier(
+    state: &State,
+    store: &StoreSettings,
+    id: VolumeId,
+    own: &str,
+) -> Result<Vec<EarlierRepository>> {
     let expired_backups = state.expired_earlier_backups(id);
     let mut repositories = Vec::<EarlierRepository>::new();
     for (owner, backup) in state.backup_history(id).into_iter().rev() {
@@ -70,7 +75,7 @@ async fn earlier(state: &State, store: &Store, id: VolumeId, own: &str) -> Resul
 }
 
 /// The passwords of a repository under the org's password and its former ones.
-async fn passwords_of(store: &Store, name: RepositoryName) -> Result<Vec<String>> {
+async fn passwords_of(store: &StoreSettings, name: RepositoryName) -> Result<Vec<String>> {
     let mut passwords = vec![derive(&store.password, name).await?];
     for former in &store.former_passwords {
         passwords.push(derive(former, name).await?);
@@ -79,7 +84,11 @@ async fn passwords_of(store: &Store, name: RepositoryName) -> Result<Vec<String>
 }
 
 /// The repository for new backups of a volume.
-fn current_repository(store: &Store, lent: &BTreeMap<VolumeId, u32>, volume: VolumeId) -> RepositoryName {
+fn current_repository(
+    store: &StoreSettings,
+    lent: &BTreeMap<VolumeId, u32>,
+    volume: VolumeId,
+) -> RepositoryName {
     RepositoryName { volume, generation: store.generation + lent.get(&volume).copied().unwrap_or(0) }
 }
 
@@ -101,7 +110,7 @@ fn password_loan_counts(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
 }
 
 /// The passwords that the repository of a restore may have, until the volume is filled.
-async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Result<Vec<String>> {
+async fn source_passwords(state: &State, store: &StoreSettings, volume: &Volume) -> Result<Vec<String>> {
     let Origin::Backup { repository, id, .. } = &volume.origin else { return Ok(Vec::new()) };
     let Some(name) = RepositoryName::of(repository) else { return Ok(Vec::new()) };
 
@@ -165,7 +174,7 @@ fn cache_password(key: [u8; 32], password: String) {
 }
 
 /// Lists the ways in which one node could read or destroy the backups that other nodes have made for an org.
-pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
+pub(super) fn problems(state: &State, org: OrgId, store: &StoreSettings) -> Vec<VolumeProblem> {
     // A volume's repository gets a new password whenever another node was given the old one for a restore. Find the
     // volumes that have no backup under their current password yet.
     let loan_counts = password_loan_counts(state, org);

@@ -7,7 +7,7 @@ use super::{
 use holdfast_api::{ApplyRequest, VolumeProblem};
 use holdfast_domain::{State, volumes::Volume};
 use holdfast_server_http::{Http, Result};
-use holdfast_server_storage::backups::{catalog, store_setting::Store};
+use holdfast_server_storage::backups::{catalog, store_setting::StoreSettings};
 use holdfast_store::Deletion;
 use holdfast_types::{ByteSize, DurationMs, NodeId, OrgId, limits, volume::Origin};
 use std::{os::unix::fs::MetadataExt as _, path::Path};
@@ -50,8 +50,8 @@ const SKIP_FOLDER: &str = "create the folder or correct its path, and let the se
 pub(super) async fn run(
     http: &Http,
     org: Option<OrgId>,
-    old: Option<&Store>,
-    new: &mut Store,
+    old: Option<&StoreSettings>,
+    new: &mut StoreSettings,
     node: Option<NodeId>,
 ) -> Result<Vec<String>> {
     // Only S3 URLs and absolute paths are tested. Any other URL is refused later, when the command is decided.
@@ -61,7 +61,7 @@ pub(super) async fn run(
     let deadline = Instant::now() + CHECK_TIMEOUT.into();
 
     // Test with a copy that lacks the former passwords, so that only the given password can open the store.
-    let store = Store::new(new.url.clone(), new.password.clone(), new.variables.clone());
+    let store = StoreSettings::new(new.url.clone(), new.password.clone(), new.variables.clone());
     let probed_store = match node {
         Some(node) => store_of_node(new, org, node),
         None => store.clone(),
@@ -130,16 +130,16 @@ pub(super) async fn run(
 }
 
 /// The part of a store that one node writes its volumes to, with that node's key and without a password.
-fn store_of_node(store: &Store, org: Option<OrgId>, node: NodeId) -> Store {
+fn store_of_node(store: &StoreSettings, org: Option<OrgId>, node: NodeId) -> StoreSettings {
     let (url, variables) = match org {
         Some(_) => store.for_node(node),
         None => store.of_volumes().for_node(node),
     };
-    Store::new(url, String::new(), variables)
+    StoreSettings::new(url, String::new(), variables)
 }
 
 /// Checks that a store can be used, and finds out whether it allows deleting.
-async fn probe(http: &Http, store: &Store, deadline: Instant) -> Result<Deletion> {
+async fn probe(http: &Http, store: &StoreSettings, deadline: Instant) -> Result<Deletion> {
     match timeout_at(deadline, catalog::probe(store, http.core.random().u128())).await {
         Ok(Ok(deletion)) => Ok(deletion),
         Ok(Err(error)) => Err(invalid("url", error.to_string())),
@@ -167,7 +167,11 @@ struct ForeignRepository {
 }
 
 impl ForeignBackups {
-    async fn read(&mut self, state: &State, store: &Store) -> std::result::Result<(), catalog::CatalogError> {
+    async fn read(
+        &mut self,
+        state: &State,
+        store: &StoreSettings,
+    ) -> std::result::Result<(), catalog::CatalogError> {
         let mut repositories = catalog::repositories(store).await?;
         self.has_own_backups = repositories.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
         repositories.retain(|(name, _)| state.volumes.get(name.volume).is_none());
@@ -194,7 +198,7 @@ impl ForeignBackups {
 }
 
 /// Refuses a store whose backups of other logs all have another key, and warns of those with this key.
-async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Option<String>> {
+async fn other_logs(http: &Http, store: &StoreSettings, deadline: Instant) -> Result<Option<String>> {
     let key =
         catalog::key_of(store).map_err(|error| invalid("password", error.to_string()))?.id().to_string();
     let Ok(listing) = timeout_at(deadline, catalog::logs(store)).await else { return Ok(None) };
@@ -288,7 +292,7 @@ pub fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String 
 }
 
 /// The volumes of an org that were created empty, although the store has backups under their names.
-pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
+pub(super) fn problems(state: &State, org: OrgId, store: &StoreSettings) -> Vec<VolumeProblem> {
     let mut problems = Vec::new();
     for (label, repository) in &store.found {
         let Some(volume) = volume_with_label(state, label) else { continue };

@@ -9,14 +9,14 @@ use holdfast_server_core::Core;
 use holdfast_server_storage::{
     PeerError,
     graphs::{self, GraphPeers},
-    images::{self, ImagePeers, PushedImages, Store},
+    images::{self, ImagePeers, ImageStore, PushedImages},
 };
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl Cluster {
     /// The images in `store`, with this cluster as the source of those that it lacks.
-    pub fn pushed_images(&self, store: Store) -> PushedImages {
+    pub fn pushed_images(&self, store: ImageStore) -> PushedImages {
         PushedImages { store, cluster: Some(Arc::new(self.clone())) }
     }
 

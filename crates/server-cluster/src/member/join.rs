@@ -30,7 +30,7 @@ use holdfast_log::{
 };
 use holdfast_rt::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
 use holdfast_server_core::{
-    Answer, Secret,
+    CommandResult, Secret,
     encryption::{KeyError, Source},
 };
 use holdfast_server_storage::audit::{AuditedAttempt, Ended, Note};
@@ -582,17 +582,19 @@ async fn admit_to_log(
         member: NewMember { name, peer, api, votes },
     });
     match core.submit(command, Actor::Token(token), Some((request, body))).await {
-        Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
-        Answer::Refused { code, text: detail, .. } => Err(AdmissionError::Refused(match code.parse() {
-            // The id was created just before the request was sent.
-            Ok(Code::RequestAhead | Code::RequestExpired) => JoinRefusal::ClockSkew { detail },
-            Ok(Code::NameTaken | Code::Conflict) => JoinRefusal::Taken { detail },
-            _ => JoinRefusal::Other { detail },
-        })),
-        Answer::Unavailable { why, .. } => {
+        CommandResult::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
+        CommandResult::Refused { code, text: detail, .. } => {
+            Err(AdmissionError::Refused(match code.parse() {
+                // The id was created just before the request was sent.
+                Ok(Code::RequestAhead | Code::RequestExpired) => JoinRefusal::ClockSkew { detail },
+                Ok(Code::NameTaken | Code::Conflict) => JoinRefusal::Taken { detail },
+                _ => JoinRefusal::Other { detail },
+            }))
+        }
+        CommandResult::Unavailable { why, .. } => {
             Err(AdmissionError::Refused(JoinRefusal::Unavailable { detail: why }))
         }
-        Answer::Unknown { why } => Err(AdmissionError::Unclear(why)),
+        CommandResult::Unknown { why } => Err(AdmissionError::Unclear(why)),
     }
 }
 

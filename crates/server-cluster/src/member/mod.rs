@@ -99,7 +99,7 @@ pub struct Services {
     pub audit: Audit,
     /// None if this server makes no backups, whatever is configured.
     pub backups: Option<Backups>,
-    pub images: holdfast_server_storage::images::Store,
+    pub images: holdfast_server_storage::images::ImageStore,
     pub graphs: holdfast_server_storage::graphs::Graphs,
 }
 

@@ -14,7 +14,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::{
-    cluster::{Answer, Member, NotRepaired, Others, Question, Transport, TransportError},
+    cluster::{Member, NotRepaired, Others, Question, RepairResponse, Transport, TransportError},
     wal::Options,
 };
 use holdfast_rt::{Clock, Disk};
@@ -116,7 +116,7 @@ impl Others for RepairSource {
         to: NodeId,
         member: &Member,
         question: &Question,
-    ) -> BoxFuture<'static, Result<Answer, TransportError>> {
+    ) -> BoxFuture<'static, Result<RepairResponse, TransportError>> {
         let message = RpcRequest::Repair(question.clone()).write();
         let called = self.transport.call(to, member, message, REPAIR_RESPONSE_TIMEOUT.into());
         async move {

@@ -321,7 +321,7 @@ mod tests {
             "done"
         };
         let router = Router::new().route("/", get(slow));
-        let images = holdfast_server_storage::images::Store::open(dir.path().join("registry"));
+        let images = holdfast_server_storage::images::ImageStore::open(dir.path().join("registry"));
         let audit = Audit::default();
         let graphs = holdfast_server_storage::graphs::Graphs::default();
         cluster.start_services(Services { core, router, audit, backups: None, images, graphs });

@@ -6,7 +6,7 @@
 use super::report::MemberReport;
 use crate::peer::JoinRefusal;
 use bytes::Bytes;
-use holdfast_log::cluster::{Answer, Member, Question, TransportError};
+use holdfast_log::cluster::{Member, Question, RepairResponse, TransportError};
 use holdfast_server_core::RebuildResult;
 use holdfast_server_storage::{audit::JournalRequest, graphs, images};
 use holdfast_types::{Epoch, NodeId};
@@ -102,7 +102,7 @@ pub(super) enum RpcResponse {
     /// Done.
     Noted,
     /// Parts of the log.
-    Repair(Answer),
+    Repair(RepairResponse),
     /// Whether the request was executed is unknown; with the reason.
     Unclear(String),
     /// Entries of the audit journal as JSON.

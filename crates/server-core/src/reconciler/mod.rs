@@ -7,7 +7,7 @@
 mod alerts;
 mod watchdog;
 
-use crate::{command_result::Answer, sequencer::Proposal, writer::Core};
+use crate::{command_result::CommandResult, sequencer::Proposal, writer::Core};
 use alerts::Pending;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -459,10 +459,12 @@ async fn propose_step(core: &Core, step: Step) {
     };
 
     match core.propose(proposal).await {
-        Answer::Executed { .. } => tracing::debug!(?command, %why, "reconciled"),
+        CommandResult::Executed { .. } => tracing::debug!(?command, %why, "reconciled"),
         // The state changed after planning; the next pass sees it.
-        Answer::Refused { text, .. } => tracing::debug!(?command, %why, %text, "skipped obsolete step"),
-        Answer::Unavailable { why: trouble, .. } | Answer::Unknown { why: trouble } => {
+        CommandResult::Refused { text, .. } => {
+            tracing::debug!(?command, %why, %text, "skipped obsolete step")
+        }
+        CommandResult::Unavailable { why: trouble, .. } | CommandResult::Unknown { why: trouble } => {
             tracing::warn!(?command, %why, %trouble, "a step was not written");
         }
     }

@@ -18,7 +18,7 @@ pub(crate) mod snapshot;
 pub(crate) mod views;
 
 use crate::{
-    command_result::{Answer, Guard, Responder},
+    command_result::{CommandResult, Guard, Responder},
     encryption::Keyring,
     heartbeats::Heartbeats,
     metrics::Metrics,
@@ -212,19 +212,19 @@ impl Core {
         command: Command,
         actor: Actor,
         request: Option<(RequestId, [u8; 32])>,
-    ) -> Answer {
+    ) -> CommandResult {
         self.propose(Proposal { command, actor, judged: None, request, cause: None }).await
     }
 
     /// Submits a proposal; reconcilers set its cause.
-    pub async fn propose(&self, proposal: Proposal) -> Answer {
+    pub async fn propose(&self, proposal: Proposal) -> CommandResult {
         self.propose_with(proposal, None).await
     }
 
     /// Submits a proposal and keeps `guard` alive until the log has answered, even if the caller is gone.
-    pub async fn propose_with(&self, proposal: Proposal, guard: Option<Guard>) -> Answer {
+    pub async fn propose_with(&self, proposal: Proposal, guard: Option<Guard>) -> CommandResult {
         if let Some(why) = self.disk_hangs(DISK_STALL_TIMEOUT) {
-            let answer = Answer::Unavailable { storage_full: false, why };
+            let answer = CommandResult::Unavailable { storage_full: false, why };
             self.0.metrics.count_answer(&answer);
             return answer;
         }
@@ -239,15 +239,15 @@ impl Core {
             Ok(()) => match response.await {
                 // The writer has counted it already.
                 Ok(answer) => return answer,
-                Err(_) => Answer::Unknown { why: "the server stopped".to_owned() },
+                Err(_) => CommandResult::Unknown { why: "the server stopped".to_owned() },
             },
-            Err(why) => Answer::Unavailable { storage_full: false, why: why.to_owned() },
+            Err(why) => CommandResult::Unavailable { storage_full: false, why: why.to_owned() },
         };
         self.0.metrics.count_answer(&answer);
         answer
     }
 
-    fn respond(&self, responder: Responder, answer: Answer) {
+    fn respond(&self, responder: Responder, answer: CommandResult) {
         self.0.metrics.count_answer(&answer);
         responder.respond(answer);
     }
@@ -487,7 +487,7 @@ fn replay(
 struct InFlight {
     state: State,
     envelopes: Vec<Envelope>,
-    answers: Vec<(Answer, Responder)>,
+    answers: Vec<(CommandResult, Responder)>,
 }
 
 impl Driver {
@@ -793,9 +793,9 @@ impl Driver {
 
         // Batches after an unknown one were decided on it and are unknown too.
         let answer = if self.core.in_doubt() {
-            Answer::Unknown { why: error.to_string() }
+            CommandResult::Unknown { why: error.to_string() }
         } else {
-            Answer::Unavailable { storage_full, why: error.to_string() }
+            CommandResult::Unavailable { storage_full, why: error.to_string() }
         };
         for (_, responder) in batch.answers {
             self.core.respond(responder, answer.clone());
@@ -828,7 +828,7 @@ impl Driver {
     /// Tells the senders of all waiting commands that their commands were not executed.
     fn refuse_all(&self, waiting: &mut Vec<Waiting>, storage_full: bool, why: &str) {
         for (_, responder) in waiting.drain(..) {
-            self.core.respond(responder, Answer::Unavailable { storage_full, why: why.to_owned() });
+            self.core.respond(responder, CommandResult::Unavailable { storage_full, why: why.to_owned() });
         }
     }
 }

@@ -17,7 +17,7 @@ use axum::{extract::Request, http::request::Parts, middleware::Next, response::R
 use holdfast_api::{
     Code, Outcome, Problem,
     exec::{self, Grant},
-    operation::{Access, Answer, Declared},
+    operation::{Access, Declared, ResponseForm},
     routes as at,
 };
 use holdfast_domain::Actor;
@@ -50,7 +50,8 @@ pub(crate) async fn watch(http: &Http, call: &Call, request: Request, next: Next
     parts.extensions.insert(attempt.clone());
 
     // Layers do not belong into the journal.
-    let body = if matches!(operation.answer, Answer::Distribution) { body } else { attempt.capture(body) };
+    let body =
+        if matches!(operation.answer, ResponseForm::Distribution) { body } else { attempt.capture(body) };
     let request = Request::from_parts(parts, body);
     let response = authorization::authorize(http, call, request, next).await;
 

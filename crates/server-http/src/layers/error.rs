@@ -19,7 +19,7 @@ use axum::{
 use futures_util::FutureExt;
 use holdfast_api::{
     Code, Problem,
-    operation::{Answer, Declared},
+    operation::{Declared, ResponseForm},
     routes,
 };
 use holdfast_types::RequestId;
@@ -144,7 +144,10 @@ fn set_cluster_date(http: &Http, response: &mut Response) {
 }
 
 fn has_short_answer(operation: &Declared) -> bool {
-    !matches!(operation.answer, Answer::Stream(..) | Answer::Log | Answer::Text(_) | Answer::Distribution)
+    !matches!(
+        operation.answer,
+        ResponseForm::Stream(..) | ResponseForm::Log | ResponseForm::Text(_) | ResponseForm::Distribution
+    )
 }
 
 /// A problem that is also an error of the OCI distribution specification, whose message Docker and others print.

@@ -14,7 +14,7 @@ use holdfast_domain::{
     webhooks::{GivenUp, WebhookCommand},
 };
 use holdfast_rt::Failpoint;
-use holdfast_server_core::{Answer, Core};
+use holdfast_server_core::{CommandResult, Core};
 use holdfast_types::{Backoff, DurationMs, EventId, WebhookId, limits};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::Instant};
@@ -259,8 +259,8 @@ impl Worker {
         loop {
             match self.core.submit(Command::Webhook(command.clone()), Actor::System, None).await {
                 // Refused because the webhook was deleted.
-                Answer::Executed { .. } | Answer::Refused { .. } => return,
-                Answer::Unavailable { why, .. } | Answer::Unknown { why } => {
+                CommandResult::Executed { .. } | CommandResult::Refused { .. } => return,
+                CommandResult::Unavailable { why, .. } | CommandResult::Unknown { why } => {
                     tracing::warn!(%why, "webhook deliveries were not written to the log");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }

@@ -4,7 +4,7 @@
 //! version. It protects against that version, and not against the loss of the machine.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_backup::{Key, Live, Reuse, Store};
+use holdfast_backup::{BackupDestination, Key, Live, Reuse};
 use holdfast_log::Log;
 use holdfast_rt::{RealDisk, SystemClock};
 use holdfast_server_core::Core;
@@ -30,7 +30,7 @@ pub async fn make(
     data_dir: &Path,
 ) -> Result<PathBuf, Box<dyn Error + Send + Sync>> {
     let dir = data_dir.join("upgrade-backups").join(core.cluster_id());
-    let store = Store::open(&dir.to_string_lossy())?;
+    let store = BackupDestination::open(&dir.to_string_lossy())?;
     let key_file = dir.with_file_name("key");
     if !key_file.exists() {
         let bytes = [core.random().u128(), core.random().u128()].map(u128::to_le_bytes).concat();

@@ -1,7 +1,7 @@
 //! The layout of the cluster's backup store, and what a store holds. Nothing here needs the log.
 //!
 //! ```text
-//! log/<cluster>-<key id>/   backups of one log, its pushed images and its master keys; see `holdfast_backup::Store`
+//! log/<cluster>-<key id>/   backups of one log, its pushed images and its master keys; see `holdfast_backup::BackupDestination`
 //! volumes/vol_…/            the restic repository of one volume, with its proofs
 //! volumes/<node id>/vol_…/  the same, of a node that has its own access key
 //! ```
@@ -9,7 +9,7 @@
 //!
 //! Errors are shown to users, and never contain the store's credentials.
 
-use crate::backups::store_setting::Store;
+use crate::backups::store_setting::StoreSettings;
 use holdfast_api::StoredVolume;
 use holdfast_backup::Key;
 use holdfast_restic::{Contents, Error, Repository};
@@ -88,7 +88,7 @@ pub enum CatalogError {
 }
 
 /// The recovery key of the cluster's store.
-pub fn key_of(store: &Store) -> Result<Key, CatalogError> {
+pub fn key_of(store: &StoreSettings) -> Result<Key, CatalogError> {
     let bytes = holdfast_backup::key::bytes_of(store.password.as_bytes());
     bytes.map(Key::new).ok_or(CatalogError::InvalidKey)
 }
@@ -99,37 +99,41 @@ pub fn log_folder(cluster: &str, key: &Key) -> String {
 }
 
 /// Opens a store. A directory must exist. Blocks.
-pub fn location(store: &Store) -> Result<Location, CatalogError> {
+pub fn location(store: &StoreSettings) -> Result<Location, CatalogError> {
     Location::existing(&store.url, || holdfast_store::settings_from(&store.variables))
         .map_err(|error| CatalogError::Open { cause: redacted(store, &error) })
 }
 
-async fn open(store: &Store) -> Result<Location, CatalogError> {
+async fn open(store: &StoreSettings) -> Result<Location, CatalogError> {
     let store = store.clone();
     spawn_blocking(move || location(&store)).await.map_err(CatalogError::Task)?
 }
 
 /// Writes, reads, lists and deletes one object.
-pub async fn probe(store: &Store, nonce: u128) -> Result<Deletion, CatalogError> {
+pub async fn probe(store: &StoreSettings, nonce: u128) -> Result<Deletion, CatalogError> {
     let location = open(store).await?;
     location.probe(nonce).await.map_err(|error| CatalogError::Probe { cause: redacted(store, &error) })
 }
 
 /// Creates the directory of a store that is one. Nodes do not: to them a missing directory is a disk that is not mounted.
-pub async fn create_folder(store: &Store) -> Result<(), CatalogError> {
+pub async fn create_folder(store: &StoreSettings) -> Result<(), CatalogError> {
     let Some(dir) = holdfast_store::directory_of(&store.url).map(ToOwned::to_owned) else { return Ok(()) };
     tokio::fs::create_dir_all(dir)
         .await
         .map_err(|error| CatalogError::Create { url: store.url.clone(), error })
 }
 
-async fn folders(store: &Store, location: &Location, folder: &str) -> Result<Vec<String>, CatalogError> {
+async fn folders(
+    store: &StoreSettings,
+    location: &Location,
+    folder: &str,
+) -> Result<Vec<String>, CatalogError> {
     let listed = location.folders(folder).await;
     listed.map_err(|error| CatalogError::List { url: store.url.clone(), cause: redacted(store, &error) })
 }
 
 /// The clusters whose logs are in the cluster's store, each with the id of its key.
-pub async fn logs(store: &Store) -> Result<Vec<(String, String)>, CatalogError> {
+pub async fn logs(store: &StoreSettings) -> Result<Vec<(String, String)>, CatalogError> {
     let location = open(store).await?;
     let mut logs = Vec::new();
     for folder in folders(store, &location, LOGS).await? {
@@ -141,7 +145,7 @@ pub async fn logs(store: &Store) -> Result<Vec<(String, String)>, CatalogError> 
 }
 
 /// The repositories in a store of volumes with their URLs, oldest first.
-pub async fn repositories(store: &Store) -> Result<Vec<(RepositoryName, String)>, CatalogError> {
+pub async fn repositories(store: &StoreSettings) -> Result<Vec<(RepositoryName, String)>, CatalogError> {
     let location = open(store).await?;
     let mut urls = Vec::new();
     for folder in folders(store, &location, "").await? {
@@ -164,7 +168,7 @@ pub async fn repositories(store: &Store) -> Result<Vec<(RepositoryName, String)>
 }
 
 /// Reads a repository with the password of the store, or one of its former ones.
-pub async fn contents(store: &Store, url: &str) -> Result<Contents, Error> {
+pub async fn contents(store: &StoreSettings, url: &str) -> Result<Contents, Error> {
     let cancel = CancellationToken::new();
     let runtime = Handle::current();
     let _when_the_caller_leaves = cancel.clone().drop_guard();
@@ -180,7 +184,7 @@ pub async fn contents(store: &Store, url: &str) -> Result<Contents, Error> {
 }
 
 fn read_contents(
-    store: &Store,
+    store: &StoreSettings,
     url: String,
     runtime: &Handle,
     cancel: &CancellationToken,
@@ -198,7 +202,7 @@ fn read_contents(
 }
 
 /// Removes a repository that [`repositories`] has listed, with everything in it.
-pub(crate) async fn remove(store: &Store, url: &str) -> Result<(), CatalogError> {
+pub(crate) async fn remove(store: &StoreSettings, url: &str) -> Result<(), CatalogError> {
     let Some(folder) = url.strip_prefix(&store.url).and_then(|rest| rest.strip_prefix('/')) else {
         return Err(CatalogError::Outside { repository: url.to_owned(), url: store.url.clone() });
     };
@@ -210,7 +214,7 @@ pub(crate) async fn remove(store: &Store, url: &str) -> Result<(), CatalogError>
 }
 
 /// A repository as a row of a list.
-pub async fn describe(store: &Store, repository: String) -> StoredVolume {
+pub async fn describe(store: &StoreSettings, repository: String) -> StoredVolume {
     match contents(store, &repository).await {
         Ok(Contents { label, backups, damaged, .. }) => StoredVolume {
             label,
@@ -228,12 +232,12 @@ pub async fn describe(store: &Store, repository: String) -> StoredVolume {
 }
 
 /// An error with its causes. Some S3 servers repeat credentials in their answers.
-pub fn redacted(store: &Store, error: &dyn std::error::Error) -> String {
+pub fn redacted(store: &StoreSettings, error: &dyn std::error::Error) -> String {
     redact(store, holdfast_egress::error_chain(error))
 }
 
 /// Removes the secrets of a store from a text.
-pub fn redact(store: &Store, mut text: String) -> String {
+pub fn redact(store: &StoreSettings, mut text: String) -> String {
     for (name, value) in &store.variables {
         let is_secret = name.contains("KEY") || name.contains("TOKEN");
         if is_secret && value.len() >= 8 {

@@ -26,8 +26,8 @@ mod scheduler;
 pub mod store_setting;
 mod worker;
 
-use crate::images::Store as ImageStore;
-use holdfast_backup::{Key, OpenStoreError, Store};
+use crate::images::ImageStore;
+use holdfast_backup::{BackupDestination, Key, OpenStoreError};
 use holdfast_domain::State;
 use holdfast_log::Log;
 use holdfast_rt::{Spawner, ThreadSpawner};
@@ -108,7 +108,7 @@ impl Settings {
                 return Err(SettingsError::Long { length });
             }
             if url.is_empty() || (url.contains("://") && !url.starts_with("file://")) {
-                Store::open(url)?;
+                BackupDestination::open(url)?;
             }
         }
         let often = [("a backup", Some(self.every)), ("archiving", self.archive), ("a drill", self.drill)];

@@ -6,7 +6,7 @@
 
 use super::{
     catalog,
-    store_setting::{Store, decrypt},
+    store_setting::{StoreSettings, decrypt},
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use holdfast_domain::{
@@ -155,7 +155,7 @@ pub async fn remove(core: &Core, id: VolumeId) -> Result<(), RemovalError> {
         // The shared access key is revoked once each node has its own.
         if removed.is_err() && store.key_of(volume.node).is_some() {
             let (_, variables) = store.for_node(volume.node);
-            let with_key_of_node = Store { variables, ..store.clone() };
+            let with_key_of_node = StoreSettings { variables, ..store.clone() };
             removed = remove_from(&with_key_of_node, &cluster, id, volume).await;
         }
         removed?;
@@ -173,7 +173,7 @@ async fn submit(core: &Core, command: VolumeCommand) -> Result<(), RemovalError>
 
 /// Removes every repository of a volume. One that cannot be removed does not keep the others.
 async fn remove_from(
-    store: &Store,
+    store: &StoreSettings,
     cluster: &str,
     id: VolumeId,
     volume: &Volume,
@@ -194,7 +194,7 @@ async fn remove_from(
 }
 
 /// Removes a repository, unless another cluster made its newest backup: after a recovery, that one may still run.
-async fn remove_repository(store: &Store, cluster: &str, url: &str) -> Result<(), RemovalError> {
+async fn remove_repository(store: &StoreSettings, cluster: &str, url: &str) -> Result<(), RemovalError> {
     match catalog::contents(store, url).await {
         Ok(contents) if !contents.cluster.is_empty() && contents.cluster != cluster => return Ok(()),
         // A repository whose removal was interrupted cannot be opened any more.

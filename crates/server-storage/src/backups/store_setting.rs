@@ -23,7 +23,7 @@ pub const CLUSTER: OrgId = OrgId::from_u128(0);
 /// A store with its secrets. It is sealed as JSON.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Store {
+pub struct StoreSettings {
     pub url: String,
     /// The org's password.
     pub password: String,
@@ -40,7 +40,7 @@ pub struct Store {
     pub found: BTreeMap<String, (String, ByteSize)>,
 }
 
-impl Store {
+impl StoreSettings {
     /// A store that is only read.
     pub fn new(url: String, password: String, variables: BTreeMap<String, String>) -> Self {
         Self { url, password, variables, ..Self::default() }
@@ -82,12 +82,16 @@ impl Store {
 }
 
 /// Decrypts the store of an org or, with `None`, of the cluster.
-pub async fn decrypt(core: &Core, state: &State, of: Option<OrgId>) -> Result<Option<Store>, Box<Problem>> {
+pub async fn decrypt(
+    core: &Core,
+    state: &State,
+    of: Option<OrgId>,
+) -> Result<Option<StoreSettings>, Box<Problem>> {
     let org = of.filter(|org| state.volumes.stores.contains_key(org)).unwrap_or(CLUSTER);
     let Some(store) = state.volumes.store_of(org) else { return Ok(None) };
     let text = core.decrypt_password(org, ENCRYPTION_CONTEXT, &store.sealed).await.map_err(Problem::from)?;
     // The error of the parser could quote a secret.
-    let store: Store = serde_json::from_str(&text)
+    let store: StoreSettings = serde_json::from_str(&text)
         .map_err(|_| Problem::new(Code::Internal, "the backup store cannot be read"))?;
     Ok(Some(if of.is_some() && org == CLUSTER { store.of_volumes() } else { store }))
 }

@@ -3,10 +3,10 @@
 use super::{Backups, Settings, catalog};
 use crate::{
     backups::store_setting,
-    images::{PushedImages, Store as ImageStore},
+    images::{ImageStore, PushedImages},
 };
 use holdfast_api::Problem;
-use holdfast_backup::{ArchiveError, Archiver, Key, Live, Source, Store, VerifyError};
+use holdfast_backup::{ArchiveError, Archiver, BackupDestination, Key, Live, Source, VerifyError};
 use holdfast_domain::{Actor, BackupNote, Command, state::BackupFailed};
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
@@ -34,7 +34,7 @@ pub(super) struct Worker {
     pub(super) place: String,
     pub(super) key: Key,
     /// The cluster's store, if `place` is in it. Then images and master keys are backed up too.
-    pub(super) setting: Option<Arc<store_setting::Store>>,
+    pub(super) setting: Option<Arc<store_setting::StoreSettings>>,
     /// Those on this server.
     pub(super) images: PushedImages,
     /// Held while images are copied or pruned.
@@ -164,13 +164,13 @@ impl Worker {
         status.failing.clear();
     }
 
-    pub(super) fn store(&self) -> Result<Store, StepError> {
+    pub(super) fn store(&self) -> Result<BackupDestination, StepError> {
         let store = match &self.setting {
-            Some(setting) => {
-                Store::from(catalog::location(setting).map_err(|error| StepError::new(&error.to_string()))?)
-                    .within(&catalog::log_folder(&self.core.cluster_id(), &self.key))
-            }
-            None => Store::existing(&self.place)?,
+            Some(setting) => BackupDestination::from(
+                catalog::location(setting).map_err(|error| StepError::new(&error.to_string()))?,
+            )
+            .within(&catalog::log_folder(&self.core.cluster_id(), &self.key)),
+            None => BackupDestination::existing(&self.place)?,
         };
         Ok(match self.settings().rate {
             Some(rate) => store.at_most(rate),

@@ -16,7 +16,7 @@ mod store;
 mod tests;
 
 pub use frame::{Frame, Key, Row, Series};
-pub use store::{Selection, Store, Table};
+pub use store::{FrameStore, Selection, Table};
 
 use crate::PeerError;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub struct Graphs(Arc<GraphsState>);
 
 #[derive(Debug, Default)]
 struct GraphsState {
-    store: Store,
+    store: FrameStore,
     recorder: Mutex<Recorder>,
     /// Why the last frame was not stored.
     error: Mutex<Option<String>>,
@@ -92,7 +92,7 @@ pub trait GraphPeers: Send + Sync {
 impl Graphs {
     /// Graphs in this directory.
     pub fn new(dir: PathBuf) -> Self {
-        Self(Arc::new(GraphsState { store: Store::new(dir), ..GraphsState::default() }))
+        Self(Arc::new(GraphsState { store: FrameStore::new(dir), ..GraphsState::default() }))
     }
 
     /// Stores the samples so far as the step that has ended last.
@@ -131,7 +131,7 @@ impl Graphs {
     /// Calls the store on a thread that may block.
     pub async fn with_store<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&FrameStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let own = self.clone();
         let turn = timeout(TIMEOUT, THREADS.acquire()).await?;

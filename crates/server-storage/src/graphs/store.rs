@@ -33,7 +33,7 @@ const PROCESSES_MAX: usize = 64;
 
 /// The frames of one server. Every method blocks on the disk.
 #[derive(Debug, Default)]
-pub struct Store {
+pub struct FrameStore {
     dir: PathBuf,
     writing: Mutex<()>,
 }
@@ -120,7 +120,7 @@ impl Selection {
     }
 }
 
-impl Store {
+impl FrameStore {
     /// The directory is created with the first frame.
     pub fn new(dir: PathBuf) -> Self {
         Self { dir, writing: Mutex::default() }

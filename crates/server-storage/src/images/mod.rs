@@ -13,7 +13,7 @@ pub use store::Quota;
 pub use store::StoreError;
 pub use store::Upload;
 
-pub use store::Store;
+pub use store::ImageStore;
 
 use crate::PeerError;
 use bytes::Bytes;
@@ -95,7 +95,7 @@ pub trait ImagePeers: fmt::Debug + Send + Sync {
 /// The images of this server, and the others that it can copy from.
 #[derive(Clone, Debug)]
 pub struct PushedImages {
-    pub store: Store,
+    pub store: ImageStore,
     pub cluster: Option<Arc<dyn ImagePeers>>,
 }
 
@@ -158,7 +158,7 @@ impl PushedImages {
         &self,
         repository: &Repository,
         digest: &Digest,
-        work: impl FnOnce(&Store, &Repository, &Digest) -> T + Send + 'static,
+        work: impl FnOnce(&ImageStore, &Repository, &Digest) -> T + Send + 'static,
     ) -> T {
         let store = self.store.clone();
         let repository = repository.clone();
@@ -169,7 +169,7 @@ impl PushedImages {
     /// The size of a blob, which is copied from another server if this one lacks it. The copy goes on if the caller is
     /// cancelled.
     pub async fn ensure(&self, repository: &Repository, digest: &Digest) -> Result<u64, FetchError> {
-        if let Some((_, size)) = self.with_store(repository, digest, Store::blob).await {
+        if let Some((_, size)) = self.with_store(repository, digest, ImageStore::blob).await {
             return Ok(size);
         }
 
@@ -335,7 +335,7 @@ impl PushedImages {
     pub async fn answer(&self, request: PeerRequest) -> Result<PeerResponse, AnswerError> {
         match request {
             PeerRequest::Read(repository, digest, offset) => {
-                let Some((file, size)) = self.with_store(&repository, &digest, Store::blob).await else {
+                let Some((file, size)) = self.with_store(&repository, &digest, ImageStore::blob).await else {
                     return Ok(None);
                 };
                 let bytes = blocking(move || chunk(&file, offset, size)).await.map_err(AnswerError::Read)?;
@@ -347,7 +347,7 @@ impl PushedImages {
                 Ok(Some((0, flags)))
             }
             PeerRequest::Sent(repository, digest) => {
-                let was_sent = self.with_store(&repository, &digest, Store::was_sent).await;
+                let was_sent = self.with_store(&repository, &digest, ImageStore::was_sent).await;
                 Ok(was_sent.then_some((0, Bytes::new())))
             }
             PeerRequest::Copy(repository, digest) => {
@@ -361,9 +361,9 @@ impl PushedImages {
         // First, so that a blob that was about to be swept is either kept or copied again.
         let (_, references) = self.manifest(repository, digest).await?;
         for blob in &references.blobs {
-            self.with_store(repository, &blob.digest, Store::keep).await;
+            self.with_store(repository, &blob.digest, ImageStore::keep).await;
         }
-        self.with_store(repository, digest, Store::keep).await;
+        self.with_store(repository, digest, ImageStore::keep).await;
 
         self.copy_missing_blobs(repository, digest).await
     }
@@ -465,7 +465,7 @@ impl PushedImages {
     ) -> Result<Option<u64>, CopyError> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let lock = self.store.lock(repository, &format!("copy-{}", digest.hex())).await;
-        if let Some((_, size)) = self.with_store(repository, digest, Store::blob).await {
+        if let Some((_, size)) = self.with_store(repository, digest, ImageStore::blob).await {
             return Ok(Some(size));
         }
 
@@ -499,17 +499,17 @@ async fn read_in_turn(
 }
 
 /// One byte for each image: 1 if its manifest or one of its blobs is missing here.
-fn missing_flags(store: &Store, repository: &Repository, digests: &[Digest]) -> Bytes {
+fn missing_flags(store: &ImageStore, repository: &Repository, digests: &[Digest]) -> Bytes {
     digests.iter().map(|digest| u8::from(!has_image(store, repository, digest))).collect()
 }
 
-fn has_image(store: &Store, repository: &Repository, digest: &Digest) -> bool {
+fn has_image(store: &ImageStore, repository: &Repository, digest: &Digest) -> bool {
     let Some((_, references)) = read_manifest(store, repository, digest) else { return false };
     references.blobs.iter().all(|blob| store.blob(repository, &blob.digest).is_some())
 }
 
 /// The manifests and blobs that the log needs of an app; none if that is not known.
-fn needed_blobs(store: &Store, state: &State, repository: &Repository) -> Option<BTreeSet<Digest>> {
+fn needed_blobs(store: &ImageStore, state: &State, repository: &Repository) -> Option<BTreeSet<Digest>> {
     let mut needed = BTreeSet::new();
     let Some(pushed) = state.images.get(repository) else { return Some(needed) };
 
@@ -527,7 +527,7 @@ fn needed_blobs(store: &Store, state: &State, repository: &Repository) -> Option
 
 /// Reads a blob in chunks, and checks its digest if it is read from the start.
 struct BlobReader {
-    store: Store,
+    store: ImageStore,
     repository: Repository,
     digest: Digest,
     file: std::fs::File,
@@ -565,7 +565,7 @@ impl ClusterImages for PushedImages {
     ) -> BoxFuture<'_, Result<Chunks, FetchError>> {
         Box::pin(async move {
             self.ensure(&repository, &digest).await?;
-            let blob = self.with_store(&repository, &digest, Store::blob).await;
+            let blob = self.with_store(&repository, &digest, ImageStore::blob).await;
             let (file, size) = blob.ok_or_else(|| FetchError::not_in_cluster(&digest))?;
 
             let store = self.store.clone();
@@ -597,7 +597,11 @@ fn chunk(file: &std::fs::File, offset: u64, size: u64) -> io::Result<Bytes> {
 }
 
 /// Reads a manifest and the blobs that it names. A manifest that does not match its digest is deleted.
-fn read_manifest(store: &Store, repository: &Repository, digest: &Digest) -> Option<(Vec<u8>, References)> {
+fn read_manifest(
+    store: &ImageStore,
+    repository: &Repository,
+    digest: &Digest,
+) -> Option<(Vec<u8>, References)> {
     let (file, _) = store.blob(repository, digest)?;
     let mut bytes = Vec::new();
     file.take(limits::IMAGE_METADATA_BYTES.bytes()).read_to_end(&mut bytes).ok()?;

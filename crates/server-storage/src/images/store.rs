@@ -12,7 +12,7 @@
 //! - A file has one writer at a time.
 //! - No write takes the log's reserve of the disk ([`RealDisk::spare_space`]).
 //!
-//! All methods block on the disk, except [`Store::lock`].
+//! All methods block on the disk, except [`ImageStore::lock`].
 
 use holdfast_domain::images::PUSH_GRACE;
 use holdfast_rt::{RealDisk, SpareSpace};
@@ -61,7 +61,7 @@ pub struct Quota {
 
 /// The directory of pushed images. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Store(Arc<Inner>);
+pub struct ImageStore(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -73,7 +73,7 @@ struct Inner {
 
 /// The right to write the file of an upload.
 pub struct Lock {
-    store: Store,
+    store: ImageStore,
     repository: Repository,
     path: PathBuf,
     _guard: OwnedMutexGuard<()>,
@@ -89,7 +89,7 @@ pub struct Upload {
     pub length: u64,
 }
 
-impl Store {
+impl ImageStore {
     /// The store in a directory, which is created by the first push.
     pub fn open(dir: PathBuf) -> Self {
         let store = Self(Arc::new(Inner { dir, used: Mutex::default(), writers: Mutex::default() }));
@@ -371,7 +371,7 @@ mod tests {
     #[tokio::test]
     async fn sweep_deletes_only_old_files_that_nothing_needs() {
         let dir = tempfile::tempdir().expect("a directory");
-        let store = Store::open(dir.path().join("registry"));
+        let store = ImageStore::open(dir.path().join("registry"));
         let shop = Repository { org: "main".parse().expect("a name"), app: "shop".parse().expect("a name") };
         let contents: [&[u8]; 4] = [b"needed", b"asked for", b"old", b"new"];
         let long_ago = SystemTime::now() - 2 * Duration::from(PUSH_GRACE);
@@ -390,6 +390,6 @@ mod tests {
             [true, true, false, true]
         );
         assert_eq!(store.used(&shop), 18 + 3 * FILE_BYTES);
-        assert_eq!(Store::open(dir.path().join("registry")).used(&shop), store.used(&shop));
+        assert_eq!(ImageStore::open(dir.path().join("registry")).used(&shop), store.used(&shop));
     }
 }

@@ -4,7 +4,7 @@ use crate::http_api::{certificates::certificate, pushed_images, test_server::*};
 use holdfast_api::{
     Client, Code, GrantRequest, LoginRequest, OrgRequest, Password, PersonChange, PersonRequest,
     TokenRequest, TokenRole, WriteRequest,
-    operation::{Answer, Declared, Reach},
+    operation::{Declared, Reach, ResponseForm},
     routes,
 };
 use holdfast_golden::assert_wording;
@@ -175,7 +175,7 @@ async fn leaks(api: &TestServer, tenant: &Tenant, secret: &str, is_read: bool) -
         let status = response.status();
         let text = response.text().await.expect("an answer");
         // A list that does not name the tenant in its path does not name it in its rows either.
-        let is_list = matches!(operation.answer, Answer::Page(_)) && !url.contains("prod");
+        let is_list = matches!(operation.answer, ResponseForm::Page(_)) && !url.contains("prod");
         let names_it = is_list && text.contains("prod");
         let is_own_path =
             ["{env}", "{namespace}", "{change}"].iter().any(|name| operation.path.contains(name));

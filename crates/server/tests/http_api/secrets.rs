@@ -14,7 +14,7 @@ use holdfast_domain::{Actor, Command, DeployCommand, Role, UserCommand, secrets:
 use holdfast_golden::{assert_wording, element_text};
 use holdfast_log::Log as _;
 use holdfast_server::{
-    Answer,
+    CommandResult,
     encryption::{Keyring, Source},
 };
 use holdfast_types::{ChangeId, EventId, SecretKey, ValueKind, limits, manifest::SecretFormat};
@@ -423,7 +423,7 @@ async fn adding_master_key_at_runtime_clears_warning() {
         api.until_held().await;
         api.log.fail_held(holdfast_log::AppendError::NoSpace);
     });
-    assert!(matches!(full, Answer::Unavailable { storage_full: true, .. }), "{full:?}");
+    assert!(matches!(full, CommandResult::Unavailable { storage_full: true, .. }), "{full:?}");
     assert!(complains().await);
     key_file(own.path(), &KEYS[..1]);
     eventually("the key to be found", async || (!complains().await).then_some(())).await;

@@ -17,7 +17,7 @@ use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_oci::{Login, Trust};
 use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
 use holdfast_server::{
-    Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, Transport,
+    Audit, CommandResult, Core, ImageQuery, Images, Journal, Options, Secret, Transport,
     encryption::{Keyring, Source},
     peer::{ApiCertificates, Authority, Identity},
     router_with_state, serve_with,
@@ -656,7 +656,7 @@ pub fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
 /// Executes a command as the system.
 pub async fn submit(core: &Core, command: Command) {
     let answer = core.submit(command, Actor::System, None).await;
-    assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+    assert!(matches!(answer, CommandResult::Executed { .. }), "{answer:?}");
 }
 
 /// The first page of the events that this client may see.

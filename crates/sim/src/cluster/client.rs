@@ -9,7 +9,7 @@ use crate::{
 use holdfast_domain::State;
 use holdfast_log::Log;
 use holdfast_rt::{Process, SimTasks};
-use holdfast_server_core::{Answer, Proposal};
+use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::Instant};
@@ -47,7 +47,7 @@ pub(crate) async fn client(cluster: Arc<SimCluster>) {
 
         for proposal in proposals {
             let answer = ask(&cluster, preferred, proposal).await;
-            if matches!(answer, Some(Answer::Executed { .. } | Answer::Refused { .. })) {
+            if matches!(answer, Some(CommandResult::Executed { .. } | CommandResult::Refused { .. })) {
                 continue;
             }
 
@@ -87,18 +87,22 @@ fn leader(cluster: &Arc<SimCluster>) -> Option<NodeId> {
 }
 
 /// Makes one call and records it with its response.
-pub(crate) async fn ask(cluster: &Arc<SimCluster>, node: NodeId, proposal: Proposal) -> Option<Answer> {
+pub(crate) async fn ask(
+    cluster: &Arc<SimCluster>,
+    node: NodeId,
+    proposal: Proposal,
+) -> Option<CommandResult> {
     let (process, core) = cluster.core(node)?;
     let era = cluster.era_of(node);
     let call = cluster.observed(era).called(proposal.clone());
     let answer = in_process(process, async move { core.propose(proposal).await }).await?;
     cluster.count(|tally| match &answer {
-        Answer::Executed { .. } | Answer::Refused { .. } => tally.answered += 1,
-        Answer::Unavailable { storage_full, .. } => {
+        CommandResult::Executed { .. } | CommandResult::Refused { .. } => tally.answered += 1,
+        CommandResult::Unavailable { storage_full, .. } => {
             tally.unavailable += 1;
             tally.no_space += u64::from(*storage_full);
         }
-        Answer::Unknown { .. } => tally.unknown += 1,
+        CommandResult::Unknown { .. } => tally.unknown += 1,
     });
     cluster.observed(era).answered(call, answer.clone());
     Some(answer)

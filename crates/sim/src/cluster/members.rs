@@ -19,7 +19,7 @@ use holdfast_domain::{
 use holdfast_log::cluster::ClusterLog;
 use holdfast_rt::{Process, Random, SimDisk, SimRandom, SimTasks};
 use holdfast_server_core::{
-    Answer, Core, Proposal,
+    CommandResult, Core, Proposal,
     membership::{MembershipInput, reconcile_members},
 };
 use holdfast_types::{NodeId, RequestId, Timestamp, TokenId};
@@ -66,7 +66,7 @@ pub(crate) fn spawn_operator_task(cluster: &Arc<SimCluster>, work: impl Future<O
 }
 
 /// Submits a command to the leader, and repeats it until the outcome is final.
-async fn submit_until_final(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Option<Answer> {
+async fn submit_until_final(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Option<CommandResult> {
     let random = SimRandom::new(cluster.random.u64());
     let mut body_hash = [0; 32];
     body_hash[..16].copy_from_slice(&random.u128().to_le_bytes());
@@ -84,11 +84,11 @@ async fn submit_until_final(cluster: &Arc<SimCluster>, era: Era, command: Comman
         let answer = client::ask(cluster, leader, proposal.clone()).await;
         match &answer {
             // The cluster's clocks are wrong and it rejects the request id, so the request needs a new one.
-            Some(Answer::Refused { code, .. }) if is_about_time(code) => {
+            Some(CommandResult::Refused { code, .. }) if is_about_time(code) => {
                 let new_id = RequestId::from_parts(cluster.now(), random.u128());
                 proposal.request = Some((new_id, body_hash));
             }
-            Some(Answer::Executed { .. } | Answer::Refused { .. }) => return answer,
+            Some(CommandResult::Executed { .. } | CommandResult::Refused { .. }) => return answer,
             _ => {}
         }
     }
@@ -114,13 +114,13 @@ pub(crate) async fn admit(cluster: &Arc<SimCluster>, era: Era, votes: bool) -> O
     let token = workload::token(&cluster.random);
     let secret = token.hash;
     let token = NewToken { hash: secret, ..token };
-    let Some(Answer::Executed { .. }) =
+    let Some(CommandResult::Executed { .. }) =
         submit_until_final(cluster, era, Command::Cluster(ClusterCommand::CreateJoin { token })).await
     else {
         return None;
     };
     let admitting = Command::Cluster(ClusterCommand::AdmitMember { secret, member: new_member(name, votes) });
-    let Some(Answer::Executed { done, .. }) = submit_until_final(cluster, era, admitting).await else {
+    let Some(CommandResult::Executed { done, .. }) = submit_until_final(cluster, era, admitting).await else {
         return None;
     };
     let node = done.node?;
@@ -148,7 +148,7 @@ async fn remove(cluster: &Arc<SimCluster>, node: NodeId) {
     match submit_until_final(cluster, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed }))
         .await
     {
-        Some(Answer::Executed { .. }) => {}
+        Some(CommandResult::Executed { .. }) => {}
         other => return cluster.log(|| format!("{} is not removed: {other:?}", number(node))),
     }
     cluster.count(|tally| {

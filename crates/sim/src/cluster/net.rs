@@ -10,7 +10,7 @@ use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
-type Answer = Result<Bytes, TransportError>;
+type PeerReply = Result<Bytes, TransportError>;
 
 /// The current network faults.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +40,7 @@ impl Transport for MemberTransport {
         _member: &Member,
         message: Bytes,
         _timeout: Duration,
-    ) -> BoxFuture<'static, Answer> {
+    ) -> BoxFuture<'static, PeerReply> {
         let cluster = Arc::clone(&self.cluster);
         let from = self.from;
         let sender = self.process;
@@ -93,7 +93,7 @@ fn deliver(
     sender: Process,
     to: NodeId,
     message: Bytes,
-    reply: Option<oneshot::Sender<Answer>>,
+    reply: Option<oneshot::Sender<PeerReply>>,
 ) {
     let Some((process, log)) = cluster.running(to) else {
         if let Some(reply) = reply {

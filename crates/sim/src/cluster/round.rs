@@ -212,11 +212,10 @@ pub(crate) async fn write(
     let proposals = crate::workload::proposals(&state, &cluster.random, cluster.now(), sent);
     let proposal = proposals.into_iter().find(|proposal| proposal.request.is_some())?;
     match client::ask(cluster, leader, proposal).await? {
-        holdfast_server_core::Answer::Executed { event, .. } => Some(event),
-        holdfast_server_core::Answer::Refused { event, .. } => event,
-        holdfast_server_core::Answer::Unavailable { .. } | holdfast_server_core::Answer::Unknown { .. } => {
-            None
-        }
+        holdfast_server_core::CommandResult::Executed { event, .. } => Some(event),
+        holdfast_server_core::CommandResult::Refused { event, .. } => event,
+        holdfast_server_core::CommandResult::Unavailable { .. }
+        | holdfast_server_core::CommandResult::Unknown { .. } => None,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{History, Violation, invariants::observations::Observations};
 use holdfast_domain::State;
-use holdfast_server_core::{Answer, Sequencer};
+use holdfast_server_core::{CommandResult, Sequencer};
 use holdfast_types::{Epoch, EventId};
 
 /// The invariant's name.
@@ -29,7 +29,7 @@ pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), 
         let new_answer = &decided.answers[0];
         let is_answer_valid = match (new_answer, answered.proposal.request) {
             // A request that is resent too late is refused and does not run again.
-            (Answer::Refused { code, event: None, .. }, Some((request, _)))
+            (CommandResult::Refused { code, event: None, .. }, Some((request, _)))
                 if state.requests.may_have_forgotten(request) =>
             {
                 code == "request_expired"
@@ -63,16 +63,20 @@ pub fn check_cluster(observed: &Observations) -> Result<(), Violation> {
 }
 
 /// Whether the second response is a replay of the first.
-fn is_same(first: &Answer, second: &Answer) -> bool {
+fn is_same(first: &CommandResult, second: &CommandResult) -> bool {
     match (first, second) {
         (
-            Answer::Executed { done, event, .. },
-            Answer::Executed { done: done_again, event: event_again, replayed: true, .. },
+            CommandResult::Executed { done, event, .. },
+            CommandResult::Executed { done: done_again, event: event_again, replayed: true, .. },
         ) => done == done_again && event == event_again,
         (
-            Answer::Refused { code, text, event, .. },
-            Answer::Refused {
-                code: code_again, text: text_again, event: event_again, replayed: true, ..
+            CommandResult::Refused { code, text, event, .. },
+            CommandResult::Refused {
+                code: code_again,
+                text: text_again,
+                event: event_again,
+                replayed: true,
+                ..
             },
         ) => code == code_again && text == text_again && event == event_again,
         _ => false,

@@ -8,7 +8,7 @@
 
 use super::request_runs_once;
 use crate::{Violation, invariants::observations::Observations};
-use holdfast_server_core::Answer;
+use holdfast_server_core::CommandResult;
 use holdfast_types::RequestId;
 use std::collections::BTreeSet;
 
@@ -28,8 +28,8 @@ pub fn check(observed: &Observations) -> Result<(), Violation> {
         let range = ranges.get(&request);
         let (event, is_replayed) = match &call.answer {
             Some(
-                Answer::Executed { event, replayed, .. }
-                | Answer::Refused { event: Some(event), replayed, .. },
+                CommandResult::Executed { event, replayed, .. }
+                | CommandResult::Refused { event: Some(event), replayed, .. },
             ) => (*event, *replayed),
             // The answer names no event. A request that was certainly not executed must have no events in the log.
             _ => {
@@ -82,7 +82,9 @@ fn certainly_not_executed(observed: &Observations) -> BTreeSet<RequestId> {
     for call in &observed.calls {
         let Some((request, _)) = call.proposal.request else { continue };
         match call.answer {
-            Some(Answer::Unavailable { .. } | Answer::Refused { event: None, .. }) => certain.insert(request),
+            Some(CommandResult::Unavailable { .. } | CommandResult::Refused { event: None, .. }) => {
+                certain.insert(request)
+            }
             _ => other.insert(request),
         };
     }

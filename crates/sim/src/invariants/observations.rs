@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_log::{Authority, Head, Record, cluster::Promotion};
 use holdfast_rt::Process;
-use holdfast_server_core::{Answer, Proposal};
+use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ pub struct Call {
     /// The last epoch of a promotion that was known to have succeeded when it began.
     pub known_epoch: Epoch,
     /// The response, if there was one.
-    pub answer: Option<Answer>,
+    pub answer: Option<CommandResult>,
 }
 
 /// A claim of leadership.
@@ -97,8 +97,9 @@ impl Observations {
         }
         let mut calls = self.calls.clone();
         for call in &mut calls {
-            if let Some(Answer::Executed { event, .. } | Answer::Refused { event: Some(event), .. }) =
-                call.answer
+            if let Some(
+                CommandResult::Executed { event, .. } | CommandResult::Refused { event: Some(event), .. },
+            ) = call.answer
                 && event > kept.event
             {
                 call.answer = None;
@@ -131,11 +132,11 @@ impl Observations {
     }
 
     /// Records the response to a call.
-    pub fn answered(&mut self, call: usize, answer: Answer) {
+    pub fn answered(&mut self, call: usize, answer: CommandResult) {
         let event = match &answer {
-            Answer::Executed { event, .. } => Some(*event),
-            Answer::Refused { event, .. } => *event,
-            Answer::Unavailable { .. } | Answer::Unknown { .. } => None,
+            CommandResult::Executed { event, .. } => Some(*event),
+            CommandResult::Refused { event, .. } => *event,
+            CommandResult::Unavailable { .. } | CommandResult::Unknown { .. } => None,
         };
         self.knows(event.unwrap_or(EventId::ZERO));
         self.calls[call].answer = Some(answer);

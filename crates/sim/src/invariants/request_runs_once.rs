@@ -3,7 +3,7 @@
 use crate::{Violation, invariants::observations::Call};
 use holdfast_domain::codec;
 use holdfast_log::Record;
-use holdfast_server_core::Answer;
+use holdfast_server_core::CommandResult;
 use holdfast_types::{EventId, RequestId};
 use std::collections::BTreeMap;
 
@@ -43,8 +43,8 @@ pub fn check(read: &[Record], calls: &[Call]) -> Result<(), Violation> {
     for call in calls {
         let Some((request, _)) = call.proposal.request else { continue };
         let observed = match &call.answer {
-            Some(Answer::Executed { event, .. }) => (*event, true),
-            Some(Answer::Refused { event: Some(event), .. }) => (*event, false),
+            Some(CommandResult::Executed { event, .. }) => (*event, true),
+            Some(CommandResult::Refused { event: Some(event), .. }) => (*event, false),
             _ => continue,
         };
         let known = *answers.entry(request).or_insert(observed);

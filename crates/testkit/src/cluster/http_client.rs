@@ -17,7 +17,7 @@ pub const API: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCAL
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     /// The status code.
     pub status: u16,
     /// Names in lower case, and values.
@@ -26,7 +26,7 @@ pub struct Answer {
     pub body: Value,
 }
 
-impl Answer {
+impl ApiResponse {
     /// The value of a header, by its name in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
@@ -79,7 +79,7 @@ impl<'a> Call<'a> {
 }
 
 /// Calls the member on this machine.
-pub fn call(host: &Host, call: &Call<'_>, timeout: Duration) -> Result<Answer, TransportError> {
+pub fn call(host: &Host, call: &Call<'_>, timeout: Duration) -> Result<ApiResponse, TransportError> {
     let deadline = Instant::now() + timeout;
     let stream = connect(host, API, timeout)?;
     exchange(&stream, &stream, call, deadline)
@@ -91,7 +91,7 @@ pub fn call_as(
     token: &str,
     request: &Call<'_>,
     timeout: Duration,
-) -> Result<Answer, TransportError> {
+) -> Result<ApiResponse, TransportError> {
     request.with_token(token, |request| call(host, request, timeout))
 }
 
@@ -100,7 +100,7 @@ pub(super) fn call_on_loopback(
     address: SocketAddr,
     call: &Call<'_>,
     timeout: Duration,
-) -> Result<Answer, TransportError> {
+) -> Result<ApiResponse, TransportError> {
     let deadline = Instant::now() + timeout;
     let stream = TcpStream::connect_timeout(&address, timeout).map_err(not_sent)?;
     exchange(&stream, &stream, call, deadline)
@@ -119,7 +119,7 @@ pub fn call_over_tls(
     tls: &Arc<ClientConfig>,
     call: &Call<'_>,
     timeout: Duration,
-) -> Result<Answer, TransportError> {
+) -> Result<ApiResponse, TransportError> {
     let deadline = Instant::now() + timeout;
     let address = SocketAddr::new(host.address().into(), API.port());
     let stream = connect(host, address, timeout)?;
@@ -175,7 +175,7 @@ fn exchange(
     socket: &TcpStream,
     call: &Call<'_>,
     deadline: Instant,
-) -> Result<Answer, TransportError> {
+) -> Result<ApiResponse, TransportError> {
     let failed = |error: std::io::Error| TransportError::Unknown(error.to_string());
     stream.write_all(request(call).as_bytes()).map_err(failed)?;
     let mut bytes = Vec::new();
@@ -195,7 +195,7 @@ fn exchange(
 }
 
 /// Parses a response that was read to the end of the connection; `None` if it is truncated or invalid.
-fn read(bytes: &[u8]) -> Option<Answer> {
+fn read(bytes: &[u8]) -> Option<ApiResponse> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?;
     let mut lines = head.split("\r\n");
@@ -215,5 +215,5 @@ fn read(bytes: &[u8]) -> Option<Answer> {
         page if is_page => Value::String(String::from_utf8_lossy(page).into_owned()),
         json => serde_json::from_slice(json).ok()?,
     };
-    Some(Answer { status, headers, body })
+    Some(ApiResponse { status, headers, body })
 }

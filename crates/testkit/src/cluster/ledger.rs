@@ -3,7 +3,7 @@
 
 use super::{
     Cluster, NAMES,
-    http_client::{self, Answer, Call, TransportError},
+    http_client::{self, ApiResponse, Call, TransportError},
     retry, wait_until,
 };
 use crate::net::Host;
@@ -82,7 +82,7 @@ pub fn token() -> Value {
 }
 
 /// The outcome of a write and its detail, from the response.
-pub fn classify(answer: &Result<Answer, TransportError>) -> (Reported, String) {
+pub fn classify(answer: &Result<ApiResponse, TransportError>) -> (Reported, String) {
     let answer = match answer {
         Ok(answer) => answer,
         Err(TransportError::NotSent(why)) => return (Reported::NotExecuted, format!("not sent: {why}")),

@@ -10,7 +10,7 @@ use crate::net::{Host, Net};
 use crate::{Cli, Outcome, Process, free_ports, kill, wait_for};
 use holdfast_rt::Failpoint;
 use holdfast_types::RequestId;
-use http_client::{Answer, Call, TransportError};
+use http_client::{ApiResponse, Call, TransportError};
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
@@ -525,11 +525,11 @@ impl Cluster {
         index: usize,
         request: &Call<'_>,
         timeout: Duration,
-    ) -> Result<Answer, TransportError> {
+    ) -> Result<ApiResponse, TransportError> {
         request.with_token(&self.token, |call| self.send(index, call, timeout))
     }
 
-    fn send(&self, index: usize, call: &Call<'_>, timeout: Duration) -> Result<Answer, TransportError> {
+    fn send(&self, index: usize, call: &Call<'_>, timeout: Duration) -> Result<ApiResponse, TransportError> {
         match (&self.net, &self.tls) {
             (Some(net), Some(tls)) => http_client::call_over_tls(net.host(index), tls, call, timeout),
             (Some(net), None) => http_client::call(net.host(index), call, timeout),
@@ -538,13 +538,13 @@ impl Cluster {
     }
 
     /// Sends a GET request to a member.
-    pub fn get(&self, index: usize, path: &str) -> Result<Answer, TransportError> {
+    pub fn get(&self, index: usize, path: &str) -> Result<ApiResponse, TransportError> {
         self.call(index, &Call::get(path), REQUEST_TIMEOUT)
     }
 
     /// Sends a GET request to a member. Panics if there is no response; any status is accepted.
     #[track_caller]
-    pub fn response(&self, index: usize, path: &str) -> Answer {
+    pub fn response(&self, index: usize, path: &str) -> ApiResponse {
         match self.get(index, path) {
             Ok(answer) => answer,
             Err(error) => panic!("{} {path}: {error:?}", NAMES[index]),
@@ -561,7 +561,7 @@ impl Cluster {
 
     /// Posts to a member that must respond, as the owner.
     #[track_caller]
-    pub fn post(&self, index: usize, path: &str, headers: &[(&str, &str)], body: &Value) -> Answer {
+    pub fn post(&self, index: usize, path: &str, headers: &[(&str, &str)], body: &Value) -> ApiResponse {
         self.call(index, &Call::post(path, headers, body), REQUEST_TIMEOUT).expect("a response")
     }
 

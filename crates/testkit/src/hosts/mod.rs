@@ -22,7 +22,7 @@ mod volumes;
 pub use volumes::VolumeSite;
 
 use crate::{
-    Answer, Cli, Disk, Failure, Outcome, Process, Running, Stamp, Target, clear_host, get_blocking,
+    Cli, Disk, Failure, Outcome, PlainResponse, Process, Running, Stamp, Target, clear_host, get_blocking,
     net::{Direction, Host, Net},
     wait_for,
 };
@@ -274,7 +274,7 @@ impl Hosts {
     }
 
     /// Requests a page from the client's machine.
-    pub fn get(&self, target: &Target, path: &str) -> Outcome<Answer> {
+    pub fn get(&self, target: &Target, path: &str) -> Outcome<PlainResponse> {
         self.client().inside(|| get_blocking(target, path, REQUEST_TIMEOUT))
     }
 

@@ -3,7 +3,7 @@
 use super::error::Error;
 use bytes::Bytes;
 use holdfast_api::exec::{CHUNK_BYTES, Frame, Receiver, Sender};
-use holdfast_dump::{Answer, Message};
+use holdfast_dump::{ClientReply, Message};
 use holdfast_types::DurationMs;
 use tokio::time::timeout;
 
@@ -26,7 +26,7 @@ impl Client<'_> {
         }
     }
 
-    pub(super) async fn ask(&mut self, question: &Message) -> Result<Answer, Error> {
+    pub(super) async fn ask(&mut self, question: &Message) -> Result<ClientReply, Error> {
         self.tell(question).await;
         let answer = self.next_chunk().await?.unwrap_or_default();
         serde_json::from_slice(&answer).map_err(|_| Error::ClientLeft)

@@ -3,8 +3,8 @@
 use super::{client::Client, error::Error, running::Import, throwaway::Throwaway};
 use crate::databases::settings::preloaded_libraries;
 use holdfast_dump::{
-    Answer, Completeness, Format, LeftOut, Message, Outline, OutlineReader, Plan, Refusal, Selection, Source,
-    check_load,
+    ClientReply, Completeness, Format, LeftOut, Message, Outline, OutlineReader, Plan, Refusal, Selection,
+    Source, check_load,
     staging::{self, Session},
     throwaway::Step,
 };
@@ -50,7 +50,8 @@ impl Import<'_> {
         client.show_progress("Reading the dump").await;
         unpack(throwaway).await?;
         let outline = self.read_outline(throwaway).await?;
-        let Answer::Database(name) = client.ask(&Message::WhichDatabase(outline.choices())).await? else {
+        let ClientReply::Database(name) = client.ask(&Message::WhichDatabase(outline.choices())).await?
+        else {
             return Err(Error::ClientLeft);
         };
         let source = outline.source(&name)?;
@@ -69,7 +70,7 @@ impl Import<'_> {
         // If the dump does not show whether it was cut short, the client must confirm that it is complete.
         if outline.completeness() == Completeness::Unknown {
             let answer = client.ask(&Message::IsComplete(plan.tables.clone())).await?;
-            if answer != Answer::Complete {
+            if answer != ClientReply::Complete {
                 return Err(Error::ClientLeft);
             }
         }

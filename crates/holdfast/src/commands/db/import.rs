@@ -15,7 +15,7 @@ use holdfast_api::{
     Code,
     exec::{Action, Frame, Receiver, Request, Sender},
 };
-use holdfast_dump::{Answer, Message, Report, Table, table_lines};
+use holdfast_dump::{ClientReply, Message, Report, Table, table_lines};
 use holdfast_types::Name;
 use std::{
     future::pending,
@@ -127,10 +127,10 @@ async fn converse(
                 context.form.note(&output::plain(&text));
                 continue;
             }
-            Message::WhichDatabase(names) => Answer::Database(choose_database(args, names).await?),
+            Message::WhichDatabase(names) => ClientReply::Database(choose_database(args, names).await?),
             Message::IsComplete(tables) => {
                 confirm_complete(args, &tables).await?;
-                Answer::Complete
+                ClientReply::Complete
             }
             Message::Imported(report) => return Ok(report),
         };

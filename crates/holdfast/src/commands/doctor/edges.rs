@@ -283,7 +283,7 @@ fn check_ip_versions(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Verdict, *};
+    use super::{super::CheckStatus, *};
     use holdfast_golden::assert_wording;
 
     fn edge(address: &str, online: bool) -> DnsEdge {
@@ -311,13 +311,13 @@ mod tests {
         let lacking = tried(Some("none"), true);
         let verdict =
             |outside, inside| check_connection(&edge("2001:db8::1", true), outside, Some(inside)).verdict;
-        assert_eq!(verdict(&lacking, &open), Verdict::Skipped);
-        assert_eq!(verdict(&lacking, &lacking), Verdict::Skipped);
-        assert_eq!(verdict(&lacking, &refused), Verdict::Attention);
-        assert_eq!(verdict(&refused, &lacking), Verdict::Attention);
+        assert_eq!(verdict(&lacking, &open), CheckStatus::Skipped);
+        assert_eq!(verdict(&lacking, &lacking), CheckStatus::Skipped);
+        assert_eq!(verdict(&lacking, &refused), CheckStatus::Attention);
+        assert_eq!(verdict(&refused, &lacking), CheckStatus::Attention);
         assert_eq!(
             verdict(&open, &refused),
-            Verdict::Ok,
+            CheckStatus::Ok,
             "many routers do not lead to their own public address"
         );
     }
@@ -328,7 +328,10 @@ mod tests {
         let edges = vec![DnsEdge { trusted_proxies, ..edge("192.0.2.1", true) }];
         let resolved = Some(vec![IpAddr::from([198, 51, 100, 7])]);
         let name = DnsName { name: "shop.example".parse().expect("a host"), ipv4: true, resolved };
-        assert_eq!(check_records(&DnsStatus { edges, names: Vec::new() }, &name, "")[0].verdict, Verdict::Ok);
+        assert_eq!(
+            check_records(&DnsStatus { edges, names: Vec::new() }, &name, "")[0].verdict,
+            CheckStatus::Ok
+        );
     }
 
     #[test]

@@ -197,24 +197,24 @@ fn read_metrics(address: SocketAddr) -> std::io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::CheckStatus;
     use super::*;
 
     #[test]
     fn a_fifth_of_the_disk_must_be_free() {
         let gib = 1u64 << 30;
         let judge = |free, usable| judge_space(free, usable, Path::new("/d"), "df -h /d".into()).verdict;
-        assert_eq!(judge(21 * gib, 100 * gib), Verdict::Ok);
-        assert_eq!(judge(19 * gib, 100 * gib), Verdict::Attention);
-        assert_eq!(judge(1 << 20, 2 << 20), Verdict::Attention, "a disk too small for anything");
+        assert_eq!(judge(21 * gib, 100 * gib), CheckStatus::Ok);
+        assert_eq!(judge(19 * gib, 100 * gib), CheckStatus::Attention);
+        assert_eq!(judge(1 << 20, 2 << 20), CheckStatus::Attention, "a disk too small for anything");
     }
 
     #[test]
     fn detects_missing_cgroups() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert_eq!(cgroups(dir.path()).verdict, Verdict::Attention);
+        assert_eq!(cgroups(dir.path()).verdict, CheckStatus::Attention);
         std::fs::write(dir.path().join("cgroup.controllers"), "cpu io memory pids\n").expect("written");
-        assert_eq!(cgroups(dir.path()).verdict, Verdict::Ok);
+        assert_eq!(cgroups(dir.path()).verdict, CheckStatus::Ok);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::{net::SocketAddr, path::Path};
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum CheckStatus {
     Ok,
     Attention,
     /// The check could not be run.
@@ -25,7 +25,7 @@ enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Finding {
     check: &'static str,
-    verdict: Verdict,
+    verdict: CheckStatus,
     /// The result in words.
     what: String,
     /// The command to continue with.
@@ -35,15 +35,15 @@ struct Finding {
 
 impl Finding {
     fn ok(check: &'static str, what: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Ok, what: what.into(), next: None }
+        Self { check, verdict: CheckStatus::Ok, what: what.into(), next: None }
     }
 
     fn attention(check: &'static str, what: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Attention, what: what.into(), next: Some(next.into()) }
+        Self { check, verdict: CheckStatus::Attention, what: what.into(), next: Some(next.into()) }
     }
 
     fn skipped(check: &'static str, what: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Skipped, what: what.into(), next: None }
+        Self { check, verdict: CheckStatus::Skipped, what: what.into(), next: None }
     }
 
     /// Needs attention if there is a problem.
@@ -66,7 +66,7 @@ pub async fn run(context: &Context, data_dir: &Path, resolver: Option<SocketAddr
         _ => vec![Finding::skipped("machine", format!("this build runs no role in {}", data_dir.display()))],
     };
     findings.extend(server::check(context, resolver).await);
-    let is_ok = !findings.iter().any(|finding| finding.verdict == Verdict::Attention);
+    let is_ok = !findings.iter().any(|finding| finding.verdict == CheckStatus::Attention);
     context.form.print(&serde_json::json!({ "ok": is_ok, "findings": findings }), || {
         output::raw(text(&findings).as_bytes())
     });
@@ -80,9 +80,9 @@ fn text(findings: &[Finding]) -> String {
     let mut text = String::new();
     for Finding { check, verdict, what, next } in findings {
         let word = match verdict {
-            Verdict::Ok => "ok",
-            Verdict::Attention => "attention",
-            Verdict::Skipped => "skipped",
+            CheckStatus::Ok => "ok",
+            CheckStatus::Attention => "attention",
+            CheckStatus::Skipped => "skipped",
         };
         text.push_str(&format!("{word:<10} {check:<9} {what}\n"));
         if let Some(next) = next {

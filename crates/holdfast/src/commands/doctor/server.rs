@@ -124,16 +124,16 @@ fn scope_flags(who: &Whoami) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Verdict, *};
+    use super::{super::CheckStatus, *};
 
     #[test]
     fn clock_skew_check_allows_for_round_trip_time() {
         let at = Timestamp::from_ms;
         let verdict = |server| check_clock(at(server), at(100_000), at(103_000)).verdict;
-        assert_eq!(verdict(101_000), Verdict::Ok);
-        assert_eq!(verdict(98_500), Verdict::Ok);
-        assert_eq!(verdict(97_000), Verdict::Attention);
-        assert_eq!(verdict(106_000), Verdict::Attention);
+        assert_eq!(verdict(101_000), CheckStatus::Ok);
+        assert_eq!(verdict(98_500), CheckStatus::Ok);
+        assert_eq!(verdict(97_000), CheckStatus::Attention);
+        assert_eq!(verdict(106_000), CheckStatus::Attention);
         assert!(check_clock(at(200_000), at(100_000), at(100_001)).what.contains("behind"));
     }
 
@@ -154,13 +154,14 @@ mod tests {
             };
             let found = check_token(&who, Timestamp::from_ms(made + after));
             assert!(
-                found.verdict == Verdict::Ok || found.next.as_deref() == Some("holdfast login ann --replace")
+                found.verdict == CheckStatus::Ok
+                    || found.next.as_deref() == Some("holdfast login ann --replace")
             );
             found.verdict
         };
-        assert_eq!(verdict(12 * hour, hour), Verdict::Ok);
-        assert_eq!(verdict(12 * hour, 10 * hour), Verdict::Attention);
-        assert_eq!(verdict(90 * 24 * hour, 80 * 24 * hour), Verdict::Ok);
-        assert_eq!(verdict(90 * 24 * hour, 84 * 24 * hour), Verdict::Attention);
+        assert_eq!(verdict(12 * hour, hour), CheckStatus::Ok);
+        assert_eq!(verdict(12 * hour, 10 * hour), CheckStatus::Attention);
+        assert_eq!(verdict(90 * 24 * hour, 80 * 24 * hour), CheckStatus::Ok);
+        assert_eq!(verdict(90 * 24 * hour, 84 * 24 * hour), CheckStatus::Attention);
     }
 }

@@ -14,8 +14,8 @@ use crate::{
 use clap::Args;
 use holdfast_api::Code;
 use holdfast_backup::{
-    BackupError, Directory, Id, Key, NewIdentity, ObjectError, RepairError, RestoreError, Restored, Reuse,
-    Store, To, VerifyError,
+    BackupDestination, BackupError, Directory, Id, Key, NewIdentity, ObjectError, RepairError, RestoreError,
+    Restored, Reuse, To, VerifyError,
 };
 use holdfast_domain::{codec, view};
 use holdfast_log::{Record, wal};
@@ -101,7 +101,7 @@ pub async fn backup(args: BackupArgs, form: Form) -> Result<(), Failure> {
 }
 
 /// Backs up the log in a data directory and, with `--keep`, deletes old backups.
-async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Result<(), Failure> {
+async fn create(store: &BackupDestination, key: &Key, args: &BackupArgs, form: Form) -> Result<(), Failure> {
     crate::prerelease_data::check(&args.data_dir)?;
     let log_dir = args.data_dir.join("log");
     if !log_dir.is_dir() {
@@ -150,7 +150,12 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
 }
 
 /// Deletes all but the newest `keep` backups, after `new_backup` was made.
-async fn prune(store: &Store, key: &Key, keep: NonZeroUsize, new_backup: Id) -> Result<(), Failure> {
+async fn prune(
+    store: &BackupDestination,
+    key: &Key,
+    keep: NonZeroUsize,
+    new_backup: Id,
+) -> Result<(), Failure> {
     let result = holdfast_backup::prune(store, key, &SystemClock, keep, limits::BACKUP_GRACE).await;
     let pruned = result.map_err(|error| {
         let text = format!("the backup {new_backup} is complete, but not all old ones were deleted");
@@ -185,7 +190,7 @@ fn log_position(dir: &Path) -> Result<wal::Position, Failure> {
 
 /// Lists the backups by their names. Their clusters are known only with the key. But a destination is marked before the
 /// first backup and not again, so a mark after the last backup is from another cluster.
-async fn list(store: &Store, form: Form) -> Result<(), Failure> {
+async fn list(store: &BackupDestination, form: Form) -> Result<(), Failure> {
     let listed = holdfast_backup::list(store).await.map_err(|error| object_failure(&error))?;
     print_list(form, listed.iter().map(|row| (row.id, None)));
     let last = listed.iter().map(|row| row.written).max();
@@ -203,7 +208,7 @@ async fn list(store: &Store, form: Form) -> Result<(), Failure> {
 }
 
 /// Lists the backups with the cluster of each, which the key proves.
-async fn list_with_owners(store: &Store, key: &Key, form: Form) -> Result<(), Failure> {
+async fn list_with_owners(store: &BackupDestination, key: &Key, form: Form) -> Result<(), Failure> {
     let all = holdfast_backup::survey(store, key).await.map_err(|error| object_failure(&error))?;
     print_list(form, all.iter().map(|row| (row.id, Some(row.origin.to_string()))));
     let is_shared = match holdfast_backup::plan_repair(store, key, None).await {
@@ -254,7 +259,7 @@ fn print_list(form: Form, backups: impl Iterator<Item = (Id, Option<String>)>) {
     });
 }
 
-async fn verify(store: &Store, key: &Key, id: Option<Id>, form: Form) -> Result<(), Failure> {
+async fn verify(store: &BackupDestination, key: &Key, id: Option<Id>, form: Form) -> Result<(), Failure> {
     let verified = holdfast_backup::verify(store, key, id).await.map_err(|error| verify_failure(&error))?;
     let json = json!({
         "id": verified.id.to_string(), "event": verified.head.event, "reach": verified.reach.event,
@@ -410,13 +415,13 @@ fn require_empty(dir: &Path) -> Result<bool, Failure> {
     }
 }
 
-fn open(location: &str) -> Result<Store, Failure> {
-    Store::open(location)
+fn open(location: &str) -> Result<BackupDestination, Failure> {
+    BackupDestination::open(location)
         .map_err(|error| Failure::usage(process::error_chain(&error), "a directory, or s3://BUCKET/PREFIX"))
 }
 
 /// Opens an existing destination, so that a typing error does not create a directory.
-pub fn open_existing(location: &str) -> Result<Store, Failure> {
+pub fn open_existing(location: &str) -> Result<BackupDestination, Failure> {
     if location.contains("://") || Path::new(location).is_dir() {
         return open(location);
     }

@@ -10,7 +10,7 @@ use holdfast_domain::{
     Actor, Command, Content,
     config::{ConfigCommand, Edit, Inherits, NamespaceChange, Put, Value},
 };
-use holdfast_server::{Answer, Options};
+use holdfast_server::{CommandResult, Options};
 use holdfast_types::{
     EventId, Generation, NamespaceId, NamespacePath, Timestamp, TokenId, ValueKind, limits,
     plan::{Change, NodeRole, Transition},
@@ -22,7 +22,7 @@ const WATCH: &str = "/v1/orgs/main/config/shop/watch";
 async fn submit(api: &TestServer, command: ConfigCommand) {
     let by = Actor::Token(TokenId::from_u128(21));
     let answer = api.core.submit(Command::Config(command), by, None).await;
-    assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+    assert!(matches!(answer, CommandResult::Executed { .. }), "{answer:?}");
 }
 
 async fn namespace(api: &TestServer, path: &str, inherits: Inherits) -> NamespaceId {

@@ -2,7 +2,7 @@
 
 use super::operations::{OTHERS, SIMPLE};
 use holdfast_api::{
-    operation::{Answer, Declared, Exposure},
+    operation::{Declared, Exposure, ResponseForm},
     routes,
 };
 
@@ -65,7 +65,7 @@ fn times_in<'a>(list: impl IntoIterator<Item = &'a Declared>, operation: &Declar
 #[test]
 fn each_writing_operation_is_in_the_histories_or_has_a_reason() {
     for operation in routes::ALL {
-        if operation.method == "GET" && !matches!(operation.answer, Answer::Session) {
+        if operation.method == "GET" && !matches!(operation.answer, ResponseForm::Session) {
             continue;
         }
 

@@ -6,7 +6,7 @@ use super::{
     world::World,
 };
 use crate::http_api::{access::everything, test_server::*};
-use holdfast_api::{ApplyRequest, HIDDEN_FILE, TokenRequest, TokenRole, operation::Answer, routes};
+use holdfast_api::{ApplyRequest, HIDDEN_FILE, TokenRequest, TokenRole, operation::ResponseForm, routes};
 use holdfast_types::manifest::File;
 use serde_json::json;
 
@@ -24,7 +24,7 @@ async fn reads_that_show_it(api: &TestServer, secret: &str) -> Vec<&'static str>
     let mut showing = Vec::new();
     for ((method, path, url), operation) in everything("main").into_iter().zip(routes::ALL) {
         let waits = operation.query.contains(&"wait");
-        if method != "GET" || matches!(operation.answer, Answer::Session | Answer::Log) {
+        if method != "GET" || matches!(operation.answer, ResponseForm::Session | ResponseForm::Log) {
             continue;
         }
 
