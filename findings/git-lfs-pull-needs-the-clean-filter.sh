@@ -5,7 +5,7 @@
 # Git uses `process` in place of `clean` and `smudge` (gitattributes(5)), so the other two look needless in a minimal
 # configuration. `git lfs pull` takes a missing `filter.lfs.clean` to mean that LFS is not installed, and only prints a note.
 #
-# Way round: set `filter.lfs.clean` too, as `crates/git/src/remote.rs` does.
+# Way round: set `filter.lfs.clean` too, as `crates/libs/git/src/remote.rs` does.
 #
 # Needs micromamba. Fails when the behaviour has changed.
 set -euo pipefail

@@ -4,7 +4,7 @@
 # S3 and HTTP say 206. With 200 a client must take the body for the whole object (RFC 9110, 15.3.1 and 14.4), so it
 # either gets wrong data or refuses the answer. Rust's `object_store` refuses it: backups work, and restores fail.
 #
-# Way round: take 200 with a `Content-Range` for 206, as `crates/store/src/http.rs` does.
+# Way round: take 200 with a `Content-Range` for 206, as `crates/libs/backup-store/src/http.rs` does.
 #
 # Needs root, micromamba and curl. Fails when the behaviour has changed.
 set -euo pipefail

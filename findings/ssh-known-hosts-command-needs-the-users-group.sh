@@ -5,7 +5,7 @@
 # The client starts the command with the code that the server uses to drop privileges. That code switches to the user's own
 # group, which an unprivileged process may not do. The connection then ends. ssh_config(5) says nothing about groups.
 #
-# Way round: give the same lines in a file, as `crates/git/src/remote.rs` does.
+# Way round: give the same lines in a file, as `crates/libs/git/src/remote.rs` does.
 #
 # Needs root, micromamba and setpriv. Fails when the behaviour has changed.
 set -euo pipefail

@@ -23,7 +23,7 @@ fi
 
 mkdir -p target/bench
 found=
-for manifest in crates/*/Cargo.toml; do
+for manifest in crates/*/Cargo.toml crates/*/*/Cargo.toml; do
     grep -q '^\[\[bench\]\]' "$manifest" || continue
     package=$(sed -n 's/^name = "\(.*\)"/\1/p' "$manifest" | head -n1)
     [ $# -eq 0 ] || [ "$package" = "$1" ] || continue

@@ -60,6 +60,6 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 scripts/isolate.sh scripts/freeze-formats.sh --inside "$work"
 mkdir -p "$out"
 tar -C "$work" --sparse --numeric-owner --xattrs --warning=no-file-ignored -cJf "$out/machine.tar.xz" data store key context.toml
-cp crates/domain/tests/golden/events.txt "$out/"
-cp crates/tidy/golden/shapes.txt "$out/"
+cp crates/model/domain/tests/golden/events.txt "$out/"
+cp crates/dev/tidy/golden/shapes.txt "$out/"
 gzip -9n <docs/openapi.json >"$out/openapi.json.gz"

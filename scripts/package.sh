@@ -56,7 +56,7 @@ pack_holdfast() {
     install -D -m 644 "${RELEASE_KEYS:-packaging/release-keys.pub}" "$root/etc/holdfast/release-keys/holdfast.pub"
     find "$root/etc" -type f -printf '/etc/%P\n' | sort >"$root/DEBIAN/conffiles"
 
-    scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt
+    scripts/npm-files.sh target/share/holdfast/console <crates/server/console/libraries.txt
     install -D -m 644 -t "$share/holdfast/console" target/share/holdfast/console/*
     install -D -m 644 -t "$share/doc/holdfast" packaging/README.md
     "$program" manual "$share/man/man1"

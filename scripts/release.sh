@@ -54,7 +54,7 @@ programs() {
 components() {
     cargo tree --locked -p holdfast -p holdfast-guest --edges normal,no-proc-macro --prefix none --format '{p} {l}' |
         sed -e '/ (\//d' -e 's/ (\*)$//' -e 's| */ *| OR |g' -ne 's/^\([^ ]*\) v/cargo \1 /p'
-    sed -n 's/^[^# ]* \(@\{0,1\}[^@ ]*\)@\([^ ]*\) .*/npm \1 \2/p' crates/console/libraries.txt
+    sed -n 's/^[^# ]* \(@\{0,1\}[^@ ]*\)@\([^ ]*\) .*/npm \1 \2/p' crates/server/console/libraries.txt
     # The copyright files of these packages end with a list of what they were made from.
     for package in "$out"/holdfast-*_"$architecture".deb; do
         local name=${package##*/holdfast-}

@@ -212,7 +212,7 @@ To make the packages that do not need it, run: make package PACKAGES='holdfast b
 
 # The console's plots and terminal. A program in target/debug or target/release looks for them there.
 fetch_console_libraries() {
-    scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt
+    scripts/npm-files.sh target/share/holdfast/console <crates/server/console/libraries.txt
 }
 
 fetch_tools_of_system_tests() {
@@ -230,7 +230,7 @@ fetch_tools_of_system_tests() {
     # What the tests drive, an OpenID provider, a server that speaks S3 and readers of YAML and .env files: each file by
     # the hash in its lock file, no script run.
     local source place
-    for source in crates/holdfast/tests/{provider,bucket} crates/formats/tests/readers; do
+    for source in crates/holdfast/tests/{provider,bucket} crates/model/formats/tests/readers; do
         place=target/tools/${source##*/}
         cmp -s "$source/package-lock.json" "$place/installed.json" && continue
 

@@ -51,15 +51,16 @@ list_filter() {
 # If all uncommitted changes are in crates, prints a filter for those crates and the ones that use them.
 changed_crates_filter() {
     local changed crate
+    local crate_folder='^crates/(holdfast|(model|libs|server|host|dev)/[^/]+)/'
     changed=$(git status --porcelain --no-renames 2>/dev/null | cut -c4-) || changed=''
-    if [ -z "$changed" ] || grep -qvE '^crates/[^/]+/' <<<"$changed"; then
+    if [ -z "$changed" ] || grep -qvE "$crate_folder" <<<"$changed"; then
         echo 'all()'
         return
     fi
 
     printf 'package(holdfast-tidy)'
-    cut -d/ -f2 <<<"$changed" | sort -u | while read -r crate; do
-        printf ' | rdeps(=%s)' "$(sed -n '0,/^name = "\(.*\)"/s//\1/p' "crates/$crate/Cargo.toml")"
+    grep -oE "$crate_folder" <<<"$changed" | sort -u | while read -r crate; do
+        printf ' | rdeps(=%s)' "$(sed -n '0,/^name = "\(.*\)"/s//\1/p' "${crate}Cargo.toml")"
     done
 }
 

@@ -7,7 +7,7 @@ use std::sync::Once;
 use holdfast_types::limits::CLIENT_HELLO_BYTES;
 
 /// The reader itself, which is private to the edge.
-#[path = "../../crates/edge/src"]
+#[path = "../../crates/host/edge/src"]
 mod edge {
     pub mod client_hello;
 }

@@ -6,7 +6,7 @@ use hyper::{Request, header};
 use libfuzzer_sys::fuzz_target;
 
 /// The checks themselves, which are private to the edge.
-#[path = "../../crates/edge/src/http"]
+#[path = "../../crates/host/edge/src/http"]
 mod edge {
     pub mod request_validation;
 }

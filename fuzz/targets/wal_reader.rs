@@ -3,11 +3,11 @@
 #![no_main]
 #![allow(dead_code, reason = "the agent uses more of these files")]
 
-#[path = "../../crates/agent/src/databases/wal_properties.rs"]
+#[path = "../../crates/host/agent/src/databases/wal_properties.rs"]
 mod wal_properties;
-#[path = "../../crates/agent/src/databases/wal_reader.rs"]
+#[path = "../../crates/host/agent/src/databases/wal_reader.rs"]
 mod wal_reader;
-#[path = "../../crates/agent/src/databases/wal_records.rs"]
+#[path = "../../crates/host/agent/src/databases/wal_records.rs"]
 mod wal_records;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| wal_properties::check(input));

@@ -1,6 +1,6 @@
 //! Random histories of a real database, each of which ends with the loss of its host.
 //!
-//! `crates/domain/tests/domain/recovery_model.rs` tries many more of them, with modelled agents.
+//! `crates/model/domain/tests/domain/recovery_model.rs` tries many more of them, with modelled agents.
 
 use super::fixture::{Shop as _, manifest, time};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, number, text};

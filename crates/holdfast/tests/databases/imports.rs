@@ -1,4 +1,4 @@
-//! `db import`, with real dumps. `crates/dump/tests` has its decisions one by one.
+//! `db import`, with real dumps. `crates/model/dump/tests` has its decisions one by one.
 
 use super::fixture::{Shop as _, without_backups};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 /// The same ones that real parsers are given.
-const VALUES: &str = include_str!("../../../../../formats/tests/values.json");
+const VALUES: &str = include_str!("../../../../../model/formats/tests/values.json");
 
 fn values() -> Values {
     let values: Vec<Json> = serde_json::from_str(VALUES).expect("JSON");

@@ -1,0 +1,98 @@
+//! The gate behind which all that version 1.0 cannot read or enforce waits (docs/decisions/0170-one-gate.md).
+//!
+//! The log has a format, which rises when a person finalises an upgrade. Until then a server must write nothing that the
+//! older version cannot read, and must fold events as that version does. A new cluster begins with the newest format.
+//!
+//! Each minor version has one [`Feature`]. Other code asks for that constant, never for a number.
+//!
+//! # What is behind the gate
+//!
+//! Each variant or field that is added to a stored type of the last release gets an item here. The item begins with its
+//! name in backticks, and says which code asks the gate. `crates/dev/tidy/tests/frozen_shapes.rs` fails without that item.
+//!
+//! - `VolumeChange::Damage`: `volumes/agent_reports.rs` and `volumes/cluster_recovery.rs` leave it out while the gate is closed.
+//! - `VolumeChange::Replayed`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
+//! - `Replay.stops_at_known`: it follows from those two changes, and a recovery replaces it by a time while the gate is closed.
+//! - `Event::Undelete`: [`Event::feature`]. Until then [`State::would_keep`] is false, so a deletion keeps nothing.
+//! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
+//! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
+//! - `GitChange::Identified`: [`Event::feature`]. Until then pushes act as the maker of their connection.
+//! - `GitChange::Requested`: [`Event::feature`]. Only a connection with tokens needs grants.
+//! - `GitChange::Granted`: [`Event::feature`].
+//! - `GitChange::GrantRevoked`: [`Event::feature`].
+//! - `GitChange::SubmodulesSet`: [`Event::feature`]. Until then all submodules on the same host get the credentials.
+//! - `Recipients::Builds`: [`Event::feature`] asks for it in a new version of secrets.
+//! - `VersionDetails::Copied`: [`Event::feature`]. Until then a copy counts as a value of the connection's maker.
+//! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
+//! - `VolumePlan.is_of_preview`: the same.
+
+use crate::{decide::Rejection, event::Event, state::State};
+use holdfast_types::upgrade::ProgramVersion;
+
+/// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Feature {
+    /// The first format that has the feature.
+    pub(crate) since_format: u8,
+    /// The first version that reads that format.
+    since_version: ProgramVersion,
+}
+
+impl Feature {
+    /// The events, plans, backups and roles that are new in version 1.1.
+    pub const V1_1: Self = Self { since_format: 2, since_version: ProgramVersion::new(1, 1, 0) };
+}
+
+impl Event {
+    /// What a server needs to read this event; `None` if version 1.0 reads it.
+    ///
+    /// An old kind of event needs a feature too if it carries something new, such as a role or a field of a manifest.
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            // Version 1.0 does not check the number in this event. It has to stop here, and not at some later event.
+            Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
+            Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
+            Self::Undelete(_) => Some(Feature::V1_1),
+            Self::SecondFactor(_) => Some(Feature::V1_1),
+            Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
+            Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),
+            Self::ReleaseCreated { manifest, .. }
+                if manifest.volumes.iter().any(|volume| volume.renamed_from.is_some()) =>
+            {
+                Some(Feature::V1_1)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl State {
+    /// Whether this cluster may use a feature yet.
+    pub const fn supports(&self, feature: Feature) -> bool {
+        self.format >= feature.since_format as u32
+    }
+
+    /// Rejects a command that needs a feature which this cluster may not use yet.
+    ///
+    /// # Errors
+    /// [`Rejection::NotUpgraded`].
+    pub const fn require(&self, feature: Feature) -> Result<(), Rejection> {
+        if self.supports(feature) { Ok(()) } else { Err(Rejection::NotUpgraded(feature.since_version)) }
+    }
+
+    /// Rejects events that this cluster may not write yet.
+    ///
+    /// # Errors
+    /// [`Rejection::NotUpgraded`].
+    pub fn require_features_of(&self, events: &[Event]) -> Result<(), Rejection> {
+        for feature in events.iter().filter_map(Event::feature) {
+            self.require(feature)?;
+        }
+        Ok(())
+    }
+
+    /// The oldest version that understands all that this cluster may use.
+    pub const fn required_version(&self) -> ProgramVersion {
+        if self.supports(Feature::V1_1) { Feature::V1_1.since_version } else { ProgramVersion::new(1, 0, 0) }
+    }
+}
