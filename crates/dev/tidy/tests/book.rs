@@ -5,7 +5,7 @@ use holdfast_tidy::{Source, anchors, links, root, sources};
 use std::collections::BTreeMap;
 
 const SUMMARY: &str = "docs/SUMMARY.md";
-const DECISIONS: &str = "docs/decisions/README.md";
+const INTERNALS: &str = "docs/internals/README.md";
 
 fn documents() -> Vec<Source> {
     sources(&[".md"]).expect("readable documents")
@@ -65,7 +65,7 @@ fn every_page_is_in_the_summary() {
 }
 
 #[test]
-fn every_decision_is_in_the_index() {
-    let offenders = not_listed_once(DECISIONS, "docs/decisions/");
-    none(&offenders, "docs/decisions/README.md lists each decision once, under its topic");
+fn every_page_of_the_internals_is_in_their_index() {
+    let offenders = not_listed_once(INTERNALS, "docs/internals/");
+    none(&offenders, "docs/internals/README.md lists each page once, under its topic");
 }

@@ -76,17 +76,26 @@ fn no_variant_is_a_test_that_has_to_stay() {
 fn each_row_of_the_failure_model_keeps_a_test() {
     let lists = read_lists();
     let variants: Vec<&str> = lists.variants.iter().map(|test| function_of(test)).collect();
-    let page = fs::read_to_string(root().join("docs/design/failure-model.md")).unwrap();
+    let model = fs::read_to_string(root().join("docs/design/failure-model.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/design/failure-tests.md")).unwrap();
 
-    let rows: Vec<&str> =
-        page.lines().filter(|line| line.starts_with('|') && line.contains("`fm_")).collect();
-    assert!(rows.len() > 40, "the rows are not found");
+    let mut sections = Vec::new();
+    for row in model.lines() {
+        let Some(cells) = row.strip_prefix("| ") else { continue };
+        let (code, _) = cells.split_once(" |").expect("a row has cells");
+        if code != "Row" {
+            let heading = format!("{code}: ");
+            let section = page.split("\n### ").find(|section| section.starts_with(&heading));
+            sections.push(section.unwrap_or_else(|| panic!("failure-tests.md has no tests of row {code}")));
+        }
+    }
+    assert!(sections.len() > 40, "the rows are not found");
 
     let mut offenders = Vec::new();
-    for row in rows {
-        let has_test = row.split('`').any(|word| word.starts_with("fm_") && !variants.contains(&word));
-        if !has_test {
-            offenders.push(row.to_owned());
+    for section in sections {
+        let tests: Vec<&str> = section.split('`').filter(|word| word.starts_with("fm_")).collect();
+        if !tests.is_empty() && tests.iter().all(|test| variants.contains(test)) {
+            offenders.push(section.to_owned());
         }
     }
     none(&offenders, "all tests of these rows are in .config/variants");
