@@ -10,7 +10,7 @@ use axum::{
 use holdfast_api::Code;
 use holdfast_domain::{Actor, Envelope, Event, Role, codec};
 use holdfast_log::{Batch, Log as _, MemoryLog};
-use holdfast_rt::{Clock, Random, SimClock, SimRandom};
+use holdfast_os::{Clock, Random, SimClock, SimRandom};
 use holdfast_server::{Core, ImageQuery, Images, Options, Secret};
 use holdfast_types::{
     ByteSize, Digest, DurationMs, Epoch, EventId, MilliCpu, Name, NodeId, OrgId, RequestId, Timestamp,

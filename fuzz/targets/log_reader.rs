@@ -9,7 +9,7 @@ use holdfast_log::{
     Kind, Record,
     wal::{self, OpenError, Options, RawEntry, Wal, check_entry},
 };
-use holdfast_rt::{Disk, SimDisk};
+use holdfast_os::{Disk, SimDisk};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},

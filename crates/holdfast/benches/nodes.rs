@@ -5,7 +5,7 @@
 
 use futures_util::StreamExt as _;
 use holdfast_api::{EnrolRequest, Link, NodeClient, NodeMessage, OverlayReport};
-use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{Platform, Role, Stamp, wait_for};
 use holdfast_types::{
     ByteSize, MilliCpu, RequestId, limits,
@@ -319,7 +319,7 @@ fn measure(nodes: usize) -> Value {
 
 fn main() {
     let named = std::env::var("HOLDFAST_BENCH_NODES").map(|nodes| vec![nodes.parse().expect("a number")]);
-    holdfast_rt::open_files(holdfast_server::SERVER_CONNECTIONS);
+    holdfast_os::open_files(holdfast_server::SERVER_CONNECTIONS);
     let rows: Vec<_> = named.unwrap_or(vec![10, 1000]).into_iter().map(measure).collect();
     holdfast_testkit::bench::report("nodes", &rows.into());
 }

@@ -14,7 +14,7 @@
 //! With `HOLDFAST_BEFORE=PROGRAM`, the baseline is one server of that older Holdfast build instead of etcd.
 
 use holdfast_api::{Client, NamespaceRequest, NamespaceSettings, TokenRequest, TokenRole, routes};
-use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
+use holdfast_os::{Clock, OsRandom, Random, SystemClock};
 use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::net::Host;
 use holdfast_testkit::{Postgres, Process, free_ports, get_plain, wait_for};

@@ -8,7 +8,7 @@
 //! `HOLDFAST_BEFORE=PROGRAM`, the baseline is that older Holdfast build instead of etcd.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{Process, free_ports, wait_for};
 use holdfast_types::RequestId;
 use serde_json::{Value, json};
@@ -330,7 +330,7 @@ fn main() {
     }
     let max = SIZES[SIZES.len() - 1];
     let files = SIZES[SIZES.len() - 1] + RESERVED_FDS;
-    let allowed = holdfast_rt::open_files(files);
+    let allowed = holdfast_os::open_files(files);
     assert!(
         allowed >= files,
         "{max} watchers need {files} open files, and this process may have {allowed}: raise it with ulimit -n"

@@ -1,7 +1,7 @@
 //! Finds the commands that a message advises, and gives them the scope of the command that prints the message.
 //!
 //! A server does not know what the user has typed. Its advice `holdfast rollback`, after `apply --env staging` has failed,
-//! would roll back production (docs/decisions/0153-advised-commands.md).
+//! would roll back production (docs/internals/status.md).
 
 use std::ops::Range;
 

@@ -2,7 +2,7 @@
 //!
 //! This crate wires the others together and prints; it decides nothing. Commands talk to a server through `api`; roles
 //! are implemented in `server`, `agent` and `edge`. Without the feature `roles` only the command line is built, which
-//! must also compile on macOS (docs/decisions/0110-laptops.md).
+//! must also compile on macOS (docs/internals/code.md).
 
 #![cfg_attr(not(feature = "roles"), allow(dead_code, reason = "only roles use some shared functions"))]
 
@@ -33,7 +33,7 @@ use output::Form;
 use std::{env::args_os, process::ExitCode};
 
 /// A request to a server allocates some hundred times, on whichever core it is at: the system's allocator took a
-/// fifth of the time of a write (docs/decisions/0032-allocator.md).
+/// fifth of the time of a write (docs/internals/code.md).
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -6,7 +6,7 @@ use crate::support::{
 };
 use holdfast_api::Code;
 use holdfast_golden::assert_wording;
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_testkit::{Cli, Process, free_ports, kill};
 use std::{
     fs,
@@ -137,7 +137,7 @@ fn enrol(dir: &Path, login: &str, password: &str) -> Vec<String> {
     let line = notes.find(|line| line.starts_with("Key for")).expect("a key");
     let key = line.rsplit(' ').next().expect("a word");
     let secret = holdfast_server::totp::Secret::from_base32(key).expect("Base32");
-    writeln!(input, "{}", secret.code_at(holdfast_rt::SystemClock.now())).expect("written");
+    writeln!(input, "{}", secret.code_at(holdfast_os::SystemClock.now())).expect("written");
 
     let output = child.wait_with_output().expect("it ends");
     assert!(output.status.success(), "{:?}", notes.collect::<Vec<_>>());

@@ -4,7 +4,7 @@
 
 use crate::runbooks::page::{Machine, Page};
 use crate::support::{CliExt as _, PROGRAM, eventually, new_platform, temp_dir, wait_until};
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_testkit::{Debian, Platform, Process, Role, Running, Stamp};
 use serde_json::Value;
 use std::{fs, path::Path, process::Command, time::Duration};

@@ -11,7 +11,7 @@ use holdfast_log::{
     Kind, Record,
     wal::{self, GroupError, Mistake, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
-use holdfast_rt::{Disk, Fault, Operation, Random, SimDisk, SimRandom};
+use holdfast_os::{Disk, Fault, Operation, Random, SimDisk, SimRandom};
 use holdfast_server_core::{CommandResult, Proposal, Sequencer};
 use holdfast_types::{DurationMs, EventId, NodeId, Timestamp};
 use std::{collections::BTreeMap, ops::Range, path::Path, sync::Arc};

@@ -3,7 +3,7 @@
 mod sleeping;
 
 use holdfast_domain::{Command, volumes::VolumeCommand};
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},

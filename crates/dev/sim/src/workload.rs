@@ -4,7 +4,7 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, DeployCommand, NewToken, NodeCommand, RequestCommand, Role, State,
     TokenCommand,
 };
-use holdfast_rt::{Random, SimRandom};
+use holdfast_os::{Random, SimRandom};
 use holdfast_server_core::Proposal;
 use holdfast_types::{DurationMs, EnvId, Name, OrgId, RequestId, Timestamp, TokenId};
 

@@ -1,6 +1,6 @@
 //! Exhausts a holder's share of a pool.
 
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_os::{Permit, SharedPool};
 
 /// Takes slots for these nested holders until the pool refuses.
 pub fn take_all(pool: &SharedPool<String>, holders: &[String]) -> Vec<Permit<String>> {

@@ -7,7 +7,7 @@ use holdfast_api::{
     ApplyRequest, CertificateRequest, Client, EnrolRequest, JoinTokenRequest, NodeClient, NodeMessage,
     SecretText, routes,
 };
-use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{
     Platform,
     oci::{Layer, Layout},

@@ -174,7 +174,7 @@ fn measure(program: &Path, sizes: &[usize]) -> Value {
 
 fn main() {
     let _installed_before = rustls::crypto::ring::default_provider().install_default();
-    holdfast_rt::open_files(holdfast_server::SERVER_CONNECTIONS);
+    holdfast_os::open_files(holdfast_server::SERVER_CONNECTIONS);
     let mut results = json!({ "holdfast": measure(&holdfast_testkit::program(), &[APPS]) });
     if let Some(program) = std::env::var_os("HOLDFAST_BEFORE") {
         results["before"] = measure(Path::new(&program), &[FEW_APPS, APPS]);

@@ -181,7 +181,7 @@ fn main() {
         return;
     }
     let is_selected = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
-    holdfast_rt::open_files(IDLE + 1000);
+    holdfast_os::open_files(IDLE + 1000);
     let folder = tempfile::tempdir().expect("a directory");
     let authority = Authority::new().expect("a CA");
     let dir = folder.path();

@@ -268,7 +268,7 @@ fn store(data: &Path, link: Fixed) {
         ..holdfast_edge::Config::new(data)
     };
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
-        let edge = holdfast_edge::Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(Arc::new(link)))
+        let edge = holdfast_edge::Edge::start(config, Arc::new(holdfast_os::RealDisk), Some(Arc::new(link)))
             .expect("an edge");
         let handle = edge.handle();
         let stop = CancellationToken::new();

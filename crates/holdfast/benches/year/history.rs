@@ -10,7 +10,7 @@ use holdfast_domain::{
     runs::{RunCommand, RunEvent},
     secrets::{SecretsCommand, VersionDetails},
 };
-use holdfast_rt::{Clock as _, OsRandom, Random as _, SimRandom, SystemClock};
+use holdfast_os::{Clock as _, OsRandom, Random as _, SimRandom, SystemClock};
 use holdfast_server::{
     CommandResult, Proposal, Secret, Sequencer,
     encryption::{AssociatedData, Keyring, Source},

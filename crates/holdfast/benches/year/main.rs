@@ -5,7 +5,7 @@ mod history;
 mod storage;
 
 use history::{APPS, History};
-use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
+use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{Process, free_ports, pause};
 use holdfast_types::RequestId;
 use serde_json::{Value, json};

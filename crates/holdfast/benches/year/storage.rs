@@ -5,7 +5,7 @@ use holdfast_log::{
     Log as _,
     wal::{Options, RawEntry, Wal},
 };
-use holdfast_rt::{OsRandom, RealDisk, SystemClock};
+use holdfast_os::{OsRandom, RealDisk, SystemClock};
 use holdfast_server::{Core, cluster::Cluster};
 use std::{
     fs, mem,

@@ -143,7 +143,7 @@ impl Names {
         global.record_typed_flags(&matches);
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-        let names = holdfast_rt::block_on(&runtime, async {
+        let names = holdfast_os::block_on(&runtime, async {
             tokio::time::timeout(TIMEOUT, self.read(&global)).await
         });
         // A lookup in DNS cannot be cancelled.

@@ -151,7 +151,7 @@ pub async fn act(
     // Asking for the explanation changes nothing, so its errors are reported like those of a read.
     let mut explained =
         context.client.explain_act(&action.path, id, &action.body).await.map_err(Failure::of_read)?;
-    holdfast_rt::Failpoint::CallExplained.reached();
+    holdfast_os::Failpoint::CallExplained.reached();
 
     // The server issues no token for an action that destroys nothing.
     let needs_confirmation = !explained.token.is_empty();

@@ -1,7 +1,7 @@
 //! What `apply` asks before it could misplace data, or open a route that someone else has closed.
 //!
 //! `--yes` answers a question only if no stored data is at stake. Otherwise a script needs a flag that names what it
-//! accepts. The reasons are in docs/decisions/0146-data-questions.md.
+//! accepts. The reasons are in docs/internals/deploys.md.
 
 use crate::{
     args::YesArgs,

@@ -189,7 +189,7 @@ fn check_default_manifest(global: &Global) -> Result<(), Failure> {
 /// The answer to a question, if a server is known and answers soon.
 fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option<T>) -> Option<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let answer = holdfast_rt::block_on(&runtime, async {
+    let answer = holdfast_os::block_on(&runtime, async {
         let context = Context::new(global).ok()?;
         tokio::time::timeout(SERVER_TIMEOUT, question(&context)).await.ok().flatten()
     });

@@ -96,7 +96,7 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
 /// Chooses the URL at which the new machine reaches the cluster. Returns `None` if the server listens on loopback only.
 async fn join_url(context: &Context, advertise: Option<IpAddr>) -> Option<String> {
     let server = context.client.server();
-    let server_url = url_for_others(&server, holdfast_rt::own_addresses().first().copied());
+    let server_url = url_for_others(&server, holdfast_os::own_addresses().first().copied());
 
     // A URL that works from this machine, and is not a loopback one, is the best guess for another machine too.
     let is_remote = server_url.as_ref().is_some_and(|url| server.starts_with(url.as_str()));

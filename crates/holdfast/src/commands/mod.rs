@@ -461,7 +461,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         matches!(command, Daily::Exec(_) | Daily::Shell(_) | Daily::Run(exec::RunArgs { detach: false, .. }));
     let reads_input = is_attached || matches!(command, Daily::Db(_));
 
-    let result = holdfast_rt::block_on(&runtime, async {
+    let result = holdfast_os::block_on(&runtime, async {
         // An offline command is run here. Any other command is handed back, and goes to a server.
         #[cfg(feature = "roles")]
         let Some(command) = offline::run(command, global.form()).await? else { return Ok(()) };

@@ -13,7 +13,7 @@ use holdfast_api::{
     operation::{Operation, PathParams},
     routes,
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{DurationMs, EventId, EventKind, RequestId, ResourceKind, limits};
 use serde::Serialize;
 use tokio::time::Instant;

@@ -25,7 +25,7 @@ use holdfast_api::{
     pagination::Listed,
     routes,
 };
-use holdfast_rt::{Clock as _, Random as _};
+use holdfast_os::{Clock as _, Random as _};
 use holdfast_types::{DeployId, DurationMs, Name, RequestId, Timestamp, limits};
 use saved::{SavedContexts, saved_path};
 use serde::{Serialize, de::DeserializeOwned};
@@ -458,7 +458,7 @@ pub fn is_known(named: &String, known: &[String]) -> bool {
 
 /// A new request id with the current time.
 pub fn fresh_request_id() -> RequestId {
-    RequestId::from_parts(holdfast_rt::SystemClock.now(), holdfast_rt::OsRandom.u128())
+    RequestId::from_parts(holdfast_os::SystemClock.now(), holdfast_os::OsRandom.u128())
 }
 
 /// The app of a manifest, which may have errors elsewhere.

@@ -3,7 +3,7 @@
 pub mod directory;
 pub mod replace;
 
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use std::{
     io::{self, Read},
     path::{Path, PathBuf},
@@ -75,7 +75,7 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
 pub fn replace_private(path: &Path, text: &str) -> io::Result<()> {
     path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     std::fs::create_dir_all(parent(path))?;
-    holdfast_rt::replace_file(&RealDisk, path, text.as_bytes()).map_err(|error| match error.source.kind() {
+    holdfast_os::replace_file(&RealDisk, path, text.as_bytes()).map_err(|error| match error.source.kind() {
         // Written in place it could be lost in a crash.
         io::ErrorKind::ResourceBusy => io::Error::other("it is a mount point: mount its directory instead"),
         _ => error.source,

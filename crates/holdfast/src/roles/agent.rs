@@ -81,7 +81,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         },
         program: Some(process::EXECUTABLE.into()),
     };
-    let agent = Agent::start(config, Arc::new(holdfast_rt::RealDisk), client.clone()).await;
+    let agent = Agent::start(config, Arc::new(holdfast_os::RealDisk), client.clone()).await;
     let agent = agent.map_err(|error| Failure::cannot_start(process::error_chain(&error), None))?;
 
     // Start the encrypted overlay network before any instance runs, so that no traffic reaches another host in clear.
@@ -91,7 +91,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     } else {
         // Keep telling the servers that this node is not part of the overlay network.
         let report = overlay::report_outside(client);
-        holdfast_rt::spawn(shutdown.clone().run_until_cancelled_owned(report));
+        holdfast_os::spawn(shutdown.clone().run_until_cancelled_owned(report));
     }
 
     tracing::info!(node = %identity.node, "the agent is running");

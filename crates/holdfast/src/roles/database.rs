@@ -98,7 +98,7 @@ pub fn prepare(data_dir: &Path, database: &DatabaseArgs, standby: &StandbyArgs) 
     let target = database.target(settings.postgres.take())?;
     settings.postgres = standby.apply(target)?;
 
-    match holdfast_rt::block_on(&process::runtime()?, use_database(data_dir, &settings)) {
+    match holdfast_os::block_on(&process::runtime()?, use_database(data_dir, &settings)) {
         Ok(()) => {}
         // Deployed apps must start also without the database, and on a full disk.
         Err(error) if had_database => {

@@ -51,13 +51,13 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
         workers: process::edge_workers()?,
         ..Config::new(data_dir.clone())
     };
-    let edge = Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(client.clone()))
+    let edge = Edge::start(config, Arc::new(holdfast_os::RealDisk), Some(client.clone()))
         .map_err(|error| start_failure(&error))?;
 
     // If this edge loses contact with the servers, it can learn their addresses from the agent on the same machine. The
     // agent's data directory is next to the edge's.
     let agent_dir = data_dir.with_file_name("agent");
-    holdfast_rt::spawn(follow_agent(client.clone(), agent_dir, identity.node));
+    holdfast_os::spawn(follow_agent(client.clone(), agent_dir, identity.node));
 
     let silent_hosts = holdfast_agent::SilentHosts::default();
     let overlay_config = args.overlay.config(identity.node, NodeRole::Edge, &data_dir, silent_hosts);

@@ -208,7 +208,7 @@ impl Identity {
         let node = self.node.to_string();
         // Without this file a node starts with the servers that it was configured with.
         let client = client.with_learned(&stored_servers(&path, &node));
-        holdfast_rt::spawn(store_servers(client.clone(), client.learned(), path, node));
+        holdfast_os::spawn(store_servers(client.clone(), client.learned(), path, node));
         Ok(client)
     }
 }
@@ -229,7 +229,7 @@ pub(super) async fn follow_agent(client: Arc<NodeClient>, agent_dir: PathBuf, no
         tokio::time::sleep(AGENT_SERVERS_INTERVAL.into()).await;
         if client.is_failing() {
             let path = agent_dir.join(SERVERS_FILE);
-            let stored = holdfast_rt::blocking(move || stored_servers(&path, &node.to_string())).await;
+            let stored = holdfast_os::blocking(move || stored_servers(&path, &node.to_string())).await;
             client.learn(&stored.unwrap_or_default());
         }
     }
@@ -249,7 +249,7 @@ async fn store_servers(
                 changed.expect("the client lives here");
                 let text = format!("{node}\n{}\n", announced.borrow_and_update().join("\n"));
                 let to = path.clone();
-                let written = holdfast_rt::blocking(move || files::replace_private(&to, &text)).await;
+                let written = holdfast_os::blocking(move || files::replace_private(&to, &text)).await;
                 if let Ok(Err(error)) = written {
                     tracing::warn!(%error, "the addresses of the other servers are not stored");
                 }

@@ -56,7 +56,7 @@ pub fn connect(role: &'static str, link: InstallerLink) {
     link.installation.send_replace(Some(service.installation()));
 
     let mut plans = link.plan.subscribe();
-    holdfast_rt::spawn(async move {
+    holdfast_os::spawn(async move {
         let mut is_ready = false;
         while plans.changed().await.is_ok() {
             let plan = plans.borrow_and_update().clone();

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{failure::Failure, node_names::role_name};
 use clap::{ArgMatches, parser::ValueSource};
-use holdfast_rt::{Disk as _, DiskLock, RealDisk};
+use holdfast_os::{Disk as _, DiskLock, RealDisk};
 use holdfast_types::{limits, plan::NodeRole};
 use std::{
     ffi::OsString,
@@ -46,7 +46,7 @@ impl Machine {
         start: impl AsyncFnOnce(&mut Vec<Supervised>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         // One thread: a child gets its parent-death signal when the thread that started it ends.
-        holdfast_rt::block_on(&process::single_thread()?, async {
+        holdfast_os::block_on(&process::single_thread()?, async {
             let shutdown = process::shutdown_signal()?;
             let _lock = lock(&self.data_dir, command)?;
             let mut children = Vec::new();

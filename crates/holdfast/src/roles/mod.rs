@@ -94,7 +94,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
     let _ = std::fs::write("/proc/self/comm", "holdfast");
 
     // With transparent huge pages, each page that a role touches would take up 2 MiB of memory. See
-    // docs/decisions/0056-small-at-rest.md.
+    // docs/internals/code.md.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 
     match role {
@@ -103,14 +103,14 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Server(args) => {
             let runtime = process::runtime()?;
             let result =
-                holdfast_rt::block_on(&runtime, server::run(args, join::shared_options(command_line)));
+                holdfast_os::block_on(&runtime, server::run(args, join::shared_options(command_line)));
 
             // Dropping the runtime would wait for all blocking threads, even one that hangs. Limit that wait.
             runtime.shutdown_timeout(holdfast_types::limits::SERVER_DRAIN.into());
             result
         }
-        Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
-        Role::Edge(args) => holdfast_rt::block_on(&process::single_thread()?, edge::run(args, global)),
+        Role::Agent(args) => holdfast_os::block_on(&process::runtime()?, agent::run(args, global)),
+        Role::Edge(args) => holdfast_os::block_on(&process::single_thread()?, edge::run(args, global)),
         Role::Builder { part } => builder::run(part),
         Role::Resolver { directory } => holdfast_agent::resolve(&directory)
             .map_err(|error| Failure::cannot_start(error.to_string(), Some("only an agent starts this"))),

@@ -81,5 +81,5 @@ impl OverlayArgs {
 
 /// Restores the tunnel from its stored plan, and maintains it in the background until `shutdown`.
 pub async fn start(config: OverlayConfig, client: Arc<NodeClient>, shutdown: CancellationToken) {
-    holdfast_rt::spawn(Overlay::start(config, client).await.run(shutdown));
+    holdfast_os::spawn(Overlay::start(config, client).await.run(shutdown));
 }

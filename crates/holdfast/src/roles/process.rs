@@ -30,7 +30,7 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 }
 
 /// Starts a thread with a runtime of its own for each core, or none if there is only one core. A connection of the edge stays on
-/// one of them: threads that steal each other's tasks cost it more (docs/decisions/0161-a-host-at-rest.md).
+/// one of them: threads that steal each other's tasks cost it more (docs/internals/runtime.md).
 pub fn edge_workers() -> Result<Vec<tokio::runtime::Handle>, Failure> {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => Ok(Vec::new()),

@@ -14,7 +14,7 @@ use holdfast_log::{
     Head,
     wal::{self, Position, RecoverError},
 };
-use holdfast_rt::{Clock as _, Disk, DiskError, RealDisk, SystemClock};
+use holdfast_os::{Clock as _, Disk, DiskError, RealDisk, SystemClock};
 use holdfast_server::{
     Ended, Journal, LogPosition, Note,
     cluster::{Settings, SettingsError},
@@ -145,7 +145,7 @@ pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), RecoveryError> {
     identity.save(&dir).map_err(RecoveryError::Certificates)?;
 
     let text = serde_json::to_vec(plan).expect("a plan is plain data");
-    holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text)?;
+    holdfast_os::replace_file(&RealDisk, &dir.join(PLAN), &text)?;
     RealDisk.sync_dir(data_dir)?;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::support::next_step;
-use holdfast_rt::{Disk, RealDisk};
+use holdfast_os::{Disk, RealDisk};
 use holdfast_server::{Ended, Entry, Journal};
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 
 use super::{DEPLOY, FakeServer};
 use holdfast_golden::assert_transcript;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::env_fault::EnvFault;
 use serde_json::{Value, json};
 

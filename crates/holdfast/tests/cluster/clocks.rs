@@ -2,7 +2,7 @@
 
 use crate::cluster::{ALL, others};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_until};
 use holdfast_testkit::wait_for;
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -76,7 +76,7 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     assert!(reason.contains(" 2h "), "{ready}");
     assert_wording!("log ahead of the clocks", reason);
     // The correction waits out a grace period after boot, and the machine may have just booted.
-    let timeout = TIMEOUT + Duration::from(holdfast_rt::CLOCK_BOOT_GRACE_PERIOD);
+    let timeout = TIMEOUT + Duration::from(holdfast_os::CLOCK_BOOT_GRACE_PERIOD);
     let corrected = wait_for("the correction", timeout, || {
         cluster.events(0).into_iter().find(|event| event["kind"] == "clock.corrected")
     });

@@ -1,11 +1,11 @@
-//! Members killed at each failpoint of a leader change (see `holdfast_rt::Failpoint`). The failure model
+//! Members killed at each failpoint of a leader change (see `holdfast_os::Failpoint`). The failure model
 //! lists the allowed results. Each action has a unique reason, which is stored in the epoch that it opens, so
 //! the logs show afterwards whether it took effect.
 
 use crate::cluster::{ALL, log_corruption::REPAIR, others};
 use holdfast_log::{Kind, wal};
-use holdfast_rt::Failpoint::{self, *};
-use holdfast_rt::RealDisk;
+use holdfast_os::Failpoint::{self, *};
+use holdfast_os::RealDisk;
 use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call, TransportError};
 use holdfast_testkit::cluster::ledger::{Ledger, Writers, wait_writable};
 use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, retry};

@@ -3,7 +3,7 @@
 use crate::cluster::{ALL, assert_contains, others, reviews::Review, run_confirmed};
 use crate::support::CliExt;
 use holdfast_golden::assert_wording;
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_testkit::Cli;
 use holdfast_testkit::cluster::ledger::{assert_writable, wait_writable};
 use holdfast_testkit::cluster::{

@@ -2,7 +2,7 @@
 //! repaired.
 
 use crate::cluster::{ALL, assert_contains, config_consistency::Followed, others, reviews::Review};
-use holdfast_rt::Failpoint::{self, *};
+use holdfast_os::Failpoint::{self, *};
 use holdfast_testkit::cluster::ledger::{Writers, assert_writable};
 use holdfast_testkit::cluster::{Cluster, ClusterOptions, wait_some, wait_until};
 use holdfast_testkit::net::Direction;

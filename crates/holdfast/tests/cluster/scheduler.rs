@@ -3,7 +3,7 @@
 use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, shop};
 use crate::runbooks::page::{Machine, Page};
 use holdfast_api::routes;
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::wait_for;
 use holdfast_types::env_fault::NO_LEASES;

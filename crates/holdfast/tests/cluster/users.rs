@@ -1,7 +1,7 @@
 //! A user who logged in on one member writes through another, and loses access on all at once.
 
 use crate::cluster::ALL;
-use holdfast_rt::{Clock as _, SystemClock};
+use holdfast_os::{Clock as _, SystemClock};
 use holdfast_server::totp;
 use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call};
 use holdfast_testkit::cluster::ledger::new_request_id;

@@ -1,7 +1,7 @@
 //! Webhook delivery when the sending member is killed.
 
 use crate::cluster::{ALL, config_rollouts::post};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_testkit::Receiver;
 use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, wait_some};
 use serde_json::{Value, json};

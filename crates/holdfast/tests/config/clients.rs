@@ -126,7 +126,7 @@ impl Reader {
             sink.lock().expect("no panic").extend(value);
         });
         let running = client.run(end.clone());
-        cluster.block(async { drop(holdfast_rt::spawn(running)) });
+        cluster.block(async { drop(holdfast_os::spawn(running)) });
         Self { config, received, end }
     }
 

@@ -5,7 +5,7 @@ use super::{
     writer::Writer,
 };
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused, text};
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_testkit::{Outcome, Traffic, net::Direction, now_ms};
 use std::fs;
 

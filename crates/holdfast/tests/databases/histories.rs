@@ -4,7 +4,7 @@
 
 use super::fixture::{Shop as _, manifest, time};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, number, text};
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_testkit::{Hosts, Outcome, now_ms, postgres_image};
 use std::fs;
 

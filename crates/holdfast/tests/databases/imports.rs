@@ -3,7 +3,7 @@
 use super::fixture::{Shop as _, without_backups};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_testkit::{Cli, Outcome};
 use std::fs;
 

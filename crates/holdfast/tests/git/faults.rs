@@ -1,7 +1,7 @@
 //! A burst of pushes while the server, the agent and the builder are killed.
 
 use super::{Fixture, MANIFEST};
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_testkit::{Role, gitea::Checkout};
 use std::{collections::BTreeSet, thread, time::Duration};
 

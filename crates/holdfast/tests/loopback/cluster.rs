@@ -2,7 +2,7 @@
 
 use crate::loopback::proxy::{Cut, Proxy};
 use holdfast_api::{Client, EventRow, RequestState, RequestVerdict, routes};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{Cluster, wait_some};
 use holdfast_testkit::free_ports;

@@ -1,7 +1,7 @@
 //! The leading server is replaced, and then the primary by its synchronous standby.
 
 use super::{Fixture, SERVERS, other};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_testkit::cluster::ledger::{Writers, wait_writable, write};
 use holdfast_testkit::{kill, net::Direction};
 

@@ -3,7 +3,7 @@
 use crate::loopback::{LoopbackCluster, shop};
 use crate::request_failures::{create_token, words};
 use holdfast_api::RequestVerdict;
-use holdfast_rt::Failpoint::{self, *};
+use holdfast_os::Failpoint::{self, *};
 use holdfast_testkit::Cli;
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{wait_output, wait_until};

@@ -3,7 +3,7 @@
 use crate::loopback::{LoopbackCluster, proxy::Proxy};
 use crate::terminal::Terminal;
 use holdfast_api::RequestVerdict;
-use holdfast_rt::Failpoint::*;
+use holdfast_os::Failpoint::*;
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{wait_output, wait_until};
 use holdfast_testkit::kill;

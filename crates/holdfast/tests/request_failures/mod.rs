@@ -2,7 +2,7 @@
 //! connection between them.
 //!
 //! The real CLI runs against one or three real servers on loopback. A process is killed with SIGKILL at a
-//! failpoint (see `holdfast_rt::Failpoint`), or a proxy that records requests cuts the connection. Afterwards
+//! failpoint (see `holdfast_os::Failpoint`), or a proxy that records requests cuts the connection. Afterwards
 //! the log must show that each request ran completely and once, or not at all.
 
 mod crashes;

@@ -5,7 +5,7 @@ use crate::support::{
     CliExt, PROGRAM, eventually, find_word, free_addresses, get_page, isolated, new_platform, run, temp_dir,
 };
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Clock as _, SystemClock};
+use holdfast_os::{Clock as _, SystemClock};
 use holdfast_testkit::{
     Authority, Cli, Pebble, PebbleOptions, Platform, Process, Role, Target, cluster::TIMEOUT, get_blocking,
     wait_for,

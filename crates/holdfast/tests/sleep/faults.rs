@@ -2,7 +2,7 @@
 
 use super::{Fixture, STACK_MIB, add, count, get};
 use crate::support::{eventually, wait_until};
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_testkit::{Programs, Role};
 use std::{thread, time::Duration};
 

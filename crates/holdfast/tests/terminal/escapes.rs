@@ -2,7 +2,7 @@
 
 use crate::loopback::{LoopbackCluster, fake_agent::FakeAgent, shop};
 use crate::terminal::Terminal;
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_testkit::cluster::wait_some;
 use holdfast_types::plan::{Change, Reason, Transition};
 
@@ -68,7 +68,7 @@ fn untrusted_text_is_escaped_on_terminal() {
     let transition = Transition {
         instance: shop::instance(&cluster),
         sequence: 1,
-        at: holdfast_rt::SystemClock.now(),
+        at: holdfast_os::SystemClock.now(),
         change,
     };
     cluster.block(agent.client.report(vec![transition])).expect("taken");

@@ -5,7 +5,7 @@
 //! Only so much is given up each time, because whatever filled the disk would take the rest.
 
 use super::disk_pressure;
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock};
 use holdfast_types::ByteSize;
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;

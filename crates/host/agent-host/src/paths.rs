@@ -67,7 +67,7 @@ impl AgentPaths {
             one_offs: data.join("one-offs"),
             config: data.join("config"),
             volumes: data.join("volumes"),
-            pool: data.join(holdfast_pool::DIRECTORY),
+            pool: data.join(holdfast_volume_pool::DIRECTORY),
             instance_range: data.join("instance-range"),
             id_ranges: data.join("id-ranges"),
             runtime: Path::new("/run/holdfast").join(&id).join("runc"),

@@ -1,9 +1,9 @@
 //! Shares of an agent's pools: for an org, within that for an app, and within that for an environment.
 //!
-//! Each level gets [`holdfast_rt::share`] of what the level above may still take. So more environments do not give an app more, and more
-//! apps do not give an org more. The reasons are in docs/decisions/0090-shares-of-an-agent.md.
+//! Each level gets [`holdfast_os::share`] of what the level above may still take. So more environments do not give an app more, and more
+//! apps do not give an org more. The reasons are in docs/internals/resources.md.
 
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_os::{Permit, SharedPool};
 use holdfast_types::{plan::InstanceSpec, volume::VolumePlan};
 use std::fmt::Display;
 

@@ -6,7 +6,7 @@
 //!  on the host         first … first + DIRECT_IDS - 1  first + DIRECT_IDS …
 //! ```
 //! An idmapped mount applies the same map to the owners of files. So a file has on disk the id that the container sees,
-//! and one directory serves containers with different ranges. See `docs/decisions/0136-user-namespaces.md`.
+//! and one directory serves containers with different ranges. See `docs/internals/isolation.md`.
 
 use rustix::{
     fs::CWD,

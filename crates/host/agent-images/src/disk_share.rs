@@ -2,7 +2,7 @@
 
 use crate::error::PullError;
 use holdfast_agent_host::disk_pressure;
-use holdfast_rt::share;
+use holdfast_os::share;
 use holdfast_types::ByteSize;
 use std::{
     fmt,

@@ -4,7 +4,7 @@ use crate::{
     changes::Changes,
     store::{LOG_SIZE_CHECK_INTERVAL, LogStore, pause},
 };
-use holdfast_rt::{Clock, SystemClock, next_tick};
+use holdfast_os::{Clock, SystemClock, next_tick};
 use holdfast_types::DurationMs;
 use std::{
     sync::Arc,

@@ -14,7 +14,7 @@ use holdfast_agent_host::{
 };
 use holdfast_api::{LogEnding, LogLine, LogSelect, LogStream, LogsAsk};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_testkit::plans;
 use holdfast_types::{EnvId, InstanceId, Timestamp};
 use std::{

@@ -2,7 +2,7 @@
 //!
 //! The firewall gives it to connections of edges, and of the host itself, to the ports of such routes. Instances never
 //! have it, nor do the clients of other routes, whose bytes no edge has checked. The reasons are in
-//! docs/decisions/0111-proxies.md.
+//! docs/internals/edge.md.
 
 use holdfast_types::plan::InstanceSpec;
 use std::net::{Ipv4Addr, Ipv6Addr};

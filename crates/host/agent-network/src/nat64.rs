@@ -7,7 +7,7 @@
 //! The firewall gives edges one source address and all other clients another, and conntrack tells them apart. For each
 //! address, two eBPF filters on the host's end of the instance's interface then exchange IPv6 and IPv4 headers (RFC 7915,
 //! without ICMP and fragments). They have no state, and end with the interface. The reasons are in
-//! docs/decisions/0094-nat64.md.
+//! docs/internals/network.md.
 
 use holdfast_guest::shared::netlink::{attribute, request};
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};

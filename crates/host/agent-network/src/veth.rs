@@ -48,7 +48,7 @@ pub enum NetworkError {
 
 /// The name of the host's end. Edges recognise instances by it.
 pub fn host_end(id: InstanceId) -> String {
-    holdfast_rt::instance_interface(id)
+    holdfast_os::instance_interface(id)
 }
 
 fn ipv6_is_on() -> bool {

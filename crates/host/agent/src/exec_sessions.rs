@@ -15,7 +15,7 @@ use holdfast_api::{
     Code, Problem,
     exec::{Action, CHUNK_BYTES, Frame, Grant, Receiver, Sender, Session},
 };
-use holdfast_rt::{OsRandom, OverShare, Random as _};
+use holdfast_os::{OsRandom, OverShare, Random as _};
 use holdfast_types::{
     DurationMs,
     plan::InstanceSpec,

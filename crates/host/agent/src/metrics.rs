@@ -7,7 +7,7 @@ use holdfast_agent_images::Pulls;
 use holdfast_agent_logs::Delivery;
 use holdfast_agent_network::dns;
 use holdfast_api::graphs::HostUsage;
-use holdfast_rt::{
+use holdfast_os::{
     Clock, SystemClock,
     metrics::{Audience, Page, TokenFile},
 };
@@ -321,7 +321,7 @@ impl Metrics {
                 tracing::info!(address = %self.address, "serving metrics");
             }
         };
-        holdfast_rt::metrics::serve(listener, self.token, text).await;
+        holdfast_os::metrics::serve(listener, self.token, text).await;
     }
 }
 

@@ -4,7 +4,7 @@
 //! while that has lines.
 
 use crate::agent_socket;
-use holdfast_rt::share;
+use holdfast_os::share;
 use holdfast_types::{DurationMs, InstanceId, access_log, limits};
 use parking_lot::Mutex;
 use std::{

@@ -1,7 +1,7 @@
 //! Connects to the sockets of the agent on this machine.
 //!
 //! They are abstract, so any user can take their names while the agent is down. They have no file whose owner could be
-//! checked, as for a server (docs/decisions/0039-known-by-a-socket.md). The kernel tells who listens instead.
+//! checked, as for a server (docs/internals/access.md). The kernel tells who listens instead.
 
 use std::io;
 use tokio::net::UnixStream;

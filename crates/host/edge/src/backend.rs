@@ -9,7 +9,7 @@ use crate::{
     target_ejection::{Host, Target, prefix_of},
     waker::Waker,
 };
-use holdfast_rt::{ClientAddress, SharedPool};
+use holdfast_os::{ClientAddress, SharedPool};
 use holdfast_types::{
     EnvId, InstanceId, RouteId,
     plan::{Backend, EdgePlan, EdgeRoute},

@@ -8,7 +8,7 @@
 //!   room, a route of its environment's, and a client of its route's.
 
 use bytes::Bytes;
-use holdfast_rt::{ClientAddress, RealDisk, share};
+use holdfast_os::{ClientAddress, RealDisk, share};
 use holdfast_types::{EnvId, RouteId};
 use parking_lot::Mutex;
 use std::{

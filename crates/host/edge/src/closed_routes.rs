@@ -2,7 +2,7 @@
 //!
 //! An instance on this machine connects from its own address, so the edge knows whose it is. An instance that comes from
 //! another machine, or back through a proxy, has the address of its host, which says nothing about its environment. The
-//! reasons are in docs/decisions/0140-closed-routes-and-metrics.md.
+//! reasons are in docs/internals/edge.md.
 
 use crate::{routing_table::Route, state::EdgeState};
 use holdfast_types::{manifest::ClientKind, network::IpPrefix};

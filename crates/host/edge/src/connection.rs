@@ -27,7 +27,7 @@ use crate::{
     trusted_proxies::Peer,
     waker::Hold,
 };
-use holdfast_rt::ConnectionUsage;
+use holdfast_os::ConnectionUsage;
 use holdfast_types::{HostName, RouteId, limits, manifest::ProxyProtocol, proxy_header};
 use socket2::SockRef;
 use std::{

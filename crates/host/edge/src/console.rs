@@ -4,7 +4,7 @@
 
 use crate::{backend_connect::set_keepalive, config::Config, connection_labels::Outcome, relay::Side};
 use holdfast_api::ServerAddress;
-use holdfast_rt::{ClientAddress, ConnectionUsage, SharedPool};
+use holdfast_os::{ClientAddress, ConnectionUsage, SharedPool};
 use holdfast_types::{HostName, proxy_header};
 use parking_lot::RwLock;
 use std::net::SocketAddr;

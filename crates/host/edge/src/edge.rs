@@ -22,7 +22,7 @@ use crate::{
     state::EdgeState,
     udp,
 };
-use holdfast_rt::{
+use holdfast_os::{
     ConnectionPool, Disk, OsRandom, Random, SimRandom,
     metrics::{Audience, TokenFile},
     plan_store::OpenError,
@@ -210,7 +210,7 @@ fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
     let streams = request_shares::streams_max(connections);
     let bodies = connections + streams;
-    let allowed = holdfast_rt::open_files(needed + streams + bodies + udp::SESSIONS_MAX);
+    let allowed = holdfast_os::open_files(needed + streams + bodies + udp::SESSIONS_MAX);
     if allowed < needed {
         tracing::warn!(
             needed,

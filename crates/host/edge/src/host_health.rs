@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The backends of a silent host are tried last. Probes are counted, not time: an edge that was stalled has sent none,
-//! and so ejects no host. The reasons are in docs/decisions/0069-silent-hosts.md.
+//! and so ejects no host. The reasons are in docs/internals/edge.md.
 
 use crate::{
     backend_connect::{BACKEND_CONNECT, dial, is_local},

@@ -70,4 +70,4 @@ mod waker;
 pub use config::Config;
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Edge, Handle, StartError};
-pub use holdfast_rt::plan_store::OpenError;
+pub use holdfast_os::plan_store::OpenError;

@@ -9,7 +9,7 @@ use crate::{
     connection_labels::{Outcome, Source},
     state::EdgeState,
 };
-use holdfast_rt::jittered;
+use holdfast_os::jittered;
 use holdfast_types::{Backoff, limits};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{

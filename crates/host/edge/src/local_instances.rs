@@ -45,7 +45,7 @@ impl LocalInstances {
     pub fn is_host(&self, address: IpAddr) -> bool {
         let mut known = self.host_addresses.lock();
         if known.as_ref().is_none_or(|(read, _)| read.elapsed() >= HOST_ADDRESSES_TTL) {
-            *known = Some((Instant::now(), holdfast_rt::host_addresses()));
+            *known = Some((Instant::now(), holdfast_os::host_addresses()));
         }
         known.as_ref().is_some_and(|(_, addresses)| addresses.contains(&address))
     }

@@ -1,7 +1,7 @@
 //! The counters of the whole edge, which its metrics show.
 
 use crate::connection_labels::{Outcome, Source};
-use holdfast_rt::share;
+use holdfast_os::share;
 use holdfast_types::RouteId;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -14,7 +14,7 @@ use crate::{
     routing_table::{Route, Table},
     state::EdgeState,
 };
-use holdfast_rt::metrics::{Audience, Page, TokenFile};
+use holdfast_os::metrics::{Audience, Page, TokenFile};
 use holdfast_types::{InstanceId, RouteId, manifest::RouteMode};
 use std::{
     collections::BTreeMap,
@@ -38,7 +38,7 @@ pub async fn serve(shared: Arc<EdgeState>, address: SocketAddr, token: TokenFile
         // Set once: this task is the only one that binds.
         let _ = shared.metrics_address.set(bound);
     }
-    let server = holdfast_rt::metrics::serve(listener, token, move |audience| render(&shared, audience));
+    let server = holdfast_os::metrics::serve(listener, token, move |audience| render(&shared, audience));
     stop.run_until_cancelled(server).await;
 }
 

@@ -3,7 +3,7 @@
 //! Each route has its own counts, so guesses at one tenant's route cost another tenant nothing. A client that is over a
 //! limit is refused even with the right password: otherwise it could go on guessing.
 
-use holdfast_rt::ClientAddress;
+use holdfast_os::ClientAddress;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The time after which the counts start again.

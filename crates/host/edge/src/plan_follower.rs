@@ -16,7 +16,7 @@ use crate::{
 };
 use futures_util::StreamExt;
 use holdfast_api::ClientError;
-use holdfast_rt::{Transport, jittered, plan_store::Refused};
+use holdfast_os::{Transport, jittered, plan_store::Refused};
 use holdfast_types::{
     Backoff, DurationMs, limits,
     manifest::RouteMode,
@@ -418,7 +418,7 @@ fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
             others_udp: foreign_ports.udp.clone(),
             http: Some(http),
             certified: BTreeSet::new(),
-            addresses: holdfast_rt::host_addresses(),
+            addresses: holdfast_os::host_addresses(),
         },
         images: None,
         volumes: None,

@@ -1,14 +1,14 @@
 //! The plan of an edge on disk, with the ports and names that servers have reserved. Its invariants are those of
-//! [`holdfast_rt::plan_store`].
+//! [`holdfast_os::plan_store`].
 
 use crate::reserved_ports::Reserved;
-use holdfast_rt::{Disk, Slot, SlotError, plan_store::OpenError};
+use holdfast_os::{Disk, Slot, SlotError, plan_store::OpenError};
 use holdfast_types::plan::EdgePlan;
 use std::{path::Path, sync::Arc};
 
 const FILE: &str = "edge-plan";
 
-pub type PlanStore = holdfast_rt::plan_store::PlanStore<EdgePlan, Reserved>;
+pub type PlanStore = holdfast_os::plan_store::PlanStore<EdgePlan, Reserved>;
 
 /// Opens the store of a data directory and reads the plan. Damaged content is not an error: it is logged and moved aside,
 /// and the edge starts with the plan stored before it, or without one.

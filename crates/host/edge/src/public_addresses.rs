@@ -2,7 +2,7 @@
 //! network is up.
 
 use crate::config::Config;
-use holdfast_rt::own_addresses;
+use holdfast_os::own_addresses;
 use std::net::{IpAddr, SocketAddr};
 
 /// The configured addresses, or else those of this machine that the listener accepts connections at.

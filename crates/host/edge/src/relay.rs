@@ -13,7 +13,7 @@
 
 use crate::backend_connect::{KEEPALIVE_IDLE, set_keepalive};
 use futures_util::FutureExt;
-use holdfast_rt::ConnectionUsage;
+use holdfast_os::ConnectionUsage;
 use std::{
     cell::RefCell,
     future::poll_fn,

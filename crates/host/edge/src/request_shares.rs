@@ -6,7 +6,7 @@
 //! edge has room.
 
 use crate::routing_table::Route;
-use holdfast_rt::{ClientAddress, DualPool, OverShare, Permit};
+use holdfast_os::{ClientAddress, DualPool, OverShare, Permit};
 use holdfast_types::EnvId;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
 //! and their host names.
 
-use holdfast_rt::Transport;
+use holdfast_os::Transport;
 use holdfast_types::{HostName, limits, network::IpPrefix};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,7 @@ impl Ports {
 
 /// The ports that any program on this machine listens on.
 fn listening(transport: Transport) -> BTreeSet<u16> {
-    let all = holdfast_rt::listeners(None, transport).unwrap_or_default();
+    let all = holdfast_os::listeners(None, transport).unwrap_or_default();
     all.iter().map(|listener| listener.local.port()).collect()
 }
 

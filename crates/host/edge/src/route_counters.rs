@@ -1,7 +1,7 @@
 //! What an edge counts and learns about a route, across plans.
 
 use crate::{password_guesses::Guesses, relay::Side};
-use holdfast_rt::metrics::Histogram;
+use holdfast_os::metrics::Histogram;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 

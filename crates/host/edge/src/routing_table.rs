@@ -12,7 +12,7 @@ use crate::{
     backend::Backends, reserved_ports::Reserved, route_counters::RouteCounters, target_ejection::Target,
     waker::Waker,
 };
-use holdfast_rt::{ClientAddress, SharedPool};
+use holdfast_os::{ClientAddress, SharedPool};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     limits::HOLDFAST_UDP_PORTS,
@@ -133,7 +133,7 @@ impl OwnInstances {
     fn of(route: &EdgeRoute) -> Self {
         Self {
             addresses: route.own_instances.values().copied().map(IpAddr::V6).collect(),
-            interfaces: route.own_instances.keys().copied().map(holdfast_rt::instance_interface).collect(),
+            interfaces: route.own_instances.keys().copied().map(holdfast_os::instance_interface).collect(),
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     config::Config, console::Console, local_instances::LocalInstances, meter::Meter, request_shares::Streams,
     reserved_ports::Ports, signal::Signal,
 };
-use holdfast_rt::{ConnectionPool, SimRandom};
+use holdfast_os::{ConnectionPool, SimRandom};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,

@@ -3,7 +3,7 @@
 //!
 //! No instance is trusted, whatever networks the operator has named. Those on this machine come from its instance range;
 //! others, and those that come through a proxy, from their prefix or an address of their host, which servers list. Until
-//! one has, only loopback can be trusted. The reasons are in docs/decisions/0111-proxies.md.
+//! one has, only loopback can be trusted. The reasons are in docs/internals/edge.md.
 
 use crate::{
     closed_routes::Arrival,

@@ -16,7 +16,7 @@ use crate::{
     sticky_sessions::Affinity,
     target_ejection::Target,
 };
-use holdfast_rt::{ConnectionPermit, Transport};
+use holdfast_os::{ConnectionPermit, Transport};
 use holdfast_types::{RouteId, limits};
 use socket2::{Domain, MsgHdr, SockAddr, SockRef, Socket, Type};
 use std::{

@@ -7,7 +7,7 @@
 //!    └─────── exec, connect, freeze ─────────────────┼────┘
 //! ```
 //! The shim makes a guest look like the process of a container, so it runs on without an agent. Nothing on the host
-//! trusts a guest: see [`protocol`]. The reasons are in `docs/decisions/0103-microvms.md`.
+//! trusts a guest: see [`protocol`]. The reasons are in `docs/internals/isolation.md`.
 //!
 //! [`shared`] is what the agent does for a container, and the init for its app.
 

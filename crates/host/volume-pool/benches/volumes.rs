@@ -2,8 +2,8 @@
 //! host's file system; and how long a snapshot blocks a writer, on a fresh volume and after many random
 //! writes. Needs root and PostgreSQL. `HOLDFAST_BENCH_QUICK=1` runs a short version. Writes `volumes.json`.
 
-use holdfast_pool::{Pool, Snapshot};
 use holdfast_types::{ByteSize, VolumeId};
+use holdfast_volume_pool::{Pool, Snapshot};
 use std::{
     env,
     fs::{self, File},
@@ -48,7 +48,7 @@ impl Drop for WorkDir {
         let stop = "for at in volume hand host; do pg pg_ctl -D $at/db -m immediate stop || true; done
             umount -l volume hand hand-pool";
         let _ = self.shell(stop).output();
-        let _ = holdfast_pool::release(&self.0.path().join("pool"));
+        let _ = holdfast_volume_pool::release(&self.0.path().join("pool"));
     }
 }
 
@@ -102,7 +102,7 @@ fn scattered(blocks: u64) -> impl Iterator<Item = u64> {
 /// The median and longest snapshot pause in milliseconds, while a writer syncs every 16 blocks.
 fn pauses(pool: &Pool, id: VolumeId, file: &File, blocks: u64, scale: &Scale) -> (f64, f64) {
     let is_over = AtomicBool::new(false);
-    let pauses: Result<Vec<f64>, holdfast_pool::Error> = std::thread::scope(|scope| {
+    let pauses: Result<Vec<f64>, holdfast_volume_pool::Error> = std::thread::scope(|scope| {
         scope.spawn(|| {
             for (count, block) in
                 scattered(blocks).enumerate().take_while(|_| !is_over.load(Ordering::Relaxed))

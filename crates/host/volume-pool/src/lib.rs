@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The ext4 image is the hard size, the subvolume is the snapshot in constant time, and the preallocated file is the
-//! reservation (`docs/decisions/0070-volume-pool.md`). What stays true, also when the process is killed at any point:
+//! reservation (`docs/internals/volumes.md`). What stays true, also when the process is killed at any point:
 //!
 //! - An image under its final name is complete and durable.
 //! - An image has at most one loop device.

@@ -1,6 +1,6 @@
 //! Plain images: preallocated files beside the pool, for data whose commits must be as fast as on the host.
 //!
-//! btrfs halves the rate of `fsync`, and a loop device alone costs almost nothing (`docs/decisions/0166-plain-images.md`).
+//! btrfs halves the rate of `fsync`, and a loop device alone costs almost nothing (`docs/internals/volumes.md`).
 //! A plain image gets its name when it is complete. From then on it counts, and what the pool has in its place does not.
 
 use crate::{

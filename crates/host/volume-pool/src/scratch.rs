@@ -1,5 +1,5 @@
 //! A file system for the scratch space of one run of an instance, with a limit that the kernel enforces and that can
-//! change while it is mounted (`docs/decisions/0092-scratch-and-process-ids.md`).
+//! change while it is mounted (`docs/internals/isolation.md`).
 //!
 //! It is ext4 without a journal in a sparse image, which lies under its own mount point: programs that copy or search
 //! the data directory do not meet it. Freed blocks become holes again. Nothing in it is meant to survive a crash.

@@ -12,7 +12,7 @@
 use crate::document::Document;
 use holdfast_api::{ValueRow, exact_json};
 use holdfast_formats::{Annotated, Format};
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::{ConfigKey, EventId, NamespacePath, ValueKind};
 use serde_json::Value;
 use std::{
@@ -102,7 +102,7 @@ fn row(key: ConfigKey, annotated: Annotated, namespace: &NamespacePath) -> Value
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_rt::RealDisk;
+    use holdfast_os::RealDisk;
     use serde_json::json;
 
     fn load(name: &str, text: &str) -> Result<Document, String> {

@@ -13,7 +13,7 @@
 
 use crate::document::Document;
 use holdfast_api::ValueRow;
-use holdfast_rt::{Disk, DiskError, DiskLock, replace_file};
+use holdfast_os::{Disk, DiskError, DiskLock, replace_file};
 use holdfast_types::{Epoch, EventId, Name, NamespacePath, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -179,7 +179,7 @@ fn digits(body: &[u8]) -> String {
 mod tests {
     use super::*;
     use crate::document::tests::whole;
-    use holdfast_rt::RealDisk;
+    use holdfast_os::RealDisk;
     use serde_json::json;
     use std::os::unix::fs::PermissionsExt as _;
 

@@ -11,7 +11,7 @@ use crate::{
     server_selector::ServerSelector,
     snapshot::{Config, Freshness, Snapshot, Source},
 };
-use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, blocking};
+use holdfast_os::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, blocking};
 use holdfast_types::{ClientId, DurationMs, Epoch, EventId, Name, NamespacePath, Timestamp, limits};
 use std::{
     path::PathBuf,

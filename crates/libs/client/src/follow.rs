@@ -11,7 +11,7 @@ use crate::{
 };
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, Code, ConfigNews, ConfigNewsPage, Problem, WatchQuery};
-use holdfast_rt::{Clock, Random};
+use holdfast_os::{Clock, Random};
 use holdfast_types::{ClientId, DurationMs, EventId, NamespacePath, Timestamp, limits};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{

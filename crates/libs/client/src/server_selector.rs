@@ -9,7 +9,7 @@
 //! Each server has its own circuit breaker, so that a server that is down costs nothing while another answers. Waits
 //! have jitter, so that clients that lost a server together do not reconnect together.
 
-use holdfast_rt::Random;
+use holdfast_os::Random;
 use holdfast_types::{Backoff, DurationMs, limits};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -130,7 +130,7 @@ impl ServerSelector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_rt::SimRandom;
+    use holdfast_os::SimRandom;
 
     fn next_server(selector: &ServerSelector, now: &mut Instant) -> usize {
         loop {

@@ -2,7 +2,7 @@
 
 use crate::document::{Change, Document};
 use futures_util::Stream;
-use holdfast_rt::{Clock, Random};
+use holdfast_os::{Clock, Random};
 use holdfast_types::{DurationMs, Timestamp};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{

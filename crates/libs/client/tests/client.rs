@@ -9,7 +9,7 @@ use holdfast_api::{
 use holdfast_client::{
     Client, Config, Freshness, News, Platform, ReadError, Server, Settings, Snapshot, Source,
 };
-use holdfast_rt::{Clock, SimRandom};
+use holdfast_os::{Clock, SimRandom};
 use holdfast_types::{DurationMs, Epoch, EventId, Timestamp, ValueKind};
 use std::{
     collections::BTreeMap,

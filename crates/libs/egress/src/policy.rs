@@ -40,7 +40,7 @@ pub struct Policy {
 impl Policy {
     /// Allows these networks.
     pub fn new(networks: Vec<Network>) -> Self {
-        let host_addresses = holdfast_rt::host_addresses;
+        let host_addresses = holdfast_os::host_addresses;
         Self { networks, named: Vec::new(), lookup: Arc::new(System), host_addresses }
     }
 

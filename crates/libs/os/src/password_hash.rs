@@ -1,7 +1,7 @@
 //! The hash of a route's password, which servers make and edges check.
 //!
 //! It is fast on purpose, because an edge computes it for each request of a stranger. The reasons are in
-//! docs/decisions/0148-route-passwords-and-deletion.md.
+//! docs/internals/edge.md.
 
 use holdfast_types::manifest::PasswordHash;
 use ring::hmac;

@@ -1,6 +1,6 @@
 //! Tests of `Slot`, and of the real and simulated disks.
 
-use holdfast_rt::{Disk, Fault, RealDisk, SimDisk, SimRandom, Slot, SlotError, replace_file};
+use holdfast_os::{Disk, Fault, RealDisk, SimDisk, SimRandom, Slot, SlotError, replace_file};
 use std::{path::Path, sync::Arc};
 
 const DIR: &str = "/data";

@@ -3,8 +3,8 @@
 //! Each timing includes opening the repository. Half of each block is random and half is text. Changes are 8
 //! KiB blocks at random offsets, as in a database. We sync a restored image, so `restic`'s is synced too.
 
+use holdfast_os::{Clock, SimRandom, SystemClock};
 use holdfast_restic::{Repository, Source};
-use holdfast_rt::{Clock, SimRandom, SystemClock};
 use holdfast_types::{VolumeId, volume::BackupStore};
 use std::{
     fs::{self, File},

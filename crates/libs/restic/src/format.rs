@@ -6,7 +6,7 @@ use aes256ctr_poly1305aes::{
     Aes256CtrPoly1305Aes,
     aead::{Aead, AeadInPlace},
 };
-use holdfast_rt::{OsRandom, Random};
+use holdfast_os::{OsRandom, Random};
 use holdfast_types::Timestamp;
 use rustic_core::Id;
 use serde::{Serialize, de::DeserializeOwned};

@@ -2,7 +2,7 @@
 //!
 //! A backup is a snapshot with one file, `/volume.img`, so `restic restore` gives the volume's image. `rustic_core` creates
 //! repositories, repairs their index, prunes and checks them. Packs are written and read here: see
-//! `docs/decisions/0071-volume-backups.md`.
+//! `docs/internals/volume-backups.md`.
 //!
 //! Every call blocks: make it on a thread that may, such as one of `spawn_blocking`.
 //!

@@ -8,7 +8,7 @@ use crate::{
     format::{Key, hash, parse_time, time_text},
     objects::{Kind, Objects, guard},
 };
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{DurationMs, Timestamp, limits};
 use rustic_core::Id;
 use rustix::process::{Pid, test_kill_process};

@@ -12,7 +12,7 @@ use crate::{
     packer::Packer,
     parallel, rustic,
 };
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use rustic_core::{CheckOptions, Id, LimitOption, PruneOptions, RepairIndexOptions};
 
 /// Unused data that may stay in packs, in percent of the repository. Less costs more rewriting.

@@ -6,7 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
-use holdfast_store::Location;
+use holdfast_backup_store::Location;
 use holdfast_types::{Timestamp, limits};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, path::Path as Name};
 use rustic_core::Id;
@@ -91,13 +91,13 @@ impl Objects {
         runtime: Handle,
         cancel: CancellationToken,
     ) -> Result<Self> {
-        let dir = holdfast_store::directory_of(url);
+        let dir = holdfast_backup_store::directory_of(url);
         let (above, last) = match dir.map(|dir| dir.parent().and_then(Path::to_str).zip(dir.file_name())) {
             Some(Some((above, last))) => (above, last.to_str()),
             _ => (url, None),
         };
         let Location { objects: store, prefix, .. } =
-            Location::existing(above, || holdfast_store::settings_from(variables))
+            Location::existing(above, || holdfast_backup_store::settings_from(variables))
                 .map_err(|error| Error::store(url, &error))?;
         let prefix = last.map_or(Ok(prefix), Name::parse).map_err(|error| Error::store(url, &error))?;
         Ok(Self {
@@ -275,7 +275,7 @@ impl Objects {
         let Some(dir) = &self.dir else { return Ok(()) };
         let others = [Kind::Index, Kind::Snapshot].map(|kind| kind.folder().to_owned());
         for folder in (0..=u8::MAX).map(|first| format!("data/{first:02x}")).chain(others) {
-            holdfast_store::remove_unfinished(&dir.join(folder), until)
+            holdfast_backup_store::remove_unfinished(&dir.join(folder), until)
                 .map_err(|error| Error::store(&self.url, &error))?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::{
     objects::{Kind, Objects},
     rustic,
 };
-use holdfast_rt::{OsRandom, Random};
+use holdfast_os::{OsRandom, Random};
 use holdfast_types::{
     hex,
     volume::{BackupStore, RepositoryName},

@@ -1,7 +1,7 @@
 //! Allowances: how fast a tenant may add things that stay, such as releases and versions of secrets.
 //!
 //! Events are charged, not commands, so it does not matter which command makes them. An allowance may be used all at
-//! once, and it refills evenly within [`REFILL`] of the log's time. The reasons are in docs/decisions/0142-allowances.md.
+//! once, and it refills evenly within [`REFILL`] of the log's time. The reasons are in docs/internals/resources.md.
 //!
 //! Invariants:
 //! - Allowances belong to names. An environment or an app that is deleted and created again has what it had before.

@@ -1,4 +1,4 @@
-//! The gate behind which all that version 1.0 cannot read or enforce waits (docs/decisions/0170-one-gate.md).
+//! The gate behind which all that version 1.0 cannot read or enforce waits (docs/internals/upgrades.md).
 //!
 //! The log has a format, which rises when a person finalises an upgrade. Until then a server must write nothing that the
 //! older version cannot read, and must fold events as that version does. A new cluster begins with the newest format.

@@ -1,4 +1,4 @@
-//! Previews: environments that expire. The reasons are in docs/decisions/0109-previews.md.
+//! Previews: environments that expire. The reasons are in docs/internals/deploys.md.
 //!
 //! Invariants:
 //! - `only_previews_expire`: an environment becomes a preview in the command that creates it, or never, and stays one.

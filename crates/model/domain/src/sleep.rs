@@ -1,5 +1,5 @@
 //! Environments that may sleep: the pool in which they wake, their one host, and their part of plans
-//! (docs/decisions/0159-sleep.md).
+//! (docs/internals/resources.md).
 //!
 //! The log does not know whether an environment is asleep. Its instances stay ready, so every rule that keeps two instances
 //! apart treats a sleeping one as running.

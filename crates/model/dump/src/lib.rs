@@ -8,7 +8,7 @@
 //!
 //! Two rules hold. No SQL of a dump is edited: it is read to learn what the throw-away server needs, and loaded as it is. And
 //! nothing that the throw-away server says is trusted, because the dump is its superuser. The reasons are in
-//! `docs/decisions/0173-imports.md`.
+//! `docs/internals/databases.md`.
 
 mod messages;
 

@@ -1,7 +1,7 @@
 //! The commands that Holdfast advises where data is at stake.
 //!
 //! Such advice is a value, and its text is made last. So the API can return it, and a test can run exactly what a user is
-//! told to run. The reasons are in `docs/decisions/0172-recovery-points.md`.
+//! told to run. The reasons are in `docs/internals/volume-backups.md`.
 
 use crate::{Timestamp, VolumeId};
 use schemars::JsonSchema;

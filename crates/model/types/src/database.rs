@@ -1,4 +1,4 @@
-//! Databases, as servers and agents tell each other of them. The reasons are in `docs/decisions/0165-databases.md`.
+//! Databases, as servers and agents tell each other of them. The reasons are in `docs/internals/databases.md`.
 //!
 //! A database is a process with a volume. Its *base backups* are the backups of that volume, and its write-ahead log (WAL)
 //! is archived in the same repository. A *series* is a part of the archive without a gap.

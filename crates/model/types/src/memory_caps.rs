@@ -1,4 +1,4 @@
-//! How a memory cap is fitted to what a program uses. The reasons are in docs/decisions/0160-caps-that-fit.md.
+//! How a memory cap is fitted to what a program uses. The reasons are in docs/internals/resources.md.
 
 use crate::{ByteSize, DurationMs};
 use schemars::JsonSchema;

@@ -1,5 +1,5 @@
 //! Environments that stop while they get no requests: their part of a node's plan, and how an edge wakes them
-//! (docs/decisions/0159-sleep.md).
+//! (docs/internals/resources.md).
 //!
 //! An edge sends requests to such an environment only while it has a *hold*: a connection to the agent. The edge sends the
 //! id of the environment as a big-endian `u128`. The agent sends one [`WakeAnswer`] at once, and another whenever the

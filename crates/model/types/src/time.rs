@@ -1,4 +1,4 @@
-//! Timestamps and durations in milliseconds. Clocks are in `rt::Clock`.
+//! Timestamps and durations in milliseconds. Clocks are in `holdfast_os::Clock`.
 
 use crate::ParseError;
 use jiff::civil::{self, DateTime};

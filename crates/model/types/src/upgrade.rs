@@ -1,4 +1,4 @@
-//! What hosts and servers tell each other about the version of Holdfast (docs/decisions/0168-upgrades.md).
+//! What hosts and servers tell each other about the version of Holdfast (docs/internals/upgrades.md).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,7 @@ use holdfast_log::{
     Head, Record,
     wal::{Options, Wal},
 };
-use holdfast_rt::{Clock, Disk};
+use holdfast_os::{Clock, Disk};
 use holdfast_types::{DurationMs, EventId, NodeId};
 use std::{io, path::Path, path::PathBuf, sync::Arc};
 
@@ -85,7 +85,7 @@ pub async fn drill(
             read_back.add(record);
             fold(record);
         }
-        holdfast_rt::yield_now().await;
+        holdfast_os::yield_now().await;
     }
 
     drop(wal);

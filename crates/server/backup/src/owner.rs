@@ -19,7 +19,7 @@ use crate::{
     manifest::{Manifest, list, survey},
     store::{BACKUP_CLAIM_TTL, BackupDestination, ObjectError, ObjectInfo, Put},
 };
-use holdfast_rt::{OsRandom, Random};
+use holdfast_os::{OsRandom, Random};
 use holdfast_types::{DurationMs, Timestamp, limits};
 
 /// How long a cluster that claims a backup destination waits for competing claims to be withdrawn.

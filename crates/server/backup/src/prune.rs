@@ -8,7 +8,7 @@ use crate::{
     store::{BackupDestination, ObjectError},
     sum::Sum,
 };
-use holdfast_rt::Clock;
+use holdfast_os::Clock;
 use holdfast_types::DurationMs;
 use std::{collections::BTreeSet, num::NonZeroUsize};
 

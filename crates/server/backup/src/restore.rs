@@ -23,7 +23,7 @@ use holdfast_log::{
     Head, ReadError, Record,
     wal::{NewLog, NewLogError, OpenError, Options, Wal},
 };
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::{ByteSize, EventId, NodeId, Timestamp};
 use ring::digest;
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};

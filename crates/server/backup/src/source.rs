@@ -4,7 +4,7 @@ use holdfast_log::{
     Head, Log,
     wal::{Entries, EntriesError},
 };
-use holdfast_rt::Disk;
+use holdfast_os::Disk;
 use std::{
     fmt,
     path::{Path, PathBuf},

@@ -14,8 +14,8 @@
 use crate::{encryption, key::KeyId, origin::Origin};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use holdfast_store::Location;
-pub use holdfast_store::OpenStoreError;
+use holdfast_backup_store::Location;
+pub use holdfast_backup_store::OpenStoreError;
 use holdfast_types::{ByteSize, DurationMs, Timestamp, limits};
 use object_store::{
     ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, aws::AmazonS3Builder, path::Path as Name,
@@ -346,7 +346,7 @@ impl BackupDestination {
     /// their sizes. Buckets have none.
     pub(crate) fn remove_unfinished(&self, folder: &str, until: Timestamp) -> Result<Vec<u64>, ObjectError> {
         let Some(dir) = self.dir.as_ref().map(|dir| dir.join(folder)) else { return Ok(Vec::new()) };
-        match holdfast_store::remove_unfinished(&dir, until) {
+        match holdfast_backup_store::remove_unfinished(&dir, until) {
             Err(error) => {
                 let source = object_store::Error::Generic { store: "directory", source: error.into() };
                 Err(self.failed(folder)(source))

@@ -28,7 +28,7 @@ use holdfast_log::{
     Head,
     wal::{Entries, EntriesError},
 };
-use holdfast_rt::{Clock, OsRandom, Random};
+use holdfast_os::{Clock, OsRandom, Random};
 use holdfast_types::{DurationMs, EventId, Index};
 use std::sync::Arc;
 

@@ -53,9 +53,9 @@ struct Console {
     /// Finds the page of an action in the menu, for the layout, which does not know the pages.
     menu_path_of_action: fn(&str) -> &'static str,
     /// The threads that parse pasted text, by org and user.
-    parsers: holdfast_rt::SharedPool<String>,
+    parsers: holdfast_os::SharedPool<String>,
     /// The threads that render pages with values of configuration, by org and user.
-    value_renderers: holdfast_rt::SharedPool<String>,
+    value_renderers: holdfast_os::SharedPool<String>,
 }
 
 /// Builds the router of the web console. Its pages get their data by calling the router `api`.

@@ -19,7 +19,7 @@ use holdfast_log::{
     },
     wal::{Options, RawEntry, Wal},
 };
-use holdfast_rt::{Disk, RealDisk, ThreadSpawner};
+use holdfast_os::{Disk, RealDisk, ThreadSpawner};
 use holdfast_testkit::Postgres;
 use holdfast_types::{EventId, NodeId, Term};
 use std::{
@@ -81,7 +81,7 @@ fn open_cluster(dir: &Path, postgres: Option<Target>) -> ClusterLog {
     if let Some(target) = &postgres {
         runtime.block_on(copy_to(dir, Member::default(), None, target, || Ok(()))).expect("copies");
     }
-    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_os::DiskError| panic!("{error}"));
     let options = cluster::Options { postgres, ..cluster::Options::default() };
     let opened = ClusterLog::open(disk, dir, options, &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;

@@ -5,7 +5,7 @@ use crate::{
     wal::{MemberLog, OnDurable, OpenError, Options, RawEntry, Wal},
 };
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError, SimDisk, ThreadSpawner};
+use holdfast_os::{Disk, DiskError, SimDisk, ThreadSpawner};
 use holdfast_types::NodeId;
 use std::{
     path::Path,

@@ -126,7 +126,7 @@ pub enum ReadError {
     },
     /// The disk failed.
     #[error("cannot read the log")]
-    Disk(#[source] holdfast_rt::DiskError),
+    Disk(#[source] holdfast_os::DiskError),
 }
 
 /// Why a snapshot was not saved or loaded. Appends and reads still work.
@@ -144,7 +144,7 @@ pub enum SnapshotError {
     Content(#[source] io::Error),
     /// The disk failed.
     #[error("disk error while writing the snapshot")]
-    Disk(#[source] holdfast_rt::DiskError),
+    Disk(#[source] holdfast_os::DiskError),
     /// The snapshot was saved, but segments before it could not be archived.
     #[error("the snapshot is saved, but segments behind it could not be sealed: {why}")]
     Seal { why: String },

@@ -21,7 +21,7 @@ use holdfast_log::{
     },
     wal,
 };
-use holdfast_rt::{RealDisk, ThreadSpawner};
+use holdfast_os::{RealDisk, ThreadSpawner};
 use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::{collections::BTreeSet, time::Duration};
 

@@ -10,7 +10,7 @@ use holdfast_log::{
     cluster::{self, ClusterLog, Failover},
     wal::Options,
 };
-use holdfast_rt::Operation;
+use holdfast_os::Operation;
 use holdfast_testkit::Postgres;
 use holdfast_types::{EventId, limits};
 use std::{cell::RefCell, sync::Arc, time::Duration};

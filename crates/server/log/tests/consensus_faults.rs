@@ -14,7 +14,7 @@ use holdfast_log::{
     cluster::{Failover, Member, Options},
     wal::OpenError,
 };
-use holdfast_rt::SimDisk;
+use holdfast_os::SimDisk;
 use holdfast_types::{ByteSize, EventId, NodeId};
 use std::time::{Duration, Instant};
 

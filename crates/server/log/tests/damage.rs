@@ -6,7 +6,7 @@ use holdfast_log::{
     Kind, ReadError, Record,
     wal::{self, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
-use holdfast_rt::{Disk, SimDisk};
+use holdfast_os::{Disk, SimDisk};
 use holdfast_types::{EventId, Index, Term};
 use std::{path::Path, sync::Arc};
 
@@ -295,7 +295,7 @@ fn rejects_newer_format_with_hint() {
 #[test]
 fn second_open_reports_lock_holder() {
     let dir = tempfile::tempdir().expect("a directory");
-    let disk: Arc<dyn Disk> = Arc::new(holdfast_rt::RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(holdfast_os::RealDisk);
     Wal::create(&disk, dir.path(), "locks", id(1)).expect("creates");
     let (wal, _) = Wal::open(disk.clone(), dir.path(), small()).expect("opens");
     let error = Wal::open(disk.clone(), dir.path(), small()).expect_err("is in use");

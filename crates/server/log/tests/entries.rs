@@ -6,7 +6,7 @@ use holdfast_log::{
     Head,
     wal::{Entries, EntriesError, ExportedEntry, NewLog, NewLogError, Options, RawEntry, Wal},
 };
-use holdfast_rt::{Fault, SimDisk};
+use holdfast_os::{Fault, SimDisk};
 use holdfast_types::{EventId, Index, Term};
 use std::path::Path;
 

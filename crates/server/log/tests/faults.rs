@@ -10,7 +10,7 @@ use holdfast_log::{
     cluster::ClusterLog,
     wal::{GroupError, Options, RawEntry, Wal},
 };
-use holdfast_rt::{Fault, Operation};
+use holdfast_os::{Fault, Operation};
 use holdfast_types::{EventId, Term};
 use std::path::Path;
 

@@ -8,7 +8,7 @@ use holdfast_log::{
     cluster::{self, Alone, ClusterLog},
     wal::{self, Fatal, Report, Wal},
 };
-use holdfast_rt::{Disk, DiskError, SimDisk, ThreadSpawner};
+use holdfast_os::{Disk, DiskError, SimDisk, ThreadSpawner};
 use holdfast_testkit::Postgres;
 use holdfast_types::NodeId;
 use std::{

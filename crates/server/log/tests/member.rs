@@ -18,7 +18,7 @@ use holdfast_log::{
         RawEntry, Vote, epoch_payload,
     },
 };
-use holdfast_rt::{Disk, Fault, Operation, SimClock, SimDisk, ThreadSpawner};
+use holdfast_os::{Disk, Fault, Operation, SimClock, SimDisk, ThreadSpawner};
 use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Term, Timestamp};
 use std::{
     path::Path,

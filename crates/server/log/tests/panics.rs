@@ -5,7 +5,7 @@ use crate::{
     hooked_disk::HookedDisk,
 };
 use holdfast_log::{AppendError, Log, wal::Options};
-use holdfast_rt::Operation;
+use holdfast_os::Operation;
 use holdfast_types::EventId;
 use std::sync::{
     Arc,

@@ -6,7 +6,7 @@ use holdfast_api::{
     graphs::{DeployMark, Graph, GraphLine, GraphQuery, GraphSet, GraphUnit},
 };
 use holdfast_domain::state::DeployState;
-use holdfast_rt::metrics::BUCKETS;
+use holdfast_os::metrics::BUCKETS;
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing, refused};
 use holdfast_server_storage::graphs::{Key, Row, Selection, Series, Table};
 use holdfast_types::{EnvId, NodeId, RouteId, Timestamp, manifest::RouteMode};

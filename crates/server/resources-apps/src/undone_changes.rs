@@ -1,7 +1,7 @@
 //! What an apply would undo of the changes that others have made since its file was last applied.
 //!
 //! Each such change is a warning. A route that they have closed is opened only if the request names it. The reasons are
-//! in docs/decisions/0176-safe-applies.md.
+//! in docs/internals/deploys.md.
 
 use crate::{deploy_command::existing_env_id, manifest_diff};
 use holdfast_api::{ApplyRequest, Code, Difference, ReopenedRoute};

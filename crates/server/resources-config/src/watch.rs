@@ -226,7 +226,7 @@ struct WatchReader {
     /// The version of permissions that was checked last.
     permissions_version: u64,
     _permit: StreamPermit,
-    _node_permit: Option<holdfast_rt::Permit<NodeId>>,
+    _node_permit: Option<holdfast_os::Permit<NodeId>>,
 }
 
 impl WatchReader {

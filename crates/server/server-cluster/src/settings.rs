@@ -8,7 +8,7 @@ use holdfast_log::{
     cluster::{Member, postgres::Target},
     wal::Mistake,
 };
-use holdfast_rt::{Disk, DiskError, RealDisk};
+use holdfast_os::{Disk, DiskError, RealDisk};
 use holdfast_types::{HostName, Name};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -180,7 +180,7 @@ impl Settings {
         let password_file = data_dir.join(PASSWORD_FILE);
         if let Some(target) = &mut stored.postgres {
             if let Some(password) = &target.password {
-                let written = holdfast_rt::replace_file(&RealDisk, &password_file, password.as_bytes());
+                let written = holdfast_os::replace_file(&RealDisk, &password_file, password.as_bytes());
                 written.map_err(|error| SettingsError::disk(&path, error))?;
             }
             // Relative, so that the directory can be moved.
@@ -190,7 +190,7 @@ impl Settings {
         }
 
         let text = toml::to_string(&stored).expect("settings are plain data");
-        holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())
+        holdfast_os::replace_file(&RealDisk, &path, text.as_bytes())
             .map_err(|error| SettingsError::disk(&path, error))
     }
 

@@ -11,7 +11,7 @@ pub struct Secret(String);
 
 impl Secret {
     /// Makes a new secret: `hf_` and 64 hexadecimal digits.
-    pub fn make(random: &dyn holdfast_rt::Random) -> Self {
+    pub fn make(random: &dyn holdfast_os::Random) -> Self {
         Self(format!("hf_{:032x}{:032x}", random.u128(), random.u128()))
     }
 

@@ -12,7 +12,7 @@ use holdfast_log::{
     Batch, Log as _, MemoryLog,
     cluster::{Member, Status},
 };
-use holdfast_rt::{OsRandom, SimClock};
+use holdfast_os::{OsRandom, SimClock};
 use holdfast_types::{
     Epoch, EventId, Generation, Index, NodeId, OrgId, Term, Timestamp, ValueKind,
     plan::{Lease, Listening, NodeRole},

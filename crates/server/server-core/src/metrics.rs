@@ -2,7 +2,7 @@
 
 use crate::command_result::CommandResult;
 use holdfast_log::AppendError;
-use holdfast_rt::metrics::Histogram;
+use holdfast_os::metrics::Histogram;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,

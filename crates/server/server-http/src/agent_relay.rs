@@ -3,7 +3,7 @@
 use crate::{caller::Caller, websocket::Socket};
 use bytes::Bytes;
 use holdfast_api::{LogsAsk, RemoteLogsAsk, exec, volume_copy::CopyAsk};
-use holdfast_rt::{OsRandom, Random};
+use holdfast_os::{OsRandom, Random};
 use holdfast_types::{NodeId, limits};
 use std::{
     collections::BTreeMap,

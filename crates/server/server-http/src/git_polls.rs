@@ -1,7 +1,7 @@
 //! What the leader knows of each Git connection besides the log: its last poll, and the webhooks that it has taken.
 
 use holdfast_egress::{Client, Policy};
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_os::{Permit, SharedPool};
 use holdfast_types::{Digest, EventId, Name, OrgId, Timestamp};
 use parking_lot::Mutex;
 use std::{

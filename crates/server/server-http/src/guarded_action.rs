@@ -32,7 +32,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_domain::{Command, Confirmed, Content};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_server_storage::audit::Ended;
 use holdfast_types::EventId;
 use serde::de::DeserializeOwned;
@@ -246,7 +246,7 @@ fn run_boxed<'a>(
         // The token is used up. Nothing is awaited before the task starts, so that a client that disconnects cannot stop
         // the action.
         Attempt::is_confirmed(&request.parts);
-        let task = holdfast_rt::spawn(run_confirmed(Arc::clone(http), confirmed, request, preview, action));
+        let task = holdfast_os::spawn(run_confirmed(Arc::clone(http), confirmed, request, preview, action));
 
         let answer = task.await.map_err(|error| refused(Code::Internal, error.to_string()))?;
         Ok(answer?.into_response())

@@ -5,7 +5,7 @@
 
 use crate::{caller::Caller, image_pinning, state::Http};
 use holdfast_oci::{Descriptor, Source};
-use holdfast_rt::SharedPool;
+use holdfast_os::SharedPool;
 use holdfast_types::{OrgId, plan::PinnedImage};
 use sha2::{Digest as _, Sha256};
 use std::{

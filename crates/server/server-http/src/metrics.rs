@@ -1,7 +1,7 @@
 //! Counters of HTTP requests.
 
 use axum::http::{Method, StatusCode};
-use holdfast_rt::metrics::Histogram;
+use holdfast_os::metrics::Histogram;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
 

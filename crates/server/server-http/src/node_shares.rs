@@ -5,7 +5,7 @@ use crate::{
     response::{ApiError, Result},
 };
 use holdfast_domain::{Actor, Command, Context, State};
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_os::{Permit, SharedPool};
 use holdfast_server_core::{COMMAND_QUEUE, Core};
 use holdfast_types::{DurationMs, NodeId, Timestamp, upgrade::ProgramVersion};
 use parking_lot::Mutex;

@@ -92,7 +92,7 @@ pub fn serve_with(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
+        let slots = holdfast_os::ConnectionPool::new("API connections", connection_limit());
         let connections = TaskTracker::new();
         let force_close = CancellationToken::new();
 
@@ -154,7 +154,7 @@ pub fn serve_with(
 
 /// The most connections, so that the log can always open its next file.
 fn connection_limit() -> usize {
-    let files = holdfast_rt::open_files(SERVER_CONNECTIONS + SERVER_RESERVED_FDS);
+    let files = holdfast_os::open_files(SERVER_CONNECTIONS + SERVER_RESERVED_FDS);
     let room = files.saturating_sub(SERVER_RESERVED_FDS).max(files / 2);
     if room < SERVER_CONNECTIONS {
         tracing::info!(connections = room, "connections limited by ulimit -n ({files} files)");
@@ -167,7 +167,7 @@ struct Connection {
     transport: Transport,
     router: Router,
     stopping: Stopping,
-    usage: Arc<holdfast_rt::ConnectionUsage>,
+    usage: Arc<holdfast_os::ConnectionUsage>,
 }
 
 /// The protocol that a client uses.

@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_api::Code;
 use holdfast_domain::State;
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_os::{Permit, SharedPool};
 use std::time::Duration;
 
 /// Reads of one kind at a time.

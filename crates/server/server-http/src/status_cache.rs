@@ -1,4 +1,4 @@
-//! The status of each org's environments, shared by all readers (docs/decisions/0120-overview-and-live-pages.md).
+//! The status of each org's environments, shared by all readers (docs/internals/console.md).
 //!
 //! It has all environments of an org: a handler must filter them for its caller.
 

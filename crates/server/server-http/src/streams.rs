@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_api::Code;
 use holdfast_domain::{Actor, State};
-use holdfast_rt::{DualPool, Permit, SharedPool};
+use holdfast_os::{DualPool, Permit, SharedPool};
 use holdfast_types::NodeId;
 use serde::Serialize;
 use std::convert::Infallible;

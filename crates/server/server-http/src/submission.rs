@@ -19,7 +19,7 @@ use axum::http::{HeaderMap, header};
 use futures_util::future::BoxFuture;
 use holdfast_api::{Code, Outcome, Problem, Receipt, routes};
 use holdfast_domain::{Actor, Command, Context, Event, Rejection, State, Verdict, config::Expect};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_server_cluster::clock_warnings;
 use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};

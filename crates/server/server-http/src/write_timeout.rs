@@ -73,7 +73,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for WriteTimeout<T> {
         cx: &mut Context<'_>,
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        holdfast_rt::poll_read_fairly(&mut self.inner, cx, to)
+        holdfast_os::poll_read_fairly(&mut self.inner, cx, to)
     }
 }
 

@@ -11,7 +11,7 @@ use holdfast_domain::{
     plan::{self, Observed, RoleStatus},
     state::NodeState,
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_server_core::{Core, encryption::KeyError};
 use holdfast_types::{
     Digest, DurationMs, HostName, HostPattern, OrgId, Timestamp,
@@ -251,7 +251,7 @@ impl holdfast_acme::Host for LeaderTerm {
         while self.core.now() < until && !self.has_changes() {
             let tick = TICK.max(TICK_PER_NODE * self.core.state().nodes.len() as u32);
             let left = until.since(self.core.now()).into();
-            let _ticked_or_due = tokio::time::timeout(left, holdfast_rt::next_tick(tick)).await;
+            let _ticked_or_due = tokio::time::timeout(left, holdfast_os::next_tick(tick)).await;
         }
     }
 

@@ -16,7 +16,7 @@ use holdfast_log::{
     cluster::{Alone, ClusterLog, Options},
     wal::Wal,
 };
-use holdfast_rt::{Disk, OsRandom, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_os::{Disk, OsRandom, RealDisk, SystemClock, ThreadSpawner};
 use holdfast_server::{CommandResult, Core};
 use holdfast_types::{
     AppId, ByteSize, DeployId, Digest, DurationMs, EnvId, Epoch, InstanceId, MilliCpu, Name, NodeId, OrgId,
@@ -181,11 +181,11 @@ fn median(mut values: Vec<f64>) -> f64 {
 async fn measure(dir: &Path) -> String {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     Wal::create(&disk, dir, "bench", NodeId::from_u128(1)).expect("creates");
-    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_os::DiskError| panic!("{error}"));
     let opened = ClusterLog::open(disk, dir, Options::default(), &ThreadSpawner, Arc::new(Alone), fatal);
     let log = opened.expect("opens").0;
     log.authority().wait_for(Option::is_some).await.expect("consensus runs");
-    fill(&log, holdfast_rt::Clock::now(&SystemClock)).await;
+    fill(&log, holdfast_os::Clock::now(&SystemClock)).await;
     let core = Core::open(Arc::new(log.clone()), Arc::new(SystemClock), Arc::new(OsRandom));
     let (core, driver) = core.expect("the log replays");
     let stop = CancellationToken::new();

@@ -59,7 +59,7 @@ async fn follow(core: &Core, configured: Option<&HostPattern>, tls: Option<&ApiC
             }
         }
 
-        holdfast_rt::next_tick(INTERVAL).await;
+        holdfast_os::next_tick(INTERVAL).await;
     }
 }
 

@@ -14,8 +14,8 @@ use holdfast_domain::{
     TokenCommand,
     volumes::{StoredCopies, Volume, VolumeCommand, VolumeRecovery},
 };
+use holdfast_os::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
-use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_server_cluster::Settings;
 use holdfast_server_core::{CommandResult, Core, Secret};
 use holdfast_server_http::{ApiError, Result, refused};
@@ -546,7 +546,7 @@ fn confirmed(core: &Core) -> Confirmed {
 }
 
 fn write(dir: &Path, name: &str, text: &str) -> Result<()> {
-    holdfast_rt::replace_file(&RealDisk, &dir.join(name), text.as_bytes())
+    holdfast_os::replace_file(&RealDisk, &dir.join(name), text.as_bytes())
         .map_err(|error| failed(holdfast_egress::error_chain(&error)))
 }
 

@@ -7,7 +7,7 @@ use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
 use holdfast_egress::Policy;
 use holdfast_log::Log;
 use holdfast_oci::Registries;
-use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_os::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock};
 use holdfast_server_cluster::{
     Cluster, OpenError, RepairProgress, ServeApi, Services, Settings,
     peer::{ApiCertificates, CaError, Identity, host_of},
@@ -253,7 +253,7 @@ impl Server {
     }
 
     /// Deletes the stored secret of the first owner token after it was handed over.
-    pub fn owner_taken(data_dir: &Path) -> Result<(), holdfast_rt::DiskError> {
+    pub fn owner_taken(data_dir: &Path) -> Result<(), holdfast_os::DiskError> {
         RealDisk.remove(&data_dir.join(OWNER_FILE))
     }
 
@@ -756,7 +756,7 @@ async fn bootstrap(core: &Core, dir: &Path, org: &Name, cluster: String) -> Resu
     }
 
     let secret = stored_token.unwrap_or_else(|| Secret::make(core.random()));
-    holdfast_rt::replace_file(&RealDisk, &dir.join(OWNER_FILE), secret.reveal().as_bytes())
+    holdfast_os::replace_file(&RealDisk, &dir.join(OWNER_FILE), secret.reveal().as_bytes())
         .map_err(|error| error.to_string())?;
 
     let name = "first-owner".parse().expect("a valid name");

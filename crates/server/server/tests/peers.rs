@@ -8,7 +8,7 @@ use holdfast_log::{
     cluster::{ClusterLog, Member, Options, Transport, TransportError},
     wal::Wal,
 };
-use holdfast_rt::{Clock, Disk, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_os::{Clock, Disk, RealDisk, SystemClock, ThreadSpawner};
 use holdfast_server::peer::{
     Authority, CaError, Contacts, Health, Identity, Membership, PeerTransport, RequestHandler, Tls,
     ca::member_name, serve,
@@ -261,7 +261,7 @@ fn before_library_error(message: &str) -> &str {
 
 #[tokio::test]
 async fn silent_strangers_do_not_keep_a_member_out() {
-    holdfast_rt::open_files(8192);
+    holdfast_os::open_files(8192);
     let (authority, served) = first_member(Echo::default()).await;
     let mut silent = Vec::new();
     for _ in 0..300 {

@@ -99,7 +99,7 @@ impl Log for Failing {
 
 struct WriterFixture {
     log: Arc<Failing>,
-    clock: Arc<holdfast_rt::SimClock>,
+    clock: Arc<holdfast_os::SimClock>,
     core: Core,
     stop: CancellationToken,
     driver: tokio::task::JoinHandle<()>,
@@ -109,8 +109,8 @@ const OWNER: &str = "hf_owner";
 const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 
 fn open(log: Arc<Failing>) -> WriterFixture {
-    let clock = Arc::new(holdfast_rt::SimClock::new(START));
-    let random = Arc::new(holdfast_rt::SimRandom::new(7));
+    let clock = Arc::new(holdfast_os::SimClock::new(START));
+    let random = Arc::new(holdfast_os::SimRandom::new(7));
     let (core, driver) = Core::open(log.clone(), clock.clone(), random).expect("an empty log folds");
     let stop = CancellationToken::new();
     let driver = tokio::spawn(driver.run(stop.clone()));
@@ -132,7 +132,7 @@ impl WriterFixture {
     }
 
     fn request(&self, n: u128) -> RequestId {
-        RequestId::from_parts(holdfast_rt::Clock::now(self.clock.as_ref()), n)
+        RequestId::from_parts(holdfast_os::Clock::now(self.clock.as_ref()), n)
     }
 
     async fn token(&self, n: u128, name: &str) -> CommandResult {
@@ -298,7 +298,7 @@ async fn writes_depending_on_overwritten_batch_are_not_published() {
 /// Starts a core without a writer, and returns it with the lowest cursor that it read the log from.
 fn restart(fixture: &WriterFixture) -> (Core, Option<EventId>) {
     fixture.log.reads.lock().expect("one test").clear();
-    let random = Arc::new(holdfast_rt::SimRandom::new(7));
+    let random = Arc::new(holdfast_os::SimRandom::new(7));
     let (core, _driver) = Core::open(fixture.log.clone(), fixture.clock.clone(), random).expect("it starts");
     let first = fixture.log.reads.lock().expect("one test").iter().min().copied();
     (core, first)

@@ -8,7 +8,7 @@ use crate::{
 };
 use holdfast_domain::State;
 use holdfast_log::Log;
-use holdfast_rt::{Process, SimTasks};
+use holdfast_os::{Process, SimTasks};
 use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
@@ -65,7 +65,7 @@ pub(crate) async fn client(cluster: Arc<SimCluster>) {
 
 /// Reads from any member, without waiting for the previous response.
 pub(crate) async fn reader(cluster: Arc<SimCluster>, seed: u64) {
-    let random = holdfast_rt::SimRandom::new(seed);
+    let random = holdfast_os::SimRandom::new(seed);
     loop {
         tokio::time::sleep(Duration::from_millis(1 + random.below(20))).await;
         let nodes = cluster.nodes();
@@ -148,9 +148,9 @@ async fn read_aged(cluster: &Arc<SimCluster>, node: NodeId) {
     let era = cluster.era_of(node);
     let read = in_process(process, async move {
         let current = log.current(core.readable());
-        holdfast_rt::yield_now().await;
+        holdfast_os::yield_now().await;
         let event = core.readable();
-        holdfast_rt::yield_now().await;
+        holdfast_os::yield_now().await;
         Some((event, Instant::now() - log.elapsed(current?)?))
     });
     let Some(read) = read.await else { return };

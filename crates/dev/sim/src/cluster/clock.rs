@@ -2,7 +2,7 @@
 //! set.
 
 use super::sim_cluster::START;
-use holdfast_rt::Clock;
+use holdfast_os::Clock;
 use holdfast_types::{DurationMs, Timestamp};
 use std::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;

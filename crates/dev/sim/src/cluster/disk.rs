@@ -2,7 +2,7 @@
 //! be slow, and it can fake syncs to prove that the invariants detect that.
 
 use super::Mistake;
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
 use std::{
     io,
     path::{Path, PathBuf},

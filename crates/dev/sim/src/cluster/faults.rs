@@ -7,7 +7,7 @@ use super::{
     sim_cluster::{Era, Power, SimCluster},
 };
 use holdfast_log::cluster::{Failover, Promotion};
-use holdfast_rt::{Fault, Operation, SimTasks};
+use holdfast_os::{Fault, Operation, SimTasks};
 use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 
@@ -261,7 +261,7 @@ fn victim(cluster: &Arc<SimCluster>) -> NodeId {
 /// Starts a task that belongs to no process.
 pub(super) fn spawn_detached(future: impl Future<Output = ()> + 'static) {
     if let Some(tasks) = SimTasks::here() {
-        tasks.spawn_in(holdfast_rt::Process::default(), future);
+        tasks.spawn_in(holdfast_os::Process::default(), future);
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::Violation;
 use holdfast_log::cluster::Failover;
-use holdfast_rt::SimTasks;
+use holdfast_os::SimTasks;
 use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::Violation;
 use holdfast_log::cluster::{Failover, Promotion};
-use holdfast_rt::{Fault, SimRandom, SimTasks};
+use holdfast_os::{Fault, SimRandom, SimTasks};
 use holdfast_types::NodeId;
 use std::{
     sync::{Arc, Mutex},

@@ -17,7 +17,7 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken, state::MemberState,
 };
 use holdfast_log::cluster::ClusterLog;
-use holdfast_rt::{Process, Random, SimDisk, SimRandom, SimTasks};
+use holdfast_os::{Process, Random, SimDisk, SimRandom, SimTasks};
 use holdfast_server_core::{
     CommandResult, Core, Proposal,
     membership::{MembershipInput, reconcile_members},

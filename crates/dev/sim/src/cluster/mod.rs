@@ -37,7 +37,7 @@ pub use slow_epoch::{SlowEpoch, slow_epoch};
 
 use crate::Violation;
 use holdfast_log::{cluster::Failover, wal};
-use holdfast_rt::{SimRandom, SimTasks};
+use holdfast_os::{SimRandom, SimTasks};
 use sim_cluster::SimCluster;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -5,7 +5,7 @@ use super::{faults::spawn_detached, sim_cluster::SimCluster};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{Member, Transport, TransportError};
-use holdfast_rt::{Process, SimTasks};
+use holdfast_os::{Process, SimTasks};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::oneshot;

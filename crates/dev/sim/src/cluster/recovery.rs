@@ -14,7 +14,7 @@ use crate::{
     invariants::{acked_is_durable, no_confirmation_no_act},
 };
 use holdfast_log::{Head, cluster::recover, wal};
-use holdfast_rt::{Disk, Fault, Random, SimDisk};
+use holdfast_os::{Disk, Fault, Random, SimDisk};
 use holdfast_types::NodeId;
 use std::{path::Path, sync::Arc, time::Duration};
 

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use holdfast_log::{Log, cluster::Failover};
-use holdfast_rt::SimTasks;
+use holdfast_os::SimTasks;
 use holdfast_types::{EventId, NodeId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -60,7 +60,7 @@ pub(crate) async fn run(cluster: Arc<SimCluster>) {
         }
     }
 
-    clients.iter().for_each(holdfast_rt::JoinHandle::abort);
+    clients.iter().for_each(holdfast_os::JoinHandle::abort);
     faults::heal(&cluster);
     if !converge(&cluster, &tasks).await {
         return;
@@ -90,7 +90,7 @@ pub(crate) fn has_violation(cluster: &SimCluster, tasks: &SimTasks) -> bool {
 pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> bool {
     let healed_at = Instant::now();
     let mut written = None;
-    let mut promotion: Option<holdfast_rt::JoinHandle<()>> = None;
+    let mut promotion: Option<holdfast_os::JoinHandle<()>> = None;
     let mut sent = Vec::new();
     let mut was_log_ahead = false;
 
@@ -197,7 +197,7 @@ pub(crate) fn leader(cluster: &SimCluster) -> Option<NodeId> {
     cluster.leader_of(cluster.era())
 }
 
-fn has_finished(handle: &mut holdfast_rt::JoinHandle<()>) -> bool {
+fn has_finished(handle: &mut holdfast_os::JoinHandle<()>) -> bool {
     use futures_util::FutureExt;
     handle.now_or_never().is_some()
 }

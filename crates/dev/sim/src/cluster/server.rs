@@ -15,7 +15,7 @@ use holdfast_log::{
     cluster::{ClusterLog, Member, Options},
     wal::Wal,
 };
-use holdfast_rt::{Process, SimRandom, SimTaskSpawner};
+use holdfast_os::{Process, SimRandom, SimTaskSpawner};
 use holdfast_server_core::Core;
 use holdfast_types::{EventId, NodeId};
 use std::{path::Path, sync::Arc, time::Duration};
@@ -67,10 +67,10 @@ pub(crate) async fn run_process(
 
     let Running { log, core, stop } = running;
     let recovered_at = cluster.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
-    holdfast_rt::spawn(members::sync_membership(node, log.clone(), core.clone(), recovered_at));
-    holdfast_rt::spawn(advance_horizon(core));
-    holdfast_rt::spawn(watch_authority(Arc::clone(&cluster), node, process, log.clone()));
-    holdfast_rt::spawn(follow_log(Arc::clone(&cluster), node, disk.clone(), log.clone()));
+    holdfast_os::spawn(members::sync_membership(node, log.clone(), core.clone(), recovered_at));
+    holdfast_os::spawn(advance_horizon(core));
+    holdfast_os::spawn(watch_authority(Arc::clone(&cluster), node, process, log.clone()));
+    holdfast_os::spawn(follow_log(Arc::clone(&cluster), node, disk.clone(), log.clone()));
 
     driver.run(stop.clone()).await;
     if stop.is_cancelled() {
@@ -90,7 +90,7 @@ fn open(
     disk: &LifeDisk,
     clock: Arc<MachineClock>,
 ) -> Result<(Running, holdfast_server_core::Driver), String> {
-    let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
+    let shared: Arc<dyn holdfast_os::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
         let is_founder = cluster.with_machine(node, |machine| machine.is_founder).unwrap_or(false);
@@ -117,7 +117,7 @@ fn open(
     // A fatal disk error ends the simulated process.
     let own_cluster = Arc::clone(cluster);
     let on_fatal_error =
-        Box::new(move |error: &holdfast_rt::DiskError| own_cluster.die(node, process, &error.to_string()));
+        Box::new(move |error: &holdfast_os::DiskError| own_cluster.die(node, process, &error.to_string()));
     let (log, recovered) =
         ClusterLog::open(shared, Path::new(&dir), options, &SimTaskSpawner, transport, on_fatal_error)
             .map_err(|error| chain(&error))?;

@@ -18,7 +18,7 @@ use holdfast_log::{
     Record,
     cluster::{ClusterLog, Message, TransportError},
 };
-use holdfast_rt::{Process, SimDisk, SimRandom, SimTasks};
+use holdfast_os::{Process, SimDisk, SimRandom, SimTasks};
 use holdfast_types::{DurationMs, NodeId, Timestamp};
 use std::{
     collections::BTreeMap,
@@ -509,6 +509,6 @@ pub(crate) enum Power {
 }
 
 /// Whether there is a log on this machine's disk.
-pub(crate) fn has_log(disk: &LifeDisk) -> Result<bool, holdfast_rt::DiskError> {
+pub(crate) fn has_log(disk: &LifeDisk) -> Result<bool, holdfast_os::DiskError> {
     holdfast_log::wal::Wal::exists(disk, Path::new(&dir()))
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::invariants::one_authority;
 use holdfast_log::cluster::Failover;
-use holdfast_rt::{SimRandom, SimTasks};
+use holdfast_os::{SimRandom, SimTasks};
 use holdfast_types::{EventId, MemberRole, NodeId};
 use std::{
     sync::{Arc, Mutex},

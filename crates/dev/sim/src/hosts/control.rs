@@ -13,7 +13,7 @@ use holdfast_domain::{
     runs::{RunCommand, RunEvent},
     volumes::VolumeEvent,
 };
-use holdfast_rt::{Random, SimRandom};
+use holdfast_os::{Random, SimRandom};
 use holdfast_types::{
     DurationMs, Epoch, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     microvm::Support,

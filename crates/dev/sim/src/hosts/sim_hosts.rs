@@ -14,7 +14,7 @@ use holdfast_domain::{
     plan::{self, Step},
     volumes::VolumeCommand,
 };
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_types::{
     Generation, limits,
     plan::{NodePlan, NodeRole},

@@ -5,7 +5,7 @@ use super::{
     workload::{name, pick},
 };
 use holdfast_domain::{Command, runs::RunCommand};
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_types::{
     ByteSize, DurationMs,
     manifest::{Manifest, Process, Task, When},

@@ -8,7 +8,7 @@ use holdfast_domain::{
     Command, Content, Rejection, State,
     volumes::{Restore, Rooms, Source, Volume, VolumeCommand, room},
 };
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_types::{
     ByteSize, NodeId, VolumeId,
     manifest::{self, Manifest},

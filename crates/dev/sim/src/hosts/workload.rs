@@ -10,7 +10,7 @@ use holdfast_domain::{
     undelete::{KeptId, TakenRoutes, UndeleteCommand},
     volumes::{HAS_PROVEN_COPY, Rooms, VolumeCommand},
 };
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, Labels, MilliCpu, Name,
     manifest::{

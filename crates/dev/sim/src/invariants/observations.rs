@@ -6,7 +6,7 @@ use crate::{
     invariants::{ages_are_true, append_only, gapless_order, one_authority},
 };
 use holdfast_log::{Authority, Head, Record, cluster::Promotion};
-use holdfast_rt::Process;
+use holdfast_os::Process;
 use holdfast_server_core::{CommandResult, Proposal};
 use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::collections::BTreeMap;

@@ -104,7 +104,7 @@ fn broken(what: String) -> Result<(), Violation> {
 mod tests {
     use super::*;
     use crate::invariants::observations::Claim;
-    use holdfast_rt::Process;
+    use holdfast_os::Process;
 
     fn entry(epoch: u64, node: u128, opens: bool) -> Entry {
         let node = NodeId::from_u128(node);

@@ -1,7 +1,7 @@
 //! Environments that sleep on a simulated host. The production pool decides which are awake.
 
 use super::{Machine, Stage, random_time_within};
-use holdfast_rt::{
+use holdfast_os::{
     SimRandom,
     sleep_pool::{Activity, SleepPool},
 };

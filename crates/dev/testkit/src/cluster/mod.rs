@@ -8,7 +8,7 @@ pub use wait::{retry, wait_output, wait_some, wait_until};
 
 use crate::net::{Host, Net};
 use crate::{Cli, Outcome, Process, free_ports, kill, wait_for};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::RequestId;
 use http_client::{ApiResponse, Call, TransportError};
 use rustls::{

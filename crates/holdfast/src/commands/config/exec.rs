@@ -469,7 +469,7 @@ fn signals() -> Result<mpsc::Receiver<Signal>, Failure> {
             listener.map_err(|error| Failure::local(format!("cannot receive signals: {error}")))?;
         let is_duplicate = on_terminal && matches!(kind, Signal::INT | Signal::QUIT);
         let send = send.clone();
-        holdfast_rt::spawn(async move {
+        holdfast_os::spawn(async move {
             while listener.recv().await.is_some() {
                 if !is_duplicate && send.send(kind).await.is_err() {
                     return;

@@ -61,7 +61,7 @@ pub struct Subscription {
     /// The number of servers.
     servers: usize,
     _stop_on_drop: DropGuard,
-    task: holdfast_rt::JoinHandle<()>,
+    task: holdfast_os::JoinHandle<()>,
     stop: CancellationToken,
 }
 
@@ -162,9 +162,9 @@ impl Subscription {
         let client = client.on_freshness(move |freshness| report_freshness(freshness, &namespace, &reader));
 
         let stop = CancellationToken::new();
-        let task = holdfast_rt::spawn(client.run(stop.clone()));
+        let task = holdfast_os::spawn(client.run(stop.clone()));
         // This task is detached by dropping its handle.
-        drop(holdfast_rt::spawn(report_refusals(config.clone(), args.namespace.clone())));
+        drop(holdfast_os::spawn(report_refusals(config.clone(), args.namespace.clone())));
         Ok(Self {
             config,
             servers: distinct_servers.len(),
@@ -225,7 +225,7 @@ impl Subscription {
             },
         };
         snapshot.ok_or_else(|| Failure::local("the configuration client has stopped"))?;
-        Ok(self.config.settle(spread, &holdfast_rt::OsRandom).await.document)
+        Ok(self.config.settle(spread, &holdfast_os::OsRandom).await.document)
     }
 
     /// Reports the error of an update, or its success, to the user and to the servers, unless it is the same as before.

@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
 };
 use holdfast_api::{Code, RevealRequest, SecretText, SecretsRequest, routes};
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_types::{
     Name, SecretKey,
     database::{self, LOGIN_ROLES, login_secrets, script},

@@ -3,7 +3,7 @@
 use super::{Finding, edges, problems};
 use crate::{context::Context, output::span};
 use holdfast_api::{Code, Fault, Whoami, routes};
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_types::{DurationMs, Timestamp};
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ const TOKEN_EXPIRY_WARNING: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 /// Runs the checks that need the server. It stops early if the server does not answer or does not accept the token.
 pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
     let client = &context.client;
-    let began = holdfast_rt::SystemClock.now();
+    let began = holdfast_os::SystemClock.now();
     let response = client.read(routes::VERSION, &[]).await;
 
     // Get the server's address only now, because the request may have failed over to another server.
@@ -29,7 +29,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
             return vec![Finding::attention("server", format!("{server}: {error}"), next)];
         }
     };
-    let ended = holdfast_rt::SystemClock.now();
+    let ended = holdfast_os::SystemClock.now();
 
     let mut findings = vec![Finding::ok("server", format!("{server} answers, Holdfast {}", version.version))];
     if let Some(server_time) = version.at {

@@ -6,7 +6,7 @@ use crate::{
     output::{self, Form},
 };
 use holdfast_api::{AuditVerified, Code};
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use holdfast_server::{Journal, JournalError};
 use std::path::Path;
 

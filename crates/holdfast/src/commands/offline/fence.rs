@@ -9,7 +9,7 @@ use crate::{
 };
 use holdfast_api::{Explained, InvariantProof};
 use holdfast_log::wal::{self, Position};
-use holdfast_rt::{Clock as _, Disk, RealDisk, SystemClock};
+use holdfast_os::{Clock as _, Disk, RealDisk, SystemClock};
 use holdfast_server::{Ended, Journal, LogPosition, Note};
 use holdfast_types::Epoch;
 use serde_json::json;

@@ -19,7 +19,7 @@ use holdfast_backup::{
 };
 use holdfast_domain::{codec, view};
 use holdfast_log::{Record, wal};
-use holdfast_rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_os::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Timestamp, limits};
 use serde::Serialize;
 use serde_json::json;

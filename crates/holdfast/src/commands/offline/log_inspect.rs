@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use holdfast_api::{Code, EventRow, Outcome, Problem, Subject};
 use holdfast_domain::{Envelope, codec};
 use holdfast_log::wal::{self, OpenError, Report, ScanError};
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use holdfast_types::{Epoch, EventId};
 use serde::Serialize;
 use std::{
@@ -331,7 +331,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 mod tests {
     use super::*;
     use holdfast_golden::assert_wording;
-    use holdfast_rt::{DiskError, Operation};
+    use holdfast_os::{DiskError, Operation};
 
     #[test]
     fn event_of_a_newer_version_is_no_damage() {

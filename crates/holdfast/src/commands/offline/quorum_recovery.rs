@@ -32,7 +32,7 @@ use holdfast_log::{
     cluster::postgres::{self, Stored, Target},
     wal::{self, Position},
 };
-use holdfast_rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
+use holdfast_os::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_server::{Ended, Journal};
 use holdfast_types::{EventId, NodeId};
 use serde_json::json;

@@ -24,7 +24,7 @@ use crate::{
 use clap::{Args, Subcommand};
 use holdfast_api::{Code, Enrolled};
 use holdfast_domain::{State, codec};
-use holdfast_rt::{Clock as _, Disk as _, RealDisk, SystemClock};
+use holdfast_os::{Clock as _, Disk as _, RealDisk, SystemClock};
 use holdfast_server::recovery::{Host, Recovered, Recovery};
 use holdfast_types::{EventId, Name, plan::NodeRole};
 use serde_json::json;

@@ -17,7 +17,7 @@ use crate::{
 use holdfast_api::{
     AppDomain, BackupStoreRequest, Client, Code, Password, PersonRequest, SecretText, TokenRole, routes,
 };
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_types::{HostName, Name};
 use serde::Serialize;
 use std::{

@@ -1,4 +1,4 @@
-//! `setup`: turns a bare server into a host of Holdfast (docs/decisions/0167-setup.md).
+//! `setup`: turns a bare server into a host of Holdfast (docs/internals/upgrades.md).
 //!
 //! ```text
 //!   log in ─► check ─► ask ─► install ─► firewall rules ─► start, and log in   (first)
@@ -19,7 +19,7 @@ mod machine;
 pub use args::SetupArgs;
 
 use crate::{args::Global, context::Context, failure::Failure, output};
-use holdfast_rt::{Clock as _, SystemClock};
+use holdfast_os::{Clock as _, SystemClock};
 use install::{Setup, Source};
 use machine::{Machine, StepOutput};
 use serde_json::json;

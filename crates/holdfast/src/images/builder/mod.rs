@@ -53,8 +53,8 @@ pub fn run(part: Option<Part>) -> Result<(), Failure> {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io_failure)?;
     match part {
-        Some(Part::Fetch) => holdfast_rt::block_on(&runtime, checkout::serve_fetch()),
-        None => holdfast_rt::block_on(&runtime, serve()),
+        Some(Part::Fetch) => holdfast_os::block_on(&runtime, checkout::serve_fetch()),
+        None => holdfast_os::block_on(&runtime, serve()),
     }
 }
 

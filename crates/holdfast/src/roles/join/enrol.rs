@@ -16,7 +16,7 @@ use crate::{
     },
 };
 use holdfast_api::{Client, ClientError, Code, EnrolRequest, routes};
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_server::Secret;
 use holdfast_types::{
     Labels, Name, Timestamp, ZONE_LABEL, limits,
@@ -71,7 +71,7 @@ fn begin_or_resume(join: &Join<'_>, earlier: Option<Pending>) -> Result<(String,
         && let Some(named) = join.named_servers()
     {
         let (secret, servers) = pinned_servers(token, named);
-        let credential = Secret::make(&holdfast_rt::OsRandom).reveal().to_owned();
+        let credential = Secret::make(&holdfast_os::OsRandom).reveal().to_owned();
         let pending = match earlier {
             Some(earlier) if earlier.servers == servers => earlier,
             _ => Pending { servers, credential },
@@ -127,7 +127,7 @@ pub(super) async fn check_server(servers: &[String], within: std::time::Duration
 
     let deadline = Instant::now() + within;
     for (attempt, client) in (1..).zip(clients.iter().cycle()) {
-        let sent_at = holdfast_rt::SystemClock.now();
+        let sent_at = holdfast_os::SystemClock.now();
         let error = match client.read(routes::VERSION, &[]).await {
             Ok(version) => {
                 let Some(server_time) = version.at else { return Ok(()) };
@@ -159,7 +159,7 @@ pub(super) async fn check_server(servers: &[String], within: std::time::Duration
 
 /// Refuses a clock that differs too much from the server's, which read `server_time` between `sent_at` and now.
 fn check_clock(sent_at: Timestamp, server_time: Timestamp) -> Result<(), Failure> {
-    let behind = server_time.since(holdfast_rt::SystemClock.now());
+    let behind = server_time.since(holdfast_os::SystemClock.now());
     let ahead = sent_at.since(server_time);
     let skew = behind.max(ahead);
     if skew <= limits::CLOCK_SKEW_MAX {

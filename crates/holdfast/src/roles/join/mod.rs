@@ -146,7 +146,7 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     if join.args.foreground {
         join.machine.supervise("join", async |children| join.in_foreground(children).await)
     } else {
-        holdfast_rt::block_on(&process::single_thread()?, service::join(&join))
+        holdfast_os::block_on(&process::single_thread()?, service::join(&join))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     store::{ListedLog, LogStore, Origin, Position, Writer, origin},
 };
 use holdfast_api::LogStream;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{EnvId, InstanceId};
 use serde::{Deserialize, Serialize};
 use std::{

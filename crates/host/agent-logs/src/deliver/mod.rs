@@ -28,7 +28,7 @@ use crate::{
     lines::Line,
     store::{LOG_SIZE_CHECK_INTERVAL, LogStore},
 };
-use holdfast_rt::{Clock, SystemClock, jittered};
+use holdfast_os::{Clock, SystemClock, jittered};
 use holdfast_types::{Backoff, DurationMs, InstanceId};
 use sha2::{Digest as _, Sha256};
 use std::{

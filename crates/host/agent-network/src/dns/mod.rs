@@ -9,7 +9,7 @@
 //!
 //! The resolver is a separate process that keeps running when the agent ends. The agent has a copy of its two sockets: if
 //! the resolver crashes or is upgraded, queries wait there for the next one. The reasons are in
-//! docs/decisions/0051-names-and-health-checks.md.
+//! docs/internals/runtime.md.
 
 use holdfast_types::DurationMs;
 mod host_lookup;

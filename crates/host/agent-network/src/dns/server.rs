@@ -67,7 +67,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
     let runtime = helper::enter(directory)?;
     let udp = io::stdin().as_fd().try_clone_to_owned()?;
     let tcp = io::stdout().as_fd().try_clone_to_owned()?;
-    holdfast_rt::block_on(&runtime, async {
+    holdfast_os::block_on(&runtime, async {
         let server = Arc::new(Server::new(udp, tcp, TABLE.into(), "/etc/resolv.conf".into())?);
         tokio::select! {
             stop = helper::stop_requested() => stop?,
@@ -155,7 +155,7 @@ impl Server {
         };
 
         // Each forwarded query needs a socket, so the limit on open files also limits the concurrent queries.
-        let open_files = holdfast_rt::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
+        let open_files = holdfast_os::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
         let slots = open_files.saturating_sub(RESOLVER_OWN_FILES).clamp(1, RESOLVER_QUERIES_MAX);
 
         Ok(Self {

@@ -8,7 +8,7 @@
 //! its first one would be now. Answers pass the mirror image of the rules, in which source and destination are exchanged.
 //!
 //! The kernel also picks up TCP connections in mid-stream, and takes the first sender for the client. Such a
-//! connection goes on only if either end could have opened it. The reasons are in docs/decisions/0035-firewall.md.
+//! connection goes on only if either end could have opened it. The reasons are in docs/internals/network.md.
 
 use crate::{
     firewall::{ANTI_SPOOFING, NOT_OPENING},

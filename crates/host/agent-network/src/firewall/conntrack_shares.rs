@@ -2,7 +2,7 @@
 //!
 //! Once instances hold half of the table, each environment can add only a small share. The kernel counts connections in
 //! lists that it walks for each new one, so they are spread over many short lists. It does not count closed connections:
-//! those are forgotten early, and their rate is limited. The reasons are in docs/decisions/0087-hosts-are-closed.md.
+//! those are forgotten early, and their rate is limited. The reasons are in docs/internals/network.md.
 
 use crate::firewall::REFUSE;
 

@@ -6,7 +6,7 @@
 //! only probes.
 //!
 //! IPv4 addresses of instances are host-local. In the overlay each is translated one to one into its address in the
-//! node's prefix. The reasons are in docs/decisions/0065-instances-across-hosts.md.
+//! node's prefix. The reasons are in docs/internals/network.md.
 
 use crate::{
     firewall::{NEEDED_ICMP, NOT_OPENING, REFUSE, elements::Elements},

@@ -11,7 +11,7 @@
 //! other. The table stays in the kernel when the agent ends, and is removed when an agent without instances stops. If
 //! another program deletes it (`nft flush ruleset`, a restart of the nftables service), it is loaded again immediately, and
 //! forbidden connections from the gap end (`admission.rs`).
-//! The reasons are in docs/decisions/0035-firewall.md and docs/decisions/0050-network-of-instances.md.
+//! The reasons are in docs/internals/network.md.
 
 mod admission;
 mod batches;

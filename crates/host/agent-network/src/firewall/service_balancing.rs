@@ -5,7 +5,7 @@
 //!
 //! The caller's host chooses an instance and translates the destination. The packet then passes the same checks as one
 //! that was sent to that instance. The rules are fixed, and instances are elements of maps, which change one by one.
-//! The reasons are in docs/decisions/0095-service-addresses.md.
+//! The reasons are in docs/internals/network.md.
 
 use crate::{
     dns::{Entry, Service, Table},

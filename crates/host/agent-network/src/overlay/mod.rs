@@ -1,4 +1,4 @@
-//! The overlay network: a WireGuard tunnel to every other host (docs/decisions/0064-overlay.md).
+//! The overlay network: a WireGuard tunnel to every other host (docs/internals/network.md).
 //!
 //! ```text
 //!  server ──plan──▶ disk ──▶ interface, peers, routes ──▶ probes ──links, key, endpoint──▶ server
@@ -20,7 +20,7 @@ mod underlay_address;
 mod wireguard;
 
 use holdfast_api::{ClientError, NodeClient, OverlayReport};
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use holdfast_types::{DurationMs, Name, NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
 use std::{
     collections::BTreeSet,
@@ -117,7 +117,7 @@ fn load(directory: &Path) -> Option<OverlayPlan> {
 async fn store(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
     let task = tokio::task::spawn_blocking(move || {
         std::fs::create_dir_all(path.parent().expect("it is in the overlay's directory"))?;
-        holdfast_rt::replace_file(&RealDisk, &path, &bytes).map_err(|error| error.source)
+        holdfast_os::replace_file(&RealDisk, &path, &bytes).map_err(|error| error.source)
     });
     task.await?
 }

@@ -1,7 +1,7 @@
 //! A TUN device with generic receive offload (GRO), for a `wireguard-go` that has no offloads of its own.
 //!
 //! Such a version writes one packet at a time, and each passes firewall, routing and veth alone. With GRO the kernel
-//! first merges the segments of a TCP stream. The measurements are in docs/decisions/0076-overlay-speed.md.
+//! first merges the segments of a TCP stream. The measurements are in docs/internals/network.md.
 
 use rustix::{
     fs::{Mode, OFlags},

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_agent_host::tenant::TenantPool;
 use holdfast_agent_logs as logs;
 use holdfast_api::{ClientError, LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
-use holdfast_rt::{Clock, SystemClock, jittered, plan_store::Refused};
+use holdfast_os::{Clock, SystemClock, jittered, plan_store::Refused};
 use holdfast_types::{
     Backoff, DurationMs, VolumeId, limits,
     plan::{Lease, Listening, NodePlan, NodeRole, StoredImages},
@@ -291,7 +291,7 @@ impl AgentState {
             ports: Listening {
                 own: own_ports,
                 certified: self.certified(),
-                addresses: holdfast_rt::host_addresses(),
+                addresses: holdfast_os::host_addresses(),
                 ..Listening::default()
             },
             images,

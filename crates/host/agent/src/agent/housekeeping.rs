@@ -6,7 +6,7 @@ use holdfast_agent_host::{
 };
 use holdfast_agent_images::Evict;
 use holdfast_agent_network::firewall::{AddressMonitor, RulesetMonitor};
-use holdfast_rt::{Clock, SystemClock, next_tick};
+use holdfast_os::{Clock, SystemClock, next_tick};
 use holdfast_types::{Digest, DurationMs, InstanceId, limits};
 use std::{
     collections::BTreeSet,
@@ -148,10 +148,10 @@ impl AgentState {
     pub(super) async fn watch_addresses(self: Arc<Self>) {
         // Regular renewals have the addresses too.
         let Ok(monitor) = AddressMonitor::listen() else { return std::future::pending().await };
-        let mut last_addresses = holdfast_rt::host_addresses();
+        let mut last_addresses = holdfast_os::host_addresses();
         loop {
             monitor.changed().await;
-            let addresses = holdfast_rt::host_addresses();
+            let addresses = holdfast_os::host_addresses();
             if addresses != last_addresses {
                 last_addresses = addresses;
                 self.renew_lease.notify_one();

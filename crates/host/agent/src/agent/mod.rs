@@ -50,7 +50,7 @@ use holdfast_agent_logs::Delivery;
 use holdfast_agent_network::{
     Network, NetworkConfig, dns::ResolverSupervisor, ipam::RangeError, overlay::SilentHosts,
 };
-use holdfast_rt::{
+use holdfast_os::{
     Clock, Disk, DiskError, DiskLock, SystemClock,
     metrics::{Audience, TokenFile},
 };
@@ -407,7 +407,7 @@ async fn open_volumes(
 
     let volumes = blocking(move || {
         Volumes::open(volumes::Context {
-            pool: holdfast_pool::Pool::open(&paths.pool),
+            pool: holdfast_volume_pool::Pool::open(&paths.pool),
             node,
             disk,
             paths,

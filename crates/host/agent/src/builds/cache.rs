@@ -1,4 +1,4 @@
-//! The caches of builds: one [disk](holdfast_pool::cache_disk) for each environment.
+//! The caches of builds: one [disk](holdfast_volume_pool::cache_disk) for each environment.
 //!
 //! A disk is in `idle/` between builds, and in `open/` during one. What an agent finds in `open/` at its start may be
 //! damaged, and is deleted.
@@ -9,13 +9,13 @@ use holdfast_agent_host::{
     cleanup::{remove_tree, unmount},
     disk_pressure::{self, Space},
 };
-use holdfast_pool::cache_disk;
 use holdfast_types::{
     ByteSize, EnvId, VolumeId,
     build::CACHE_DIR,
     plan::{InstanceSpec, Reason},
     volume::Mount,
 };
+use holdfast_volume_pool::cache_disk;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -50,7 +50,7 @@ pub(super) enum CacheError {
     Io(io::Error),
     /// The image cannot be created, allocated or mounted.
     #[error(transparent)]
-    Disk(#[from] holdfast_pool::Error),
+    Disk(#[from] holdfast_volume_pool::Error),
 }
 
 /// The caches on one host.
@@ -178,7 +178,7 @@ impl Caches {
         let max_size = limit.min(room * 3 / 4);
         let is_for_guest = spec.microvm.is_some();
         let has_usable_size = old_disk.is_some_and(|disk| (min_size..=max_size).contains(&disk.len()));
-        let is_reusable = has_usable_size && holdfast_pool::is_marked(&image) == is_for_guest;
+        let is_reusable = has_usable_size && holdfast_volume_pool::is_marked(&image) == is_for_guest;
         if !is_reusable {
             // The removal fails harmlessly if there is no old disk.
             let _ = fs::remove_file(&image);
@@ -187,7 +187,7 @@ impl Caches {
             }
             let file = cache_disk::create(&image, size, &dir)?;
             if is_for_guest {
-                holdfast_pool::mark(&file).map_err(CacheError::Io)?;
+                holdfast_volume_pool::mark(&file).map_err(CacheError::Io)?;
             }
         }
 

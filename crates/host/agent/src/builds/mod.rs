@@ -61,7 +61,7 @@ impl Builds {
     /// What this host gives to a build; none if it may not build, or lacks loop devices or the package with the builder.
     pub(crate) fn limits(&self) -> Option<BuildLimits> {
         let config = self.config.as_ref()?;
-        if !holdfast_pool::cache_disk::is_supported() {
+        if !holdfast_volume_pool::cache_disk::is_supported() {
             return None;
         }
 

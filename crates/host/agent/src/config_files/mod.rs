@@ -143,7 +143,7 @@ impl ConfigFiles {
 
         // Instances that have left the plan may still run. If they cannot be listed, it is not safe to remove anything.
         let paths = paths.clone();
-        let Ok(Some(existing)) = holdfast_rt::blocking(move || existing_specs(&paths)).await else { return };
+        let Ok(Some(existing)) = holdfast_os::blocking(move || existing_specs(&paths)).await else { return };
         specs.extend(existing.into_iter().filter(|spec| !spec.config.is_empty()));
 
         let mut used_clients = BTreeSet::new();
@@ -158,7 +158,7 @@ impl ConfigFiles {
         state.clients.retain(|client, _| used_clients.contains(client));
 
         let mounts = self.dir.join("mounts");
-        if let Ok(Err(error)) = holdfast_rt::blocking(move || remove_others(&mounts, &used_dirs)).await {
+        if let Ok(Err(error)) = holdfast_os::blocking(move || remove_others(&mounts, &used_dirs)).await {
             tracing::warn!(%error, "unused configuration files cannot be removed; retrying with the next plan");
         }
     }
@@ -197,7 +197,7 @@ impl ConfigFiles {
         };
         let servers = self.link.config(org, namespace);
         let opened =
-            holdfast_rt::blocking(move || Client::open(settings, servers, Platform::default())).await;
+            holdfast_os::blocking(move || Client::open(settings, servers, Platform::default())).await;
         let (client, config) = opened.ok()?.expect("only a bootstrap file can be invalid, and there is none");
 
         let end = CancellationToken::new();
@@ -248,7 +248,7 @@ async fn write_updates(
         let document = snapshot.document.clone();
         let source = snapshot.source;
         let began = Instant::now();
-        match holdfast_rt::blocking(move || write_document(&set_path, &path, &document, source)).await {
+        match holdfast_os::blocking(move || write_document(&set_path, &path, &document, source)).await {
             Ok(Ok(())) => {
                 last_written = Some(snapshot.document);
                 problem = None;

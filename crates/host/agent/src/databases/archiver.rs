@@ -13,8 +13,8 @@ use crate::{
     volume_jobs::{Failed, POLL, Repository, WhenGone, snapshots_and_commands},
     volumes::{Attachment, Volume, archive_state, job_record::Series},
 };
+use holdfast_os::{Clock, SystemClock};
 use holdfast_restic::{SealedWal, WAL_CHUNK_BYTES_MAX, WalChunk};
-use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, Timestamp,
     database::{Lsn, WalEnd},

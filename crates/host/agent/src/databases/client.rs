@@ -9,7 +9,7 @@ use crate::{
     volume_jobs::Failed,
     volumes::{Volume, error_text},
 };
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_types::{
     DurationMs, InstanceId,
     database::{Lsn, PORT, SEGMENT_BYTES, script},

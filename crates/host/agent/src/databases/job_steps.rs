@@ -88,8 +88,14 @@ impl DatabaseSteps for Postgres {
         cancel: &CancellationToken,
     ) -> Result<(), Failed> {
         let wal = find_target(repository, backup.wal, replay).await?;
-        restore_to_image(volume, repository, backup, holdfast_pool::Image::Aside(volume.id), "restoring")
-            .await?;
+        restore_to_image(
+            volume,
+            repository,
+            backup,
+            holdfast_volume_pool::Image::Aside(volume.id),
+            "restoring",
+        )
+        .await?;
         Tool { volume, model_volume: volume, cancel }.replay("restore", repository, wal).await?;
 
         // The old volume may go on archiving. A later restore must know where this history left that one.

@@ -12,13 +12,13 @@ use crate::{
     volumes::{Volume, job_memory::Work},
 };
 use holdfast_agent_host::tenant::Tenant;
-use holdfast_pool::Image;
 use holdfast_types::{
     database::{DatabaseServer, Replay, VOLUME_PATH, WalStart},
     manifest::Runtime,
     plan::InstanceSpec,
     volume::Mount,
 };
+use holdfast_volume_pool::Image;
 use std::{os::fd::OwnedFd, path::PathBuf, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
@@ -155,12 +155,12 @@ impl Tool<'_> {
 }
 
 /// Grows the copy to the planned size: the volume may have grown since its backup, and the WAL may need that room.
-fn grow_aside(volume: &Volume) -> Result<(), holdfast_pool::Error> {
+fn grow_aside(volume: &Volume) -> Result<(), holdfast_volume_pool::Error> {
     let pool = &volume.context.pool;
     let aside = Image::Aside(volume.id);
     let size = volume.plan.borrow().size;
     match pool.unmount(aside).and_then(|()| pool.grow(aside, size)) {
-        Err(holdfast_pool::Error::Shrink { .. }) => Ok(()),
+        Err(holdfast_volume_pool::Error::Shrink { .. }) => Ok(()),
         grown => grown,
     }
 }

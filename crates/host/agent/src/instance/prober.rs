@@ -459,7 +459,7 @@ impl<'a> Prober<'a> {
         let may_move = self.spec.health.as_ref().is_none_or(|health| {
             health.kind != HealthKind::Exec && health.interval.as_ms().is_multiple_of(PROBE_TICK.as_ms())
         });
-        let tick = holdfast_rt::tick_before(due, PROBE_TICK.into());
+        let tick = holdfast_os::tick_before(due, PROBE_TICK.into());
         let is_far = tick > Instant::now() + PROBE_TICK.into();
         if is_far && may_move { tick } else { due }
     }

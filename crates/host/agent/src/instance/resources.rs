@@ -19,7 +19,7 @@ use holdfast_agent_network::{
     dns::Entry,
     veth::{self, Endpoint},
 };
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     InstanceId,
     plan::{InstanceSpec, Reason},

@@ -9,7 +9,7 @@ use holdfast_agent_host::{paths::AgentPaths, preflight::Tools, tenant::TenantPoo
 use holdfast_agent_images::ImageStore;
 use holdfast_agent_logs::LogStore;
 use holdfast_agent_network::{Network, dns::ResolverSupervisor};
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     InstanceId,
     plan::{Change, Reason},

@@ -44,7 +44,7 @@ use futures_util::future::OptionFuture;
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_agent_images::{Access as ImageAccess, UnpackedImage};
 use holdfast_api::LogEnding;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     Backoff, InstanceId, limits,
     manifest::Restart,

@@ -69,7 +69,7 @@ impl Fixture {
                 "mkfs.ext4",
                 &["-q", "-b", "4096", "-d", &top.to_string_lossy(), &image.to_string_lossy(), "16M"],
             );
-            holdfast_pool::mark(&std::fs::File::open(&image).expect("it is made")).expect("marked");
+            holdfast_volume_pool::mark(&std::fs::File::open(&image).expect("it is made")).expect("marked");
         }
         if self.microvm.is_some() { image } else { top.join("data") }
     }

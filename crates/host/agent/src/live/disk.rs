@@ -39,7 +39,7 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     let made = std::process::Command::new("sh").args(["-c", script]).args([&image, &data]).output();
     host.small_disk = Some(SmallDisk(data.clone()));
     assert!(made.as_ref().is_ok_and(|made| made.status.success()), "{made:?}");
-    let pool = holdfast_pool::Pool::open(&host.paths().pool);
+    let pool = holdfast_volume_pool::Pool::open(&host.paths().pool);
     let volume = VolumeId::from_u128(1);
     pool.create(volume, ByteSize::from_mib(32)).expect("created");
     let in_volume = pool.mount(volume).expect("mounted").join("file");
@@ -74,7 +74,7 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     wait_until("the reserve is whole again", || reserve() == whole_reserve).await;
     assert_eq!(fs::metadata(&in_volume).expect("kept").len(), written);
     host.kill_agent().await;
-    holdfast_pool::release(&host.paths().pool).expect("released");
+    holdfast_volume_pool::release(&host.paths().pool).expect("released");
 }
 
 #[tokio::test]

@@ -119,7 +119,7 @@ async fn guest_has_the_hosts_time_its_scratch_limit_and_each_configuration_whole
     let time = fixture.output(id, "date +%s").await;
     assert!((before - 1..=now() + 1).contains(&time.trim().parse().expect("a number")), "{time} at {before}");
 
-    let scratch = holdfast_pool::Scratch::open(&fixture.host.paths().instance(id).disk);
+    let scratch = holdfast_volume_pool::Scratch::open(&fixture.host.paths().instance(id).disk);
     scratch.expect("opened").expect("it has one").set_limit(16 << 20).expect("set");
     let fill = "dd if=/dev/zero of=/large bs=1M count=24 2>&1; true";
     eventually!("it has the limit", fixture.output(id, "stat -fc %a /").await.trim().len() < 5);

@@ -388,7 +388,7 @@ impl Host {
             microvms: self.microvms.clone(),
         };
         self.add_image();
-        Agent::start(config, Arc::new(holdfast_rt::RealDisk), Arc::new(Arc::clone(&self.control))).await
+        Agent::start(config, Arc::new(holdfast_os::RealDisk), Arc::new(Arc::clone(&self.control))).await
     }
 
     /// Adds the directory `image` to the image cache, as an image with one layer.
@@ -503,7 +503,7 @@ impl Drop for Host {
             let _ = unmount(&paths.exposed_root(id));
             let _ = unmount(&own.secrets);
             let _ = unmount(&own.root);
-            let _ = holdfast_pool::Scratch::remove(&own.disk);
+            let _ = holdfast_volume_pool::Scratch::remove(&own.disk);
         }
         if let Some(cgroups) = cgroups {
             cgroups.remove_parent();
@@ -514,7 +514,7 @@ impl Drop for Host {
             run("runc", &["--root", &state.to_string_lossy(), "delete", "--force", &name.to_string_lossy()]);
             let _ = ["secrets", "root", "disk"].map(|name| unmount(&entry.path().join(name)));
         }
-        let _ = holdfast_pool::release(&paths.pool);
+        let _ = holdfast_volume_pool::release(&paths.pool);
         run("nft", &["delete", "table", "inet", &paths.name]);
         if let Some(realm) = paths.runtime.parent() {
             let _ = std::fs::remove_dir_all(realm);

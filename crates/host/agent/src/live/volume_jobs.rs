@@ -29,8 +29,8 @@ fn assert_failed(result: &TaskResult, words: &[&str]) {
 
 /// Bytes that do not compress.
 fn noise(length: usize) -> Vec<u8> {
-    use holdfast_rt::Random;
-    let random = holdfast_rt::SimRandom::new(1);
+    use holdfast_os::Random;
+    let random = holdfast_os::SimRandom::new(1);
     (0..length / 16).flat_map(|_| random.u128().to_le_bytes()).collect()
 }
 
@@ -124,7 +124,7 @@ impl Host {
     /// The names of the volumes, snapshots and copies in the pool.
     fn pool_entries(&self) -> String {
         let dir = self.paths().pool.join("mnt");
-        holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &dir).expect("listed").join(" ")
+        holdfast_os::Disk::list(&holdfast_os::RealDisk, &dir).expect("listed").join(" ")
     }
 }
 

@@ -85,7 +85,7 @@ impl Host {
         self.kill_agent_and_threads().await;
         self.cut_power(id);
         let paths = self.paths();
-        wait_until("the pool is released", || holdfast_pool::cut_power(&paths.pool).is_ok()).await;
+        wait_until("the pool is released", || holdfast_volume_pool::cut_power(&paths.pool).is_ok()).await;
     }
 }
 
@@ -284,7 +284,8 @@ async fn container_waits_for_trust_in_what_a_guest_has_written() {
     let (host, _) = host_with_writer().await;
     host.control.declare(&[]);
     host.wait_unmounted().await;
-    std::os::unix::fs::chown(host.volume_image(), Some(holdfast_pool::GUEST_OWNER), None).expect("marked");
+    std::os::unix::fs::chown(host.volume_image(), Some(holdfast_volume_pool::GUEST_OWNER), None)
+        .expect("marked");
 
     let b = writer("b", 1);
     host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
@@ -292,10 +293,10 @@ async fn container_waits_for_trust_in_what_a_guest_has_written() {
     assert!(why.contains("`holdfast volumes trust data`") && !exists(&host.in_volume("")), "{why}");
     host.plan_volume(&[&b], |plan| (plan.writer, plan.is_trusted) = (None, true));
     host.wait_waiting(b.id, Reason::VolumeInUse).await;
-    assert!(holdfast_pool::is_marked(&host.volume_image()), "a guest may have it until the hand-over");
+    assert!(holdfast_volume_pool::is_marked(&host.volume_image()), "a guest may have it until the hand-over");
     host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
     host.wait_log("+a-a+b").await;
-    assert!(!holdfast_pool::is_marked(&host.volume_image()));
+    assert!(!holdfast_volume_pool::is_marked(&host.volume_image()));
 }
 
 #[tokio::test]

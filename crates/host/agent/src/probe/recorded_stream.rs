@@ -54,7 +54,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordedStream<S> {
         }
 
         let start = buffer.filled().len();
-        ready!(holdfast_rt::poll_read_fairly(&mut self.stream, context, buffer))?;
+        ready!(holdfast_os::poll_read_fairly(&mut self.stream, context, buffer))?;
         self.bytes_read += buffer.filled().len() - start;
 
         self.recording.send_modify(|recorded| {

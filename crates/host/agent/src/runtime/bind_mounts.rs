@@ -205,7 +205,7 @@ mod tests {
         }
 
         pub(super) fn names(&self, path: &str) -> Vec<String> {
-            holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &self.at(path)).expect("listed")
+            holdfast_os::Disk::list(&holdfast_os::RealDisk, &self.at(path)).expect("listed")
         }
     }
 

@@ -1,7 +1,7 @@
 //! Starts instances with `conmon`, their monitor.
 //!
 //! Each instance has a monitor, which keeps running when the agent ends. It writes the output of the instance to files (see
-//! `crates/host/agent-logs/src/store.rs`), and its exit status. See `docs/decisions/0003-instance-monitor.md`.
+//! `crates/host/agent-logs/src/store.rs`), and its exit status. See `docs/internals/runtime.md`.
 //!
 //! ```text
 //!  agent ──starts──▶ conmon ──runs──▶ runc create ──▶ init (waits)      sends the process id over a pipe

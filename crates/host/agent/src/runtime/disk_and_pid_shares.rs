@@ -1,4 +1,4 @@
-//! Shares of the host's disk and process ids for its containers (`docs/decisions/0092-scratch-and-process-ids.md`).
+//! Shares of the host's disk and process ids for its containers (`docs/internals/isolation.md`).
 //!
 //! The kernel enforces every limit. The agent only moves them as usage changes, so they also hold while no agent runs.
 
@@ -9,9 +9,9 @@ use holdfast_agent_host::{
     paths::InstancePaths,
     tenant::Tenant,
 };
-use holdfast_pool::{Error, Scratch};
-use holdfast_rt::share;
+use holdfast_os::share;
 use holdfast_types::{ByteSize, InstanceId, InstanceNote, NoteKind, limits, plan::InstanceSpec};
+use holdfast_volume_pool::{Error, Scratch};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,6 @@
 //! The ports on which an instance listens, from the tables of the kernel. This needs no connections to the app.
 
-use holdfast_rt::{Transport, listeners};
+use holdfast_os::{Transport, listeners};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -101,10 +101,10 @@ impl Ports {
     /// Reads the ports from rows of a guest's tables of sockets.
     pub(crate) fn of_rows(tcp: &[String], udp: &[String], own: InstanceAddresses) -> Self {
         let mut ports = Self { own, all: BTreeMap::new() };
-        for (_, socket) in tcp.iter().filter_map(|row| holdfast_rt::parse_socket_row(row)) {
+        for (_, socket) in tcp.iter().filter_map(|row| holdfast_os::parse_socket_row(row)) {
             ports.add(socket.local, socket.has_backlog);
         }
-        for (_, socket) in udp.iter().filter_map(|row| holdfast_rt::parse_socket_row(row)) {
+        for (_, socket) in udp.iter().filter_map(|row| holdfast_os::parse_socket_row(row)) {
             ports.add(socket.local, false);
         }
         ports

@@ -29,7 +29,7 @@ impl Namespace {
     fn tcp(&self, to: SocketAddr) -> io::Result<TcpSocket> {
         let family = if to.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = holdfast_rt::in_network_of(&self.file, || {
+        let socket = holdfast_os::in_network_of(&self.file, || {
             Ok(socket_with(family, SocketType::STREAM, flags, None)?)
         })?;
         Ok(TcpSocket::from_std_stream(socket.into()))

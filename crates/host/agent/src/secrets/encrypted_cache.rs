@@ -6,7 +6,7 @@
 //! version can have another content. Ids of instances are unique.
 
 use super::SecretsId;
-use holdfast_rt::{Disk, DiskError, Random, SealingKey, replace_file};
+use holdfast_os::{Disk, DiskError, Random, SealingKey, replace_file};
 use holdfast_types::NodeId;
 use std::{
     collections::BTreeSet,
@@ -106,7 +106,7 @@ impl SealedStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_rt::{SimDisk, SimRandom};
+    use holdfast_os::{SimDisk, SimRandom};
     use holdfast_types::{EnvId, InstanceId};
 
     fn open(disk: &Arc<SimDisk>, node: u128) -> SealedStore {

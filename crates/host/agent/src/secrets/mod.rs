@@ -18,7 +18,7 @@ use crate::{
 use encrypted_cache::{SealedError, SealedStore};
 use holdfast_agent_host::paths::AgentPaths;
 
-use holdfast_rt::{Disk, DiskError, OsRandom};
+use holdfast_os::{Disk, DiskError, OsRandom};
 use holdfast_types::{
     EnvId, InstanceId, NodeId,
     plan::{InstanceSpec, NodePlan, Reason},

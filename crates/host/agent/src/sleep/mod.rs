@@ -1,4 +1,4 @@
-//! Environments that sleep (docs/decisions/0159-sleep.md).
+//! Environments that sleep (docs/internals/resources.md).
 //!
 //! ```text
 //!   edges, sessions ── Hold ──▶ Sleepers ◀── Sleeper ── supervisors
@@ -13,7 +13,7 @@ mod sleeper;
 
 pub(crate) use sleeper::Sleeper;
 
-use holdfast_rt::{
+use holdfast_os::{
     since_boot,
     sleep_pool::{Activity, Grant, Phase, SleepPool},
 };

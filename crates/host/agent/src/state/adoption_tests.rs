@@ -5,7 +5,7 @@ use super::{
     plan_store::{OpenError, PlanStore, Refusal},
 };
 use crate::fixtures;
-use holdfast_rt::{Fault, Random, SimDisk, SimRandom, plan_store::Refused};
+use holdfast_os::{Fault, Random, SimDisk, SimRandom, plan_store::Refused};
 use holdfast_types::{
     EventId, Generation, InstanceId, Timestamp,
     plan::{Change, NodePlan},

@@ -16,7 +16,7 @@
 //! last one. So the numbers continue above the current time in milliseconds since 1970, which no instance has reached. This
 //! number is stored as the minimum for all later ones.
 
-use holdfast_rt::{Disk, Slot, SlotError};
+use holdfast_os::{Disk, Slot, SlotError};
 use holdfast_types::{
     Generation, InstanceId, Timestamp, limits,
     plan::{Change, NodePlan, Reason, Transition},
@@ -344,7 +344,7 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_rt::SimDisk;
+    use holdfast_os::SimDisk;
 
     const ID: InstanceId = InstanceId::from_u128(5);
 

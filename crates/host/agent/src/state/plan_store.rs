@@ -1,7 +1,7 @@
-//! The plan of an agent on disk. Besides the invariants of [`holdfast_rt::plan_store`], a plan of another node and a plan
+//! The plan of an agent on disk. Besides the invariants of [`holdfast_os::plan_store`], a plan of another node and a plan
 //! with an invalid instance are refused.
 
-use holdfast_rt::{
+use holdfast_os::{
     Disk, Slot,
     plan_store::{self, Refused},
 };

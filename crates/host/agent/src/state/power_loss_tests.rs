@@ -6,7 +6,7 @@ use super::{
     plan_store::{PlanStore, Refusal},
 };
 use crate::fixtures;
-use holdfast_rt::{Disk, Fault, Random, SimDisk, SimRandom, plan_store::Refused};
+use holdfast_os::{Disk, Fault, Random, SimDisk, SimRandom, plan_store::Refused};
 use holdfast_types::{
     Generation, InstanceId, Timestamp,
     plan::{Change, Reason, Transition},

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::volumes::{Record, RecordError, Volume, archive_state};
 use holdfast_agent_host::blocking::blocking;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs,
     volume::{Backup, Failure, Origin, TaskResult},
@@ -220,10 +220,10 @@ async fn back_up(
     let at = snapshot.taken.at;
     let upload = repository.call(move |repository| {
         let image =
-            &owned_volume.context.pool.snapshot_path(owned_volume.id, holdfast_pool::Snapshot::Backup);
+            &owned_volume.context.pool.snapshot_path(owned_volume.id, holdfast_volume_pool::Snapshot::Backup);
         let source = holdfast_restic::Source {
             image,
-            is_guest_written: holdfast_pool::is_marked(image),
+            is_guest_written: holdfast_volume_pool::is_marked(image),
             cluster: &owned_volume.cluster(),
             volume: owned_volume.id,
             label: &plan.label,
@@ -238,7 +238,7 @@ async fn back_up(
     // Remove the snapshot even if the upload has failed.
     let owned_volume = Arc::clone(volume);
     let removed = blocking(move || {
-        owned_volume.context.pool.delete_snapshot(owned_volume.id, holdfast_pool::Snapshot::Backup)
+        owned_volume.context.pool.delete_snapshot(owned_volume.id, holdfast_volume_pool::Snapshot::Backup)
     });
     if let Err(error) = removed.await {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");

@@ -16,8 +16,8 @@ use holdfast_api::{
     NodeClient,
     volume_copy::{self, CopyAsk, CopySource, Direction, Frame},
 };
-use holdfast_pool::Image;
 use holdfast_types::{DurationMs, VolumeId};
+use holdfast_volume_pool::Image;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use std::{
@@ -58,7 +58,7 @@ enum Refusal {
     #[error("its node does not have the volume yet")]
     NoVolume,
     #[error("its node runs {0}; wait for one to finish")]
-    NodeBusy(holdfast_rt::OverShare),
+    NodeBusy(holdfast_os::OverShare),
     #[error("another copy of the volume is running; wait for it")]
     AlreadyRunning,
 }

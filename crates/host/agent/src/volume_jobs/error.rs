@@ -1,7 +1,7 @@
 //! Why a job has failed, and what that says about the backup.
 
 use crate::volumes::{FreezeError, RecordError, error_text, snapshots::SnapshotError};
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{database::WalEnd, volume::Failure};
 
 /// Why a job failed, for users.
@@ -44,8 +44,8 @@ impl From<&str> for Failed {
     }
 }
 
-impl From<holdfast_pool::Error> for Failed {
-    fn from(error: holdfast_pool::Error) -> Self {
+impl From<holdfast_volume_pool::Error> for Failed {
+    fn from(error: holdfast_volume_pool::Error) -> Self {
         Self::Other(error.to_string())
     }
 }

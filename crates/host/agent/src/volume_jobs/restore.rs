@@ -8,12 +8,12 @@ use super::{
 };
 use crate::volumes::Volume;
 use holdfast_agent_host::tenant::Tenant;
-use holdfast_pool::Image;
 use holdfast_types::{
     database::{Replay, WalBreak},
     limits,
     volume::{Backup, Damage, PREFERRED_BACKUP},
 };
+use holdfast_volume_pool::Image;
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
@@ -179,7 +179,7 @@ pub(crate) async fn restore_to_image(
             repository.is_guest_written(&backup)? || owned_volume.plan.borrow().microvm.is_some();
         let created = owned_volume.context.pool.create_filled(image, size, |file: &File| {
             let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-            if is_for_guests && let Err(error) = holdfast_pool::mark(file) {
+            if is_for_guests && let Err(error) = holdfast_volume_pool::mark(file) {
                 return Err(holdfast_restic::Error::Image { path, why: error.to_string() });
             }
             repository.restore(&backup, Path::new(&path), &progress(&owned_volume, activity))

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::volumes::{RecordError, Volume};
 use holdfast_agent_host::tenant::Tenant;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     Timestamp,
     volume::{RepositoryAccess, Task, VolumePlan, VolumeReport},

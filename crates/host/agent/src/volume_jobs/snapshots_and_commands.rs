@@ -20,7 +20,7 @@ use crate::{
     },
 };
 use holdfast_agent_host::{blocking::blocking, started::Started};
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     Backoff, DurationMs, InstanceId, limits,
     volume::{Task, TaskResult},
@@ -75,7 +75,7 @@ pub(super) async fn take_for_backup(
 ) -> Result<SnapshotOutcome, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
     database.before_snapshot(volume).await;
-    with_commands(volume, holdfast_pool::Snapshot::Backup).await
+    with_commands(volume, holdfast_volume_pool::Snapshot::Backup).await
 }
 
 /// Runs the snapshot commands, since the snapshots of a sleeping instance are taken without them.
@@ -171,7 +171,7 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
     }
 
     let number = snapshots::begin(volume, Purpose::Task(task)).await?;
-    let taken = with_commands(volume, holdfast_pool::Snapshot::Numbered(number)).await;
+    let taken = with_commands(volume, holdfast_volume_pool::Snapshot::Numbered(number)).await;
     let result = match &taken {
         Ok(SnapshotOutcome { command_failure: None, .. }) => TaskResult::Snapshot(number),
         Ok(SnapshotOutcome { command_failure: Some(error), .. }) => {
@@ -197,8 +197,10 @@ async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
     }
 
     let own = Arc::clone(volume);
-    blocking(move || own.context.pool.delete_snapshot(own.id, holdfast_pool::Snapshot::Numbered(number)))
-        .await?;
+    blocking(move || {
+        own.context.pool.delete_snapshot(own.id, holdfast_volume_pool::Snapshot::Numbered(number))
+    })
+    .await?;
     volume.update(move |record| record.report.snapshots.retain(|snapshot| snapshot.number != number)).await?;
     Ok(())
 }
@@ -206,7 +208,7 @@ async fn delete(volume: &Arc<Volume>, number: u32) -> Result<(), Failed> {
 /// Takes a snapshot between the app's commands. Without a running writer they are not needed.
 async fn with_commands(
     volume: &Arc<Volume>,
-    which: holdfast_pool::Snapshot,
+    which: holdfast_volume_pool::Snapshot,
 ) -> Result<SnapshotOutcome, Failed> {
     run_pending_after(volume).await;
     let Some(writer) = writer(volume) else {

@@ -3,7 +3,7 @@
 use super::error::Failed;
 use crate::{control_link::CREDENTIALS_FETCH_TIMEOUT, volumes::Volume};
 use holdfast_agent_host::blocking::blocking;
-use holdfast_rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
+use holdfast_os::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
 use holdfast_types::{
     DurationMs,
     volume::{BackupStore, RepositoryAccess},

@@ -19,8 +19,7 @@ use crate::{
     volumes::{Record, RecordError, Volume, Writer, job_memory::Work, millis},
 };
 use holdfast_agent_host::tenant::Tenant;
-use holdfast_pool::Image;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
     microvm::MicroVm,
@@ -28,6 +27,7 @@ use holdfast_types::{
     secret_reference::escape,
     volume::{Backup, BackupStore, Proof, TaskResult, VolumeReport},
 };
+use holdfast_volume_pool::Image;
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -357,9 +357,9 @@ async fn check_in_guest(volume: &Volume, cancel: &CancellationToken) -> Result<(
 }
 
 /// Only a damaged file system counts against the backup `name`.
-fn pool_failure(name: &str, error: holdfast_pool::Error) -> Failed {
+fn pool_failure(name: &str, error: holdfast_volume_pool::Error) -> Failed {
     match error {
-        holdfast_pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
+        holdfast_volume_pool::Error::Damaged(_) => Failed::Content(format!("backup {name} is bad: {error}")),
         error => error.into(),
     }
 }

@@ -21,14 +21,14 @@ use crate::runtime::{
     bind_mounts::{Access, Bind},
 };
 use futures_util::{FutureExt, future::select_all};
-use holdfast_pool::Image;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, VolumeId,
     database::WAL_DIR,
     plan::{InstanceSpec, Reason},
     volume::{Condition, Handover, Mount, Storage},
 };
+use holdfast_volume_pool::Image;
 use std::{
     sync::Arc,
     time::{Duration, Instant},

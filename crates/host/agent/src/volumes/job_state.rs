@@ -2,7 +2,7 @@
 
 use crate::metrics::NamedCount;
 use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
-use holdfast_rt::SealingKey;
+use holdfast_os::SealingKey;
 use holdfast_types::{database::DatabaseUsage, volume::BackupStore};
 use std::sync::{
     Arc,

@@ -22,28 +22,28 @@ use holdfast_types::{
 /// What the life of a volume needs of the pool. Each change is atomic, and durable when it returns.
 pub(super) trait Storage {
     /// The size of a volume; `None` if it does not exist.
-    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_pool::Error>;
-    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error>;
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_volume_pool::Error>;
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_volume_pool::Error>;
     fn create_from_snapshot(
         &self,
         id: VolumeId,
         source: VolumeId,
         number: u32,
-    ) -> Result<(), holdfast_pool::Error>;
-    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error>;
-    fn unmount(&self, id: VolumeId) -> Result<(), holdfast_pool::Error>;
-    fn delete(&self, id: VolumeId) -> Result<(), holdfast_pool::Error>;
+    ) -> Result<(), holdfast_volume_pool::Error>;
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_volume_pool::Error>;
+    fn unmount(&self, id: VolumeId) -> Result<(), holdfast_volume_pool::Error>;
+    fn delete(&self, id: VolumeId) -> Result<(), holdfast_volume_pool::Error>;
 }
 
-impl Storage for holdfast_pool::Pool {
-    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_pool::Error> {
+impl Storage for holdfast_volume_pool::Pool {
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_volume_pool::Error> {
         match self.usage(id) {
-            Err(holdfast_pool::Error::NotFound(_)) if !self.volumes()?.contains(&id) => Ok(None),
+            Err(holdfast_volume_pool::Error::NotFound(_)) if !self.volumes()?.contains(&id) => Ok(None),
             usage => Ok(Some(usage?.size)),
         }
     }
 
-    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_volume_pool::Error> {
         Self::create(self, id, size)
     }
 
@@ -52,19 +52,19 @@ impl Storage for holdfast_pool::Pool {
         id: VolumeId,
         source: VolumeId,
         number: u32,
-    ) -> Result<(), holdfast_pool::Error> {
+    ) -> Result<(), holdfast_volume_pool::Error> {
         Self::create_from_snapshot(self, id, source, number)
     }
 
-    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_volume_pool::Error> {
         Self::grow(self, id, size)
     }
 
-    fn unmount(&self, id: VolumeId) -> Result<(), holdfast_pool::Error> {
+    fn unmount(&self, id: VolumeId) -> Result<(), holdfast_volume_pool::Error> {
         Self::unmount(self, id)
     }
 
-    fn delete(&self, id: VolumeId) -> Result<(), holdfast_pool::Error> {
+    fn delete(&self, id: VolumeId) -> Result<(), holdfast_volume_pool::Error> {
         Self::delete(self, id)
     }
 }
@@ -75,7 +75,7 @@ pub(crate) enum StepError {
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
-    Pool(#[from] holdfast_pool::Error),
+    Pool(#[from] holdfast_volume_pool::Error),
     #[error("{0}")]
     Restore(String),
 }
@@ -154,7 +154,7 @@ impl Lifecycle<'_> {
         // The volume exists if the agent ended before it could store that.
         match self.storage.size(self.id) {
             Ok(None) => {}
-            Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) => return self.inspect(),
+            Ok(Some(_)) | Err(holdfast_volume_pool::Error::Damaged(_)) => return self.inspect(),
             Err(error) => return Err(error.into()),
         }
         match &self.plan.origin {
@@ -180,8 +180,9 @@ impl Lifecycle<'_> {
         match self.storage.size(self.id) {
             Ok(None) => self.record_damage(Condition::MISSING)?,
             // The volume may be written while it is read here. Mounts and the kernel find damage.
-            Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
-            Err(holdfast_pool::Error::Damaged(why)) => self.record_damage(&why)?,
+            Ok(Some(_)) | Err(holdfast_volume_pool::Error::Damaged(_))
+                if self.condition() == Condition::Ready => {}
+            Err(holdfast_volume_pool::Error::Damaged(why)) => self.record_damage(&why)?,
             Err(error) => return Err(error.into()),
             Ok(Some(size)) => self.record.update(|record| {
                 record.report.condition = Condition::Ready;
@@ -208,7 +209,7 @@ impl Lifecycle<'_> {
 
         // Some hosts can grow a volume only while it is not mounted.
         let grown = match self.storage.grow(id, size) {
-            Err(holdfast_pool::Error::NeedsUnmount) if load == Load::Idle => {
+            Err(holdfast_volume_pool::Error::NeedsUnmount) if load == Load::Idle => {
                 self.storage.unmount(id).and_then(|()| self.storage.grow(id, size))
             }
             grown => grown,
@@ -216,18 +217,20 @@ impl Lifecycle<'_> {
 
         match grown {
             // `Shrink` means that the volume is already larger than planned.
-            Ok(()) | Err(holdfast_pool::Error::Shrink { .. }) => {
+            Ok(()) | Err(holdfast_volume_pool::Error::Shrink { .. }) => {
                 self.record.update(|record| {
                     record.report.size = size;
                     record.report.grow_error = None;
                     record.grows_when_idle = None;
                 })?;
             }
-            Err(holdfast_pool::Error::NeedsUnmount) => self.record.update(|record| {
+            Err(holdfast_volume_pool::Error::NeedsUnmount) => self.record.update(|record| {
                 record.report.grow_error = Some(waits_to_grow(size));
                 record.grows_when_idle = Some(size);
             })?,
-            Err(holdfast_pool::Error::Damaged(why)) if load == Load::Idle => self.record_damage(&why)?,
+            Err(holdfast_volume_pool::Error::Damaged(why)) if load == Load::Idle => {
+                self.record_damage(&why)?
+            }
             Err(error) => {
                 self.record.update(|record| {
                     record.report.grow_error = Some(error_text(&error));

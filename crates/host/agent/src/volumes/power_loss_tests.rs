@@ -7,7 +7,7 @@ use super::{
     lifecycle::{Lifecycle, Load, Next, StepError, Storage},
     record::RecordStore,
 };
-use holdfast_rt::{Disk, DiskError, Fault, Random, SimClock, SimDisk, SimRandom, if_exists, replace_file};
+use holdfast_os::{Disk, DiskError, Fault, Random, SimClock, SimDisk, SimRandom, if_exists, replace_file};
 use holdfast_types::{
     ByteSize, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, VolumePlan, VolumeReport},
@@ -45,8 +45,8 @@ fn path(id: VolumeId) -> PathBuf {
     Path::new(POOL).join(id.to_string())
 }
 
-fn broken(error: DiskError) -> holdfast_pool::Error {
-    holdfast_pool::Error::Unsupported(error.to_string())
+fn broken(error: DiskError) -> holdfast_volume_pool::Error {
+    holdfast_volume_pool::Error::Unsupported(error.to_string())
 }
 
 fn read(disk: &SimDisk, id: VolumeId) -> Result<Option<Image>, DiskError> {
@@ -54,7 +54,7 @@ fn read(disk: &SimDisk, id: VolumeId) -> Result<Option<Image>, DiskError> {
 }
 
 impl Pool {
-    fn get(&self, id: VolumeId) -> Result<Option<Image>, holdfast_pool::Error> {
+    fn get(&self, id: VolumeId) -> Result<Option<Image>, holdfast_volume_pool::Error> {
         if self.is_dirty.get() {
             self.disk.sync_dir(Path::new(POOL)).map_err(broken)?;
             self.is_dirty.set(false);
@@ -62,7 +62,7 @@ impl Pool {
         read(&self.disk, id).map_err(broken)
     }
 
-    fn set(&self, id: VolumeId, image: Option<Image>) -> Result<(), holdfast_pool::Error> {
+    fn set(&self, id: VolumeId, image: Option<Image>) -> Result<(), holdfast_volume_pool::Error> {
         self.is_dirty.set(true);
         match image {
             Some(image) => {
@@ -76,34 +76,39 @@ impl Pool {
 }
 
 impl Storage for Pool {
-    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_pool::Error> {
+    fn size(&self, id: VolumeId) -> Result<Option<ByteSize>, holdfast_volume_pool::Error> {
         Ok(self.get(id)?.map(|image| image.size))
     }
 
     /// Unlike the real pool it replaces what is there, so that a wrong call shows.
-    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
+    fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_volume_pool::Error> {
         self.set(id, Some(Image { size, writes: 0 }))
     }
 
-    fn create_from_snapshot(&self, id: VolumeId, _: VolumeId, _: u32) -> Result<(), holdfast_pool::Error> {
+    fn create_from_snapshot(
+        &self,
+        id: VolumeId,
+        _: VolumeId,
+        _: u32,
+    ) -> Result<(), holdfast_volume_pool::Error> {
         self.create(id, ByteSize::from_mib(16))
     }
 
-    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_pool::Error> {
-        let image = self.get(id)?.ok_or_else(|| holdfast_pool::Error::NotFound(id.to_string()))?;
+    fn grow(&self, id: VolumeId, size: ByteSize) -> Result<(), holdfast_volume_pool::Error> {
+        let image = self.get(id)?.ok_or_else(|| holdfast_volume_pool::Error::NotFound(id.to_string()))?;
         if self.is_mounted.get() {
-            Err(holdfast_pool::Error::NeedsUnmount)
+            Err(holdfast_volume_pool::Error::NeedsUnmount)
         } else {
             self.set(id, Some(Image { size: size.max(image.size), ..image }))
         }
     }
 
-    fn unmount(&self, _: VolumeId) -> Result<(), holdfast_pool::Error> {
+    fn unmount(&self, _: VolumeId) -> Result<(), holdfast_volume_pool::Error> {
         self.is_mounted.set(false);
         Ok(())
     }
 
-    fn delete(&self, id: VolumeId) -> Result<(), holdfast_pool::Error> {
+    fn delete(&self, id: VolumeId) -> Result<(), holdfast_volume_pool::Error> {
         self.set(id, None)
     }
 }

@@ -5,7 +5,7 @@
 //! - Sequence numbers are at least the time in milliseconds, so that servers also accept those after a lost record.
 
 use super::{growth::Samples, job_record};
-use holdfast_rt::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
+use holdfast_os::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId, limits, plan::InstanceSpec, volume::VolumeReport,
 };

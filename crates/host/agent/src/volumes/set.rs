@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{metrics::NamedCount, runtime::StartError};
 use holdfast_agent_host::blocking::blocking;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId,
     plan::{InstanceSpec, NodePlan, Reason},
@@ -210,7 +210,7 @@ impl Volumes {
     pub(crate) async fn watch(self: Arc<Self>) {
         let measure = async {
             loop {
-                holdfast_rt::next_tick(VOLUME_CHECK_INTERVAL.into()).await;
+                holdfast_os::next_tick(VOLUME_CHECK_INTERVAL.into()).await;
                 let own = Arc::clone(&self);
                 blocking(move || own.measure()).await;
             }
@@ -294,7 +294,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
     }
 
     let is_guest_written = pool.is_marked(volume.id);
-    let holdfast_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
+    let holdfast_volume_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
         pool.usage(volume.id).ok()?;
 
     // While a microVM has the volume mounted, only the guest's kernel knows the current figures.
@@ -332,7 +332,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
 /// Damage of the file system stops the volume for good. A fault of the pool counts only while it lasts.
 fn check_pool_errors(volume: &Volume) {
     match volume.context.pool.errors(volume.id) {
-        Ok(Some(holdfast_pool::Fault::FileSystem(why))) => volume.mark_damaged(why),
+        Ok(Some(holdfast_volume_pool::Fault::FileSystem(why))) => volume.mark_damaged(why),
         Ok(fault) => {
             let fault = fault.map(|fault| fault.to_string());
             volume.state.send_if_modified(|state| {

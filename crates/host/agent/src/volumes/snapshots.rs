@@ -8,7 +8,7 @@ use super::{
     volume::{FreezeError, Volume},
 };
 use holdfast_agent_host::blocking::blocking;
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, Timestamp,
     volume::{Snapshot, TaskResult},
@@ -21,7 +21,7 @@ pub(crate) enum SnapshotError {
     #[error(transparent)]
     Freeze(#[from] FreezeError),
     #[error(transparent)]
-    Pool(#[from] holdfast_pool::Error),
+    Pool(#[from] holdfast_volume_pool::Error),
     #[error(transparent)]
     Record(#[from] RecordError),
 }
@@ -30,14 +30,14 @@ pub(crate) enum SnapshotError {
 pub(crate) struct TakenSnapshot {
     /// The snapshot holds all that was written before this time.
     pub(crate) at: Timestamp,
-    pool: holdfast_pool::SnapshotStats,
+    pool: holdfast_volume_pool::SnapshotStats,
 }
 
 /// Takes a snapshot before a release first gets the volume. No process has the volume, and the new one waits.
 pub(super) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) -> Result<(), SnapshotError> {
     let lock = Arc::clone(&volume.jobs.snapshots).lock_owned().await;
     let number = begin(volume, Purpose::BeforeRelease(release)).await?;
-    let taken = freeze(volume, holdfast_pool::Snapshot::Numbered(number)).await?;
+    let taken = freeze(volume, holdfast_volume_pool::Snapshot::Numbered(number)).await?;
 
     let volume = Arc::clone(volume);
     // The new instance does not wait for this write: after a crash the snapshot is found in the pool.
@@ -80,7 +80,7 @@ pub(crate) fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
 /// Takes a snapshot in the pool, while a guest that has the volume is frozen.
 pub(crate) async fn freeze(
     volume: &Arc<Volume>,
-    which: holdfast_pool::Snapshot,
+    which: holdfast_volume_pool::Snapshot,
 ) -> Result<TakenSnapshot, SnapshotError> {
     let own = Arc::clone(volume);
     let at = SystemClock.now();
@@ -109,7 +109,7 @@ pub(crate) async fn reconcile(volume: &Arc<Volume>) -> Result<(), SnapshotError>
 
 /// When the image of a snapshot was last written, which was before it was taken.
 fn last_written(volume: &Volume, number: u32) -> Option<Timestamp> {
-    let path = volume.context.pool.snapshot_path(volume.id, holdfast_pool::Snapshot::Numbered(number));
+    let path = volume.context.pool.snapshot_path(volume.id, holdfast_volume_pool::Snapshot::Numbered(number));
     let modified = std::fs::metadata(path).ok()?.modified().ok()?;
     let age = modified.elapsed().ok()?;
     Some(SystemClock.now().minus(millis(age)))

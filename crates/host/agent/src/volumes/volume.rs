@@ -17,14 +17,14 @@ use crate::{
 };
 use holdfast_agent_host::{blocking::blocking, paths::AgentPaths};
 use holdfast_agent_images::ImageStore;
-use holdfast_pool::Image;
-use holdfast_rt::{Clock, Disk, SystemClock};
+use holdfast_os::{Clock, Disk, SystemClock};
 use holdfast_types::{
     InstanceId, NodeId, VolumeId,
     microvm::MicroVm,
     plan::{Desired, NodePlan, Reason},
     volume::{Condition, DesiredVolume, Mount, Origin, Sharing, Storage, VolumePlan},
 };
+use holdfast_volume_pool::Image;
 use parking_lot::Mutex;
 use std::{
     path::{Path, PathBuf},
@@ -35,7 +35,7 @@ use tokio::sync::{Notify, watch};
 
 /// What all volumes of an agent use.
 pub(crate) struct Context {
-    pub(crate) pool: holdfast_pool::Pool,
+    pub(crate) pool: holdfast_volume_pool::Pool,
     pub(crate) node: NodeId,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) paths: AgentPaths,
@@ -127,7 +127,7 @@ pub(crate) enum ClaimError {
     )]
     InUse,
     #[error(transparent)]
-    Pool(#[from] holdfast_pool::Error),
+    Pool(#[from] holdfast_volume_pool::Error),
     #[error("{}", .0.detail)]
     Unusable(StartError),
     #[error(transparent)]
@@ -351,7 +351,7 @@ impl Volume {
     }
 
     /// Unmounts it if no instance needs it. One that is between two runs does: mounting takes time. Blocks.
-    pub(crate) fn unmount_if_unused(&self) -> Result<(), holdfast_pool::Error> {
+    pub(crate) fn unmount_if_unused(&self) -> Result<(), holdfast_volume_pool::Error> {
         let _turn = self.operation.lock();
         let plan = self.context.plans.borrow().clone();
         let mut instances = plan.iter().flat_map(|plan| plan.instances.values());
@@ -406,7 +406,7 @@ impl Volume {
     /// Mounts it, or makes it usable in another way. Blocks.
     fn attach(
         &self,
-        how: impl FnOnce(&holdfast_pool::Pool) -> Result<(), holdfast_pool::Error>,
+        how: impl FnOnce(&holdfast_volume_pool::Pool) -> Result<(), holdfast_volume_pool::Error>,
     ) -> Result<(), StartError> {
         let _turn = self.operation.lock();
         if let Some(blocker) = self.blocker() {
@@ -414,13 +414,13 @@ impl Volume {
         }
 
         let Err(error) = how(&self.context.pool) else { return Ok(()) };
-        if let holdfast_pool::Error::Damaged(why) = &error {
+        if let holdfast_volume_pool::Error::Damaged(why) = &error {
             self.mark_damaged(why.clone());
         }
 
         let label = self.plan.borrow().label.clone();
         let why = match error {
-            holdfast_pool::Error::WrittenByGuest => format!(
+            holdfast_volume_pool::Error::WrittenByGuest => format!(
                 "was written by a microVM, so no container gets it; an operator can run `holdfast volumes trust {}`",
                 label.rsplit('/').next().unwrap_or_default()
             ),
@@ -456,7 +456,7 @@ impl Claim {
     }
 
     /// Moves the volume into the pool or out of it, unless another instance may have it.
-    pub(super) async fn move_to_storage(&self, storage: Storage) -> Result<(), holdfast_pool::Error> {
+    pub(super) async fn move_to_storage(&self, storage: Storage) -> Result<(), holdfast_volume_pool::Error> {
         if !self.is_held || self.volume.context.pool.is_arranged(self.volume.id, storage) {
             return Ok(());
         }

@@ -4,7 +4,7 @@
 
 use super::{Certificates, Loaded};
 use crate::control_link::ControlLink;
-use holdfast_rt::{Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
+use holdfast_os::{Disk, DiskError, OsRandom, SealingKey, if_exists, jittered, replace_file};
 use holdfast_types::{
     Backoff, Digest, HostPattern, hex, limits,
     plan::{CertificateError, CertifiedKey},

@@ -26,7 +26,7 @@ fn verify(client: &Client, route: &Route, headers: &HeaderMap) -> Result<(), Ref
     let expected = route.password.as_ref().ok_or(Refusal::NoPassword)?;
     let offered = credentials(headers).ok_or(Refusal::Unauthorized)?;
     // The time of this comparison tells a client nothing, because it does not know the salt.
-    let hash = holdfast_rt::hash_credentials(expected.salt, offered.as_bytes()).hash;
+    let hash = holdfast_os::hash_credentials(expected.salt, offered.as_bytes()).hash;
     let guess = if hash == expected.hash { Guess::Right } else { Guess::Wrong(hash) };
     let now_ms = client.shared.active.now_ms();
     let ruling = route.counters.guesses.lock().judge(client.address.into(), guess, now_ms);

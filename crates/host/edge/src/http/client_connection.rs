@@ -11,7 +11,7 @@ use crate::{
     state::EdgeState,
     trusted_proxies::{self, Peer},
 };
-use holdfast_rt::ConnectionUsage;
+use holdfast_os::ConnectionUsage;
 use holdfast_types::HostName;
 use hyper::HeaderMap;
 use parking_lot::Mutex;

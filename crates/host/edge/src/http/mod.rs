@@ -37,7 +37,7 @@ use crate::{
 use client_connection::{Client, ClientIo};
 use futures_util::future::BoxFuture;
 use head_limits::{HTTP_FIELDS, HTTP_HEAD_BYTES};
-use holdfast_rt::ConnectionUsage;
+use holdfast_os::ConnectionUsage;
 use holdfast_types::{HostName, manifest::HttpVersion};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;

@@ -20,7 +20,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        holdfast_rt::poll_read_fairly(&mut self.0, context, buffer)
+        holdfast_os::poll_read_fairly(&mut self.0, context, buffer)
     }
 }
 

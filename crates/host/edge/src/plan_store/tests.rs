@@ -1,6 +1,6 @@
 use super::*;
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Fault, SimDisk, SimRandom, plan_store::Refused};
+use holdfast_os::{Fault, SimDisk, SimRandom, plan_store::Refused};
 use holdfast_types::{
     EnvId, Generation, InstanceId, RouteId,
     plan::{Backend, EdgeRoute, RouteMatch},

@@ -4,7 +4,7 @@
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use holdfast_api::{ClientError, LeaseAnswer, graphs::Traffic};
 use holdfast_edge::{Config, ControlLink, Edge, Handle, Plans};
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use holdfast_types::{
     Digest, EnvId, Generation, InstanceId, RouteId, Timestamp,
     plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},

@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use holdfast_edge::{Edge, StartError};
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use std::{
     sync::Arc,
     time::{Duration, Instant},

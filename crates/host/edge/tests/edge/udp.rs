@@ -24,7 +24,7 @@ fn route(listen: u16, backend: &Backend) -> EdgeRoute {
 
 /// A client at 127.0.0.`from`. It takes answers only from 127.0.0.9, which no route to it would choose.
 async fn client(from: u8, port: u16) -> UdpSocket {
-    let listeners = || holdfast_rt::listeners(None, holdfast_rt::Transport::Udp).expect("listed");
+    let listeners = || holdfast_os::listeners(None, holdfast_os::Transport::Udp).expect("listed");
     until("the port is open", || {
         listeners().iter().any(|it| it.local.port() == port && it.local.ip().to_canonical().is_unspecified())
     })

@@ -43,7 +43,7 @@ fn a_power_cut_loses_only_what_was_not_synced() {
     let (host, _pool, data) = host_with_volume();
     write_synced(&data, "synced", "kept");
     fs::write(data.join("unsynced"), "lost").unwrap();
-    holdfast_pool::cut_power(&host.dir()).unwrap();
+    holdfast_volume_pool::cut_power(&host.dir()).unwrap();
 
     let pool = host.open();
     pool.grow(A, ByteSize::from_mib(32)).unwrap();

@@ -1,7 +1,7 @@
 //! Damaged images and pools.
 
 use super::*;
-use holdfast_pool::Fault;
+use holdfast_volume_pool::Fault;
 
 fn zero(file: &Path, block: u64, blocks: usize) {
     let file = File::options().write(true).open(file).unwrap();
@@ -59,7 +59,7 @@ fn fm_j2_mounted_volume_errors_are_detected_and_recorded() {
 fn fm_j2_corrupt_pool_fails_and_is_never_recreated() {
     let host = Host::new();
     host.open().create(A, SMALL).unwrap();
-    holdfast_pool::release(&host.dir()).unwrap();
+    holdfast_volume_pool::release(&host.dir()).unwrap();
     let file = host.dir().join("pool.img");
     let mut superblock = [0; 4096];
     File::open(&file).unwrap().read_exact_at(&mut superblock, 16 * 4096).unwrap();
@@ -69,7 +69,7 @@ fn fm_j2_corrupt_pool_fails_and_is_never_recreated() {
     for result in [pool.volumes().map(drop), pool.mount(A).map(drop), pool.create(B, SMALL), pool.delete(B)] {
         assert!(matches!(result, Err(Error::Io { .. })), "{result:?}");
     }
-    holdfast_pool::release(&host.dir()).unwrap();
+    holdfast_volume_pool::release(&host.dir()).unwrap();
     File::options().write(true).open(&file).unwrap().write_all_at(&superblock, 16 * 4096).unwrap();
     pool.mount(A).unwrap();
 }

@@ -36,14 +36,14 @@ fn later_snapshots_and_copies_keep_the_mark() {
     pool.snapshot(A, Snapshot::Numbered(2)).unwrap();
     pool.snapshot(A, Snapshot::Backup).unwrap();
     assert_eq!(pool.mount_copy(A).unwrap(), None);
-    pool.create_filled(Image::Aside(A), SMALL, holdfast_pool::mark).unwrap().unwrap();
+    pool.create_filled(Image::Aside(A), SMALL, holdfast_volume_pool::mark).unwrap().unwrap();
     // Trust is for the volume alone.
     pool.trust(A).unwrap();
     assert_eq!(read(&pool.mount_snapshot(A, 1).unwrap().unwrap(), "file"), "before");
-    pool.create_filled(Image::Copy(A), SMALL, holdfast_pool::mark).unwrap().unwrap();
+    pool.create_filled(Image::Copy(A), SMALL, holdfast_volume_pool::mark).unwrap().unwrap();
     assert_eq!((pool.mount_restored(A).unwrap(), pool.mount_snapshot(A, 2).unwrap()), (None, None));
 
-    assert!(holdfast_pool::is_marked(&pool.snapshot_path(A, Snapshot::Backup)));
+    assert!(holdfast_volume_pool::is_marked(&pool.snapshot_path(A, Snapshot::Backup)));
     pool.create_from_snapshot(B, A, 2).unwrap();
     for image in [Image::Copy(A), Image::Aside(A), B.into()] {
         assert_refused(&host, &pool, image);

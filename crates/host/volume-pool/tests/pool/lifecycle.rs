@@ -46,7 +46,7 @@ fn data_and_usage_outlive_agents_and_reboots() {
     assert_eq!(pool.mount(A).unwrap(), data);
     assert_eq!(host.devices(&pool.image_path(A)), 1);
 
-    holdfast_pool::release(&host.dir()).unwrap();
+    holdfast_volume_pool::release(&host.dir()).unwrap();
     assert_eq!(host.devices(&host.dir().join("pool.img")), 0);
     let pool = host.open();
     assert!(!pool.is_mounted(A));
@@ -103,7 +103,7 @@ fn copy_is_point_in_time_consistent() {
     assert_eq!(read(&copy, "file"), "first");
     assert!(fs::write(copy.join("file"), "third").is_err());
 
-    holdfast_pool::cut_power(&host.dir()).unwrap();
+    holdfast_volume_pool::cut_power(&host.dir()).unwrap();
     let pool = host.open();
     assert_eq!(read(&pool.mount_copy(A).unwrap().unwrap(), "file"), "second");
     pool.delete(A).unwrap();

@@ -7,8 +7,8 @@ mod guests;
 mod lifecycle;
 mod plain;
 
-use holdfast_pool::{Error, Image, Pool, Snapshot};
 use holdfast_types::{ByteSize, VolumeId};
+use holdfast_volume_pool::{Error, Image, Pool, Snapshot};
 use std::{
     fs::{self, File},
     io::Write,
@@ -55,7 +55,7 @@ impl Host {
     }
 
     fn reboot(&self) -> Pool {
-        holdfast_pool::release(&self.dir()).unwrap();
+        holdfast_volume_pool::release(&self.dir()).unwrap();
         self.open()
     }
 
@@ -73,7 +73,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        let _ = holdfast_pool::release(&self.dir());
+        let _ = holdfast_volume_pool::release(&self.dir());
         for name in ["disk", "memory"] {
             let _ = rustix::mount::unmount(self.0.path().join(name), rustix::mount::UnmountFlags::DETACH);
         }

@@ -1,8 +1,8 @@
 //! Volumes, and the WAL of databases, in images beside the pool.
 
 use super::{A, B, Host, MIB, host_with_volume, read, write_synced};
-use holdfast_pool::{Image, Snapshot};
 use holdfast_types::{ByteSize, volume::Storage};
+use holdfast_volume_pool::{Image, Snapshot};
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 #[test]

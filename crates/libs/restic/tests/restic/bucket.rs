@@ -1,8 +1,8 @@
 //! A bucket of an S3-compatible server (s3s, over real sockets, with signatures checked).
 
 use crate::fixture::*;
+use holdfast_backup_store::{Deletion, Location};
 use holdfast_restic::Error;
-use holdfast_store::{Deletion, Location};
 use holdfast_types::{DurationMs, volume::Proof};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -142,7 +142,7 @@ fn wrong_credentials_or_bucket_are_store_errors() {
 fn bucket_that_forbids_deleting_keeps_backups_and_proofs() {
     let mut fixture = RepositoryFixture::filled(MIB);
     let allowance = serve(&mut fixture);
-    let settings = holdfast_store::settings_from(&fixture.store.variables);
+    let settings = holdfast_backup_store::settings_from(&fixture.store.variables);
     let location = Location::bucket(settings, &fixture.store.url).unwrap();
     assert_eq!(fixture.runtime.block_on(location.probe(1)).unwrap(), Deletion::Allowed);
     allowance.1.store(true, Ordering::SeqCst);

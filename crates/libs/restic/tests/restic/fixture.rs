@@ -1,7 +1,7 @@
 //! An image, a store, and the `restic` program.
 
+use holdfast_os::SimRandom;
 use holdfast_restic::{Error, Repository, Source};
-use holdfast_rt::SimRandom;
 use holdfast_types::{
     Timestamp, VolumeId,
     volume::{Backup, BackupStore},

@@ -1,4 +1,4 @@
-//! The one list of what is wrong with a cluster and its environments (docs/decisions/0129-one-list-of-problems.md).
+//! The one list of what is wrong with a cluster and its environments (docs/internals/status.md).
 //!
 //! The server decides what is in the list. `holdfast doctor` and the console's overview print it, in the words of `text`.
 

@@ -1,5 +1,5 @@
 //! Who has changed an environment lately, and when each author last applied a file to it. An apply is compared with the
-//! changes of others since then. The reasons are in docs/decisions/0176-safe-applies.md.
+//! changes of others since then. The reasons are in docs/internals/deploys.md.
 //!
 //! All of this is folded from events that version 1.0 writes too, and no decision is refused for it.
 

@@ -1,4 +1,4 @@
-//! Stops and starts environments and processes, and pauses schedules (docs/decisions/0147-stop-and-start.md).
+//! Stops and starts environments and processes, and pauses schedules (docs/internals/deploys.md).
 //!
 //! A stop is recorded beside the scale and never changes it, so a start brings back the earlier number of instances.
 //!

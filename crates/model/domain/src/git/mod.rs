@@ -1,4 +1,4 @@
-//! Environments that follow a branch, and their pushes (docs/decisions/0164-deploys-from-git.md).
+//! Environments that follow a branch, and their pushes (docs/internals/builds.md).
 //!
 //! ```text
 //!   queued ─▶ building ─▶ built ─▶ deploying ─▶ deployed | failed | skipped
@@ -11,7 +11,7 @@
 //! or pull request is recorded. Both are decided in the same command that starts them.
 //!
 //! Invariant `a_push_has_its_own_rights`: a push acts as a token of its connection, and gets nothing beyond that token's
-//! role but what is in the connection's grants (docs/decisions/0177-indirect-access.md).
+//! role but what is in the connection's grants (docs/internals/access.md).
 
 pub(crate) mod decide;
 mod grants;

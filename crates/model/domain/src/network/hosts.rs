@@ -3,7 +3,7 @@
 //! Hosts report their addresses, and the leader records what differs from the log. A role that is silent keeps what it
 //! reported last, until its node is revoked or removed, or its member removed. Reports are not verified, so they can name
 //! only single addresses, and no machine opens a port at the interface of another. The reasons are in
-//! docs/decisions/0087-hosts-are-closed.md.
+//! docs/internals/network.md.
 
 use crate::{
     decide::{Decision, Rejection, at_most, done},

@@ -1,6 +1,6 @@
 //! The network of instances across hosts: prefixes of nodes, and which remote instances a node has to know.
 //!
-//! The reasons are in docs/decisions/0065-instances-across-hosts.md.
+//! The reasons are in docs/internals/network.md.
 
 pub mod hosts;
 pub(crate) mod new_hosts;

@@ -1,7 +1,7 @@
 //! Hosts that get no instance until the edges have heard of them.
 //!
 //! A host masks its instances with its own address. An edge that does not know that address yet would take them for a trusted
-//! proxy, or for a client that `allow_from` admits. The reasons are in docs/decisions/0140-closed-routes-and-metrics.md.
+//! proxy, or for a client that `allow_from` admits. The reasons are in docs/internals/edge.md.
 
 use super::hosts;
 use crate::{

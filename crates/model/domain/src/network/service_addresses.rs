@@ -1,4 +1,4 @@
-//! Allocates the service addresses of processes. The reasons are in docs/decisions/0137-allocated-service-addresses.md.
+//! Allocates the service addresses of processes. The reasons are in docs/internals/network.md.
 //!
 //! Each environment gets a block of addresses with its first deploy, and its processes get addresses in that block. So
 //! nothing that one environment declares can change or use up the addresses of another.

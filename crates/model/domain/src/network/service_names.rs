@@ -1,5 +1,5 @@
 //! The names of processes in a node's plan, and when they change. The reasons are in
-//! docs/decisions/0095-service-addresses.md.
+//! docs/internals/network.md.
 
 use crate::{event::Envelope, state::State};
 use holdfast_types::{

@@ -1,4 +1,4 @@
-//! The one verdict on an environment, which commands and pages print (docs/decisions/0118-one-verdict.md).
+//! The one verdict on an environment, which commands and pages print (docs/internals/status.md).
 //!
 //! Its reasons are the [differences](super::explain()) from what is declared, and the [symptoms] of what runs as declared
 //! and still does not work.

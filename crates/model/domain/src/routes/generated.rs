@@ -8,10 +8,10 @@
 //!
 //! No name begins or ends with a hyphen, so the length of a run of hyphens says what follows, and no two processes get
 //! one label. Labels must never change: users have bookmarked them. So a process keeps the form of name that it has
-//! (docs/decisions/0157-short-generated-name.md).
+//! (docs/internals/certificates.md).
 //!
 //! All that is below the domain is reserved for the environments that its labels stand for. As with
-//! [owners](super::owners), only what is new is checked. The reasons are in docs/decisions/0108-generated-host-names.md.
+//! [owners](super::owners), only what is new is checked. The reasons are in docs/internals/certificates.md.
 
 use super::{owners::NameRefusal, ports::EdgePorts};
 use crate::{

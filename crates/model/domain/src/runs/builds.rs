@@ -1,4 +1,4 @@
-//! Builds: runs that make images for an environment (docs/decisions/0162-builds-on-the-cluster.md).
+//! Builds: runs that make images for an environment (docs/internals/builds.md).
 //!
 //! A build has no release. Its instance takes memory and an address on a node, but [`State::instances_of`] does not list
 //! it, so no rule of the environment's network, routes or sleep applies to it.

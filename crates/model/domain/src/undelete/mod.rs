@@ -1,5 +1,5 @@
 //! A deleted environment or volume is kept for [`KEPT_FOR`], and can be brought back until then. The reasons are in
-//! docs/decisions/0175-undelete.md.
+//! docs/internals/deploys.md.
 //!
 //! ```text
 //!   in use ── deleted ──▶ kept ── its time is over, or a user purges it ──▶ purged

@@ -1,4 +1,4 @@
-//! Upgrades of Holdfast itself, host by host (docs/decisions/0168-upgrades.md).
+//! Upgrades of Holdfast itself, host by host (docs/internals/upgrades.md).
 //!
 //! ```text
 //!   started ─► backed up ─► a host's turn ─► that host is upgraded ─► finished ─► finalised, by a person

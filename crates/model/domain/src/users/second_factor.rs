@@ -1,4 +1,4 @@
-//! The second factor of logins by password, and the orgs that require one (docs/decisions/0179-second-factor.md).
+//! The second factor of logins by password, and the orgs that require one (docs/internals/access.md).
 //!
 //! Servers compare codes, because that needs the cluster's key. The log decides whether a code is still unused.
 //!

@@ -1,6 +1,6 @@
 //! Applies that would put an app on an empty volume, and leave its data behind in another one.
 //!
-//! The reasons are in docs/decisions/0176-safe-applies.md.
+//! The reasons are in docs/internals/deploys.md.
 
 use super::{Volume, VolumeRefusal};
 use crate::{

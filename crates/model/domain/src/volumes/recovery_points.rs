@@ -2,7 +2,7 @@
 //!
 //! A *recovery point* is a state that a volume can be brought back to: a snapshot, a backup, or a base backup with the WAL
 //! that was archived after it. Every default of a restore, all advice, and every statement of what would be lost comes from
-//! [`State::history`]. The reasons are in `docs/decisions/0172-recovery-points.md`.
+//! [`State::history`]. The reasons are in `docs/internals/volume-backups.md`.
 //!
 //! ```text
 //!   old volume   B1 ──── WAL ──── B2 ── WAL ──┬╌╌╌╌ WAL ╌╌╌╌ B3      abandoned: it was written after the fork

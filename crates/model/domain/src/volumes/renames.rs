@@ -1,4 +1,4 @@
-//! Renamed volumes. The reasons are in docs/decisions/0176-safe-applies.md.
+//! Renamed volumes. The reasons are in docs/internals/deploys.md.
 //!
 //! A volume has the name that the release declares for which instances are placed. So it gets its new name when a
 //! deploy with `renamed_from` begins, and its old name back when that deploy fails or is rolled back. It keeps its id,

@@ -301,7 +301,7 @@ impl Fixture {
     }
 
     fn check_recovery(&self, present: &[Row], recovered: &[Row], id: VolumeId, copy: &str) {
-        // The log knows only the time of a snapshot or a backup, and not its place in the WAL (decision 172).
+        // The log knows only the time of a snapshot or a backup, and not its place in the WAL (docs/internals/volume-backups.md).
         let replay_ends_at_time = matches!(
             self.record(id).origin,
             Origin::Backup { replay: Some(Replay { until: Some(_), .. }), .. }

@@ -5,7 +5,7 @@ use holdfast_backup::{
     AmazonS3Builder, Archiver, BackupDestination, ObjectError, Reuse, To, VerifyError, backup, list, prune,
     restore, verify,
 };
-use holdfast_rt::SystemClock;
+use holdfast_os::SystemClock;
 use holdfast_types::DurationMs;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},

@@ -6,7 +6,7 @@ use futures_util::stream::BoxStream;
 use holdfast_backup::{
     BackupDestination, BackupError, ObjectError, RestoreError, Reuse, To, VerifyError, backup, verify,
 };
-use holdfast_rt::SystemClock;
+use holdfast_os::SystemClock;
 use holdfast_types::EventId;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,

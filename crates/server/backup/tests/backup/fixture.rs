@@ -10,7 +10,7 @@ use holdfast_log::{
     cluster::{self, Alone, ClusterLog, Failover},
     wal::{Options, RawEntry, Wal},
 };
-use holdfast_rt::{Disk, DiskError, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_os::{Disk, DiskError, RealDisk, SystemClock, ThreadSpawner};
 use holdfast_types::{DurationMs, EventId, NodeId, Timestamp};
 use std::{
     fs,

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use holdfast_backup::{BackupDestination, RestoreError, Reuse, To, backup, restore};
 use holdfast_log::wal::NewLogError;
-use holdfast_rt::SystemClock;
+use holdfast_os::SystemClock;
 use std::{
     env, fs,
     path::{Path, PathBuf},

@@ -11,7 +11,7 @@ use holdfast_log::{
     cluster::{ClusterLog, Failover},
     wal::{EntriesError, MemberLog, NewLogError, RawEntry, Wal, epoch_payload},
 };
-use holdfast_rt::{SystemClock, ThreadSpawner};
+use holdfast_os::{SystemClock, ThreadSpawner};
 use holdfast_types::{DurationMs, EventId, Index, NodeId, Term, Timestamp, limits};
 use std::{fs, num::NonZeroUsize, path::Path, sync::Arc};
 
@@ -61,7 +61,7 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     assert!(last.event > head.event);
     let old_snapshot = format!("snapshots/{:020}.snap", 150);
     fs::copy(fixture.log.join(&old_snapshot), fixture.dir("new").join(&old_snapshot)).expect("copies");
-    let report = holdfast_log::wal::verify(&holdfast_rt::RealDisk, &fixture.dir("new")).expect("reads");
+    let report = holdfast_log::wal::verify(&holdfast_os::RealDisk, &fixture.dir("new")).expect("reads");
     assert_wording!("snapshot of another log", report.problems[0].what);
 }
 
@@ -312,7 +312,7 @@ fn member_entries(wal: &mut Wal, rounds: u64) {
 const FOUNDER: &[u8] = b"a founder";
 
 fn member(dir: &Path) -> MemberLog {
-    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
+    let fatal = Box::new(|error: &holdfast_os::DiskError| panic!("{error}"));
     MemberLog::open(disk(), dir, options(), FOUNDER.into(), 1, &ThreadSpawner, fatal).expect("opens").0
 }
 

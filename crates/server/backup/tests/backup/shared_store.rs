@@ -6,7 +6,7 @@ use holdfast_backup::{
     RestoreError, To, VerifyError, plan_repair, prune, repair, restore, survey, verify,
 };
 use holdfast_golden::assert_wording;
-use holdfast_rt::SystemClock;
+use holdfast_os::SystemClock;
 use holdfast_types::DurationMs;
 use std::{
     collections::BTreeMap,

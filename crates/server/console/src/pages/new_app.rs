@@ -19,7 +19,7 @@ use axum::{body::Body, extract::Request, response::Response};
 use draft::{DOT_ENV, Draft, EDIT};
 use holdfast_api::{ApplyRequest, Code, Difference, EnvStatus, Outcome, PlanAnswer, Problem, routes};
 use holdfast_compose::{Message, Topic};
-use holdfast_rt::SharedPool;
+use holdfast_os::SharedPool;
 use holdfast_server_http::browser::{Browser, FormOutcome, read_form};
 use holdfast_types::Name;
 use maud::{Markup, html};

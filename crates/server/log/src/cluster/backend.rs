@@ -11,7 +11,7 @@ use super::{
 use crate::wal::DurableState;
 use async_trait::async_trait;
 use bytes::Bytes;
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{Index, NodeId, Term};
 use openraft::{
     ChangeMembers, Raft, RaftMetrics, alias::WatchReceiverOf, async_runtime::watch::WatchReceiver as _,

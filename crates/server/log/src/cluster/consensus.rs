@@ -18,7 +18,7 @@ use crate::{
     Authority, Kind,
     wal::{MemberLog, Mistake, epoch_payload, read_epoch},
 };
-use holdfast_rt::{Failpoint, Spawner, TaskHandle};
+use holdfast_os::{Failpoint, Spawner, TaskHandle};
 use holdfast_types::{DurationMs, Epoch, Index, NodeId, Term, limits};
 use openraft::{
     Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy,
@@ -97,9 +97,9 @@ impl Start {
             Err(error) => return refuse_start(started, error),
         };
         let Some(target) = self.options.postgres.clone() else {
-            return holdfast_rt::block_on(&runtime, self.run(started, stopped));
+            return holdfast_os::block_on(&runtime, self.run(started, stopped));
         };
-        holdfast_rt::block_on(&runtime, super::postgres::run(self, target, started, stopped));
+        holdfast_os::block_on(&runtime, super::postgres::run(self, target, started, stopped));
         // Without waiting for a lookup of the database's name.
         runtime.shutdown_background();
     }
@@ -376,7 +376,7 @@ impl Start {
         let mut fenced = self.log.fenced().is_some();
         if fenced && replaced {
             let log = Arc::clone(&self.log);
-            match holdfast_rt::blocking(move || log.lift_fence()).await {
+            match holdfast_os::blocking(move || log.lift_fence()).await {
                 Ok(Ok(())) => fenced = false,
                 Ok(Err(error)) => tracing::warn!(%error, "the fence of this node could not be lifted"),
                 Err(error) => tracing::warn!(%error, "the fence of this node was not lifted"),

@@ -4,7 +4,7 @@
 
 use super::log::ClusterLog;
 use crate::fixtures::open_alone;
-use holdfast_rt::SimDisk;
+use holdfast_os::SimDisk;
 use std::{
     sync::{
         Arc,

@@ -99,7 +99,7 @@ pub struct Checked {
     pub requested_at: Instant,
     /// How long the answer took.
     pub took: Duration,
-    /// The steady time ([`holdfast_rt::Clock::steady`]) when the answer arrived.
+    /// The steady time ([`holdfast_os::Clock::steady`]) when the answer arrived.
     pub steady: Timestamp,
     /// The answer.
     pub health: Health,

@@ -26,7 +26,7 @@ use super::{
     wire,
 };
 use crate::{Authority, entry::EPOCH_REASON_BYTES};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{Epoch, Index, NodeId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::time::Duration;

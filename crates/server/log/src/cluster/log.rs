@@ -20,7 +20,7 @@ use crate::{
     wal::{Fatal, LogStopped, MemberLog, OpenError, Recovered, Scrubbed, read_epoch},
 };
 use bytes::Bytes;
-use holdfast_rt::{Disk, Failpoint, Spawner};
+use holdfast_os::{Disk, Failpoint, Spawner};
 use holdfast_types::{ByteSize, DurationMs, Epoch, EventId, Index, NodeId, limits};
 use openraft::{LogId, Membership, async_runtime::watch::WatchReceiver as _};
 use serde::{Serialize, de::DeserializeOwned};
@@ -73,9 +73,9 @@ pub struct Options {
     /// Options of its write-ahead log.
     pub wal: crate::wal::Options,
     /// Source of the nonce that identifies this start of the member.
-    pub random: Arc<dyn holdfast_rt::Random>,
+    pub random: Arc<dyn holdfast_os::Random>,
     /// The clock that it reports to other members.
-    pub clock: Arc<dyn holdfast_rt::Clock>,
+    pub clock: Arc<dyn holdfast_os::Clock>,
     /// The rate at which a lagging member is sent entries, in bytes per second.
     pub catch_up: ByteSize,
     /// The database that replaces Raft.
@@ -90,8 +90,8 @@ impl Default for Options {
             heartbeat: Duration::from_millis(20),
             own: Member::default(),
             wal: crate::wal::Options::default(),
-            random: Arc::new(holdfast_rt::OsRandom),
-            clock: Arc::new(holdfast_rt::SystemClock),
+            random: Arc::new(holdfast_os::OsRandom),
+            clock: Arc::new(holdfast_os::SystemClock),
             catch_up: CATCH_UP_BYTES_PER_SECOND,
             postgres: None,
         }
@@ -161,9 +161,9 @@ pub(super) struct Inner {
     fence: watch::Sender<Option<Epoch>>,
     pub(super) leader_contacts: Mutex<LeaderContacts>,
     pub(super) monitor: Mutex<Monitor>,
-    pub(super) clock: Arc<dyn holdfast_rt::Clock>,
+    pub(super) clock: Arc<dyn holdfast_os::Clock>,
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    thread: Mutex<Option<holdfast_rt::TaskHandle>>,
+    thread: Mutex<Option<holdfast_os::TaskHandle>>,
 }
 
 /// Closes the log when its user drops the last handle. The handles of the consensus thread do not count: the log would
@@ -415,7 +415,7 @@ impl ClusterLog {
     ///
     /// # Errors
     /// The disk failed; only the note is missing.
-    pub fn note_committed(&self) -> Result<(), holdfast_rt::DiskError> {
+    pub fn note_committed(&self) -> Result<(), holdfast_os::DiskError> {
         self.0.log.note_committed()
     }
 
@@ -437,7 +437,7 @@ impl ClusterLog {
     ///
     /// # Errors
     /// The disk failed; the node may be fenced after a restart.
-    pub fn fence(&self) -> Result<Epoch, holdfast_rt::DiskError> {
+    pub fn fence(&self) -> Result<Epoch, holdfast_os::DiskError> {
         let epoch = self.0.log.fence()?;
         self.0.fence.send_replace(Some(epoch));
         Ok(epoch)

@@ -9,7 +9,7 @@ use super::{
     type_config::{Member, encode_members, from_raft_index},
 };
 use crate::wal::{NewCluster, Position, RecoverError, TruncatedEntries};
-use holdfast_rt::Disk;
+use holdfast_os::Disk;
 use holdfast_types::{Epoch, EventId, Index, MemberRole, NodeId, Term};
 use openraft::{Membership, ServerState, async_runtime::watch::WatchReceiver as _};
 use std::{

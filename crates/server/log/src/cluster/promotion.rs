@@ -18,7 +18,7 @@ use super::{
     type_config::{Candidate, from_raft_index},
     wire::{self, LogId},
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{Epoch, Index, NodeId, Term};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use serde::{Deserialize, Serialize};

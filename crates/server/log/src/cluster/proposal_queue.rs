@@ -339,7 +339,7 @@ impl<B: Backend> Drop for PendingAnswers<B> {
 mod tests {
     use super::*;
     use crate::{Log, fixtures::open_alone};
-    use holdfast_rt::SimDisk;
+    use holdfast_os::SimDisk;
     use holdfast_types::{Epoch, Term};
     use std::time::Duration;
 

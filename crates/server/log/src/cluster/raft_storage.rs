@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{Index, NodeId, Term};
 use openraft::{
     EntryPayload, LogId, Membership, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StoredMembership,
@@ -99,7 +99,7 @@ impl RaftStorage {
             Some(entries) => entries,
             None => {
                 let log = Arc::clone(&self.log);
-                let entries = holdfast_rt::blocking(move || {
+                let entries = holdfast_os::blocking(move || {
                     // A read error stops consensus, and then the process.
                     log.entries(from, until, bytes).inspect_err(|error| log.note_damage(error))
                 });
@@ -198,7 +198,7 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         let first = from_raft_index(range.start().index);
         let last = from_raft_index(range.end().index);
         let log = Arc::clone(&self.log);
-        let leaders = holdfast_rt::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
+        let leaders = holdfast_os::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
         let firsts = leaders.map_err(broken)?;
         let next = firsts.iter().skip(1).map(|(index, ..)| *index).chain([last.next()]);
         let lasts = firsts
@@ -341,7 +341,7 @@ impl StateMachine {
     /// determines the commit index again after a restart.
     async fn note_committed(&self) -> Result<(), io::Error> {
         let log = Arc::clone(&self.log);
-        match holdfast_rt::blocking(move || log.note_committed()).await.map_err(broken)? {
+        match holdfast_os::blocking(move || log.note_committed()).await.map_err(broken)? {
             Err(error) if error.is_no_space() => {
                 tracing::warn!(%error, "cannot save the commit index");
                 Ok(())

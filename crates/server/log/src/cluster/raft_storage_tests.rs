@@ -11,7 +11,7 @@ use super::{
 use crate::wal::{MemberLog, Options, Wal};
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
-use holdfast_rt::{Disk, RealDisk, ThreadSpawner};
+use holdfast_os::{Disk, RealDisk, ThreadSpawner};
 use holdfast_types::{EventId, NodeId};
 use openraft::{
     EntryPayload, LogId, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError, StoredMembership,
@@ -173,7 +173,7 @@ impl StoreBuilder<TypeConfig, Forgetful, Fed, tempfile::TempDir> for Build {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let path = dir.path().join("log");
         Wal::create_member(&disk, &path, "suite", NodeId::from_u128(1)).expect("created");
-        let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
+        let fatal = Box::new(|error: &holdfast_os::DiskError| panic!("{error}"));
         let opened = MemberLog::open(disk, &path, Options::default(), Bytes::new(), 0, &ThreadSpawner, fatal);
         let log = opened.expect("opens").0;
         let storage = RaftStorage::new(Arc::new(log));

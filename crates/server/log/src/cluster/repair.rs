@@ -7,7 +7,7 @@
 //!      └─► in the middle ─► fetch entries up to the next readable one, from any member ───┘
 //! ```
 //!
-//! Consensus does not run during a repair, so this node neither votes nor acknowledges entries. Decision 16 explains why
+//! Consensus does not run during a repair, so this node neither votes nor acknowledges entries. `docs/internals/log.md` explains why
 //! it may do so afterwards.
 
 use super::{
@@ -21,7 +21,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use holdfast_rt::{Disk, Failpoint};
+use holdfast_os::{Disk, Failpoint};
 use holdfast_types::{Backoff, DurationMs, Index, NodeId};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -423,7 +423,7 @@ impl ClusterLog {
                     after.try_into().map_err(|_| "invalid log head length".to_owned())?;
                 let cluster_log = self.clone();
                 let after = Head::from_bytes(&after);
-                let export_task = holdfast_rt::blocking(move || {
+                let export_task = holdfast_os::blocking(move || {
                     let member_log = &cluster_log.0.log;
                     let exported = member_log.export(&after, until, REPAIR_CHUNK_BYTES);
                     // If this member's own log is damaged too, note that for a repair at its next start.

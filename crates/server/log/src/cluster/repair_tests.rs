@@ -17,7 +17,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Disk, Fault, SimDisk, SimRandom};
+use holdfast_os::{Disk, Fault, SimDisk, SimRandom};
 use holdfast_types::{Index, NodeId, Term};
 use openraft::Membership;
 use std::{

@@ -191,7 +191,7 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
                 DurableState { vote: Term::new(number_at(42)), entry: Index::new(number_at(50)) };
             let log = Arc::clone(log);
             let admitted =
-                holdfast_rt::blocking(move || log.incarnations().admit(sender, incarnation, sender_state))
+                holdfast_os::blocking(move || log.incarnations().admit(sender, incarnation, sender_state))
                     .await;
             admitted.map_err(|error| TransportError::Lost(error.to_string()))?
         }
@@ -228,7 +228,7 @@ async fn handle_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> Receiv
     tracing::error!(%by, why, "rejected by another member");
     let log = Arc::clone(log);
     let reason = why.clone();
-    let _ends_anyway = holdfast_rt::blocking(move || log.refused(&reason)).await;
+    let _ends_anyway = holdfast_os::blocking(move || log.refused(&reason)).await;
     ReceiveError::Refused(why)
 }
 

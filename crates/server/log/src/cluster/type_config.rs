@@ -315,8 +315,8 @@ pub struct Runtime(TokioRuntime);
 const NO_WAIT: Duration = Duration::from_micros(50);
 
 impl AsyncRuntime for Runtime {
-    type JoinError = holdfast_rt::TaskGone;
-    type JoinHandle<T: OptionalSend + 'static> = holdfast_rt::JoinHandle<T>;
+    type JoinError = holdfast_os::TaskGone;
+    type JoinHandle<T: OptionalSend + 'static> = holdfast_os::JoinHandle<T>;
     type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
     type Instant = TokioInstant;
     type TimeoutError = tokio::time::error::Elapsed;
@@ -332,7 +332,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        holdfast_rt::spawn(future)
+        holdfast_os::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -342,9 +342,9 @@ impl AsyncRuntime for Runtime {
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         let now = <TokioInstant as openraft::Instant>::now();
         // Simulated time advances only while all tasks wait.
-        let no_wait = if holdfast_rt::SimTasks::here().is_some() { Duration::ZERO } else { NO_WAIT };
+        let no_wait = if holdfast_os::SimTasks::here().is_some() { Duration::ZERO } else { NO_WAIT };
         if deadline <= now + no_wait {
-            return Box::pin(holdfast_rt::yield_now());
+            return Box::pin(holdfast_os::yield_now());
         }
         Box::pin(TokioRuntime::sleep_until(deadline))
     }
@@ -368,7 +368,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        match holdfast_rt::SimTasks::here() {
+        match holdfast_os::SimTasks::here() {
             Some(tasks) => Rng::Sim(tasks),
             None => Rng::Thread(TokioRuntime::thread_rng()),
         }
@@ -392,7 +392,7 @@ pub enum Rng {
     /// The thread's generator.
     Thread(<TokioRuntime as AsyncRuntime>::ThreadLocalRng),
     /// The simulation's generator.
-    Sim(holdfast_rt::SimTasks),
+    Sim(holdfast_os::SimTasks),
 }
 
 impl rand_core::TryRng for Rng {

@@ -2,7 +2,7 @@
 //!
 //! openraft changes its structs between versions, and members of different releases must understand each other. So
 //! only types of our own are encoded. postcard writes no names: the order of fields and of variants is the format.
-//! `compat/1.0/member-messages.txt` has the bytes of version 1.0. See `docs/decisions/0169-own-wire-types.md`.
+//! `compat/1.0/member-messages.txt` has the bytes of version 1.0. See `docs/internals/consensus.md`.
 
 use super::type_config::{Candidate, Data, Leader, LogEntry, StoredMembers, TypeConfig};
 use holdfast_types::NodeId;

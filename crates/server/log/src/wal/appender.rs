@@ -14,7 +14,7 @@ use super::{
     truncated::{self, TruncatedError},
 };
 use crate::{EntryHeader, Head, Kind, ReadError};
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use std::{ops::Deref, path::Path, sync::Arc};
 
@@ -170,8 +170,8 @@ impl Wal {
             }
         }
 
-        holdfast_rt::replace_file(&**disk, &first, content)?;
-        holdfast_rt::replace_file(&**disk, &dir.join(FORMAT), format.encode().as_bytes())?;
+        holdfast_os::replace_file(&**disk, &first, content)?;
+        holdfast_os::replace_file(&**disk, &dir.join(FORMAT), format.encode().as_bytes())?;
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::EventId;
 use std::path::{Path, PathBuf};
 
@@ -153,7 +153,7 @@ fn pack(
     let path = archive_path(&store.dir, before.index.next());
     let packed = packed(store.log_id, before, end, &plain).map_err(SealError::Compress)?;
     let archived = Archived::decode(&packed[..HEADER], &path).expect("it was made here");
-    holdfast_rt::replace_file(disk, &path, &packed)?;
+    holdfast_os::replace_file(disk, &path, &packed)?;
     if unpack(disk, &archived).map_err(SealError::Verify)? != plain {
         let path = archived.path.clone();
         let why = "it differs from the segment".to_string();

@@ -92,7 +92,7 @@ pub(super) fn update(store: &LogDirectory) -> Result<(), ReadError> {
     let terms = store.leaders(Index::new(1), end.index)?;
     let last_epoch = store.last_epoch_until(end.index)?;
     let bytes = Summary { end, terms, last_epoch }.encode();
-    holdfast_rt::replace_file(&*store.disk, &store.dir.join(FILE), &bytes).map_err(ReadError::Disk)
+    holdfast_os::replace_file(&*store.disk, &store.dir.join(FILE), &bytes).map_err(ReadError::Disk)
 }
 
 fn put_id(out: &mut Vec<u8>, (index, term, leader): EntryId) {
@@ -123,7 +123,7 @@ mod tests {
         wal::{Wal, epoch_payload},
     };
     use bytes::Bytes;
-    use holdfast_rt::{Disk as _, SimDisk};
+    use holdfast_os::{Disk as _, SimDisk};
     use std::path::Path;
 
     const TERMS: u64 = 6;

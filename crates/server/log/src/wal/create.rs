@@ -21,7 +21,7 @@ use super::{
     snapshot,
 };
 use crate::{Head, Kind, Record, entry};
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock};
 use holdfast_types::{EventId, Index, NodeId};
 use std::{
     path::{Path, PathBuf},
@@ -238,7 +238,7 @@ impl NewLog {
         for part in [dir.join(ARCHIVE), dir.join(SNAPSHOTS), dir.clone()] {
             disk.sync_dir(&part)?;
         }
-        holdfast_rt::replace_file(&*disk, &dir.join(FORMAT), self.format.encode().as_bytes())?;
+        holdfast_os::replace_file(&*disk, &dir.join(FORMAT), self.format.encode().as_bytes())?;
         Ok(self.head)
     }
 

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::Head;
 use bytes::Bytes;
-use holdfast_rt::Disk;
+use holdfast_os::Disk;
 use holdfast_types::Index;
 use std::{path::Path, sync::Arc};
 

@@ -7,7 +7,7 @@
 //! The epoch number alone is not enough, because a lagging node may learn of an older epoch afterwards.
 
 use super::preallocated_file::{Content, PreallocatedFile};
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::{Epoch, NodeId, Term};
 use std::path::Path;
 

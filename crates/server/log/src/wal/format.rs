@@ -6,7 +6,7 @@
 
 use super::preallocated_file::{Content, PreallocatedFile};
 use crate::{Chain, Head};
-use holdfast_rt::{Disk, DiskError, DiskFile, if_exists};
+use holdfast_os::{Disk, DiskError, DiskFile, if_exists};
 use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
@@ -372,7 +372,7 @@ impl Vote {
 pub(super) fn save_mark(disk: &dyn Disk, dir: &Path, head: &Head) -> Result<(), DiskError> {
     let mut body = [0; HEAD];
     put_head(&mut body, head);
-    holdfast_rt::replace_file(disk, &dir.join(MARK), &checked(MARK_MAGIC, &body))
+    holdfast_os::replace_file(disk, &dir.join(MARK), &checked(MARK_MAGIC, &body))
 }
 
 /// The stored end. A missing or damaged mark only makes recovery less strict, so it is no error.
@@ -409,7 +409,7 @@ impl CommittedNote {
             body.extend_from_slice(&leader.as_u128().to_le_bytes());
             body.extend_from_slice(payload);
         }
-        holdfast_rt::replace_file(disk, &dir.join(COMMITTED), &checked(COMMITTED_MAGIC, &body))
+        holdfast_os::replace_file(disk, &dir.join(COMMITTED), &checked(COMMITTED_MAGIC, &body))
     }
 
     /// Loads the note. It is only a shortcut: if it is missing or damaged, the archive and the snapshots show

@@ -20,7 +20,7 @@ use super::{
     preallocated_file::{Content, PreallocatedFile},
     recover::OpenError,
 };
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::{Index, NodeId, Term};
 use std::{
     collections::BTreeMap,
@@ -323,7 +323,7 @@ fn decode(body: &[u8]) -> Option<Stored> {
 mod tests {
     use super::*;
     use crate::fixtures::{DIR, empty_disk, id, share};
-    use holdfast_rt::SimDisk;
+    use holdfast_os::SimDisk;
 
     fn begun(disk: &SimDisk, nonce: u128) -> Incarnations {
         let mut incarnations = Incarnations::load(share(disk), Path::new(DIR)).expect("loads");

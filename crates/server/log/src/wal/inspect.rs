@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{EntryHeader, Head, Kind, ReadError};
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError, DiskFile};
+use holdfast_os::{Disk, DiskError, DiskFile};
 use holdfast_types::{EventId, Index};
 use std::{
     fmt,

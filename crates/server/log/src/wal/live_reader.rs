@@ -21,7 +21,7 @@ use super::{
     snapshot,
 };
 use crate::{Head, ReadError};
-use holdfast_rt::{Disk, DiskError, DiskFile, if_exists};
+use holdfast_os::{Disk, DiskError, DiskFile, if_exists};
 use holdfast_types::{EventId, Index, NodeId};
 use std::{
     path::{Path, PathBuf},

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::ReadError;
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError, Spawner, TaskHandle};
+use holdfast_os::{Disk, DiskError, Spawner, TaskHandle};
 use holdfast_types::{Epoch, Index, NodeId, Term, limits};
 use std::{
     fmt,
@@ -321,7 +321,7 @@ impl MemberLog {
     /// Ends the process because of an error above the log. Reported once.
     pub fn fail(&self, why: &str) {
         let source = std::io::Error::other(why.to_owned());
-        self.shared.fail(&DiskError::new(holdfast_rt::Operation::Write, &self.store.dir, source));
+        self.shared.fail(&DiskError::new(holdfast_os::Operation::Write, &self.store.dir, source));
     }
 
     /// Writes the queue, stops the writer and stores the end of the log. Jobs that find no disk space fail

@@ -20,7 +20,7 @@
 //!   snapshots/….snap             the last two, named by the event they reflect
 //! ```
 //!
-//! [`Wal`] is a plain state machine over a [`holdfast_rt::Disk`]: no threads, no clock. The simulator drives
+//! [`Wal`] is a plain state machine over a [`holdfast_os::Disk`]: no threads, no clock. The simulator drives
 //! it as it is. [`MemberLog`] puts it behind a writer thread, with group commit: everything that
 //! waits goes in one write and one sync.
 //!

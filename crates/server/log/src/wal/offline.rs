@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{Head, Kind, entry::EPOCH_REASON_BYTES};
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::{Epoch, Index, NodeId, Term};
 use std::{path::Path, sync::Arc};
 
@@ -191,7 +191,7 @@ fn begin(
     if !new.is_writable() || format.cluster == anew.cluster {
         return Err(RecoverError::Identity);
     }
-    Ok(holdfast_rt::replace_file(&**disk, &dir.join(FORMAT), new.encode().as_bytes())?)
+    Ok(holdfast_os::replace_file(&**disk, &dir.join(FORMAT), new.encode().as_bytes())?)
 }
 
 impl Wal {
@@ -239,7 +239,7 @@ impl Wal {
         // The format file changes last, so that a start after a crash repeats the steps above.
         let finished_format = Format { recovering: None, ..format.clone() };
         let write_format =
-            || holdfast_rt::replace_file(disk, &dir.join(FORMAT), finished_format.encode().as_bytes());
+            || holdfast_os::replace_file(disk, &dir.join(FORMAT), finished_format.encode().as_bytes());
         Ok(self.write_using_reserve(write_format)?)
     }
 }

@@ -14,7 +14,7 @@
 //!
 //! File systems that copy on write may still need space. If there is none, the old content is unchanged.
 
-use holdfast_rt::{Disk, DiskError, Operation, if_exists};
+use holdfast_os::{Disk, DiskError, Operation, if_exists};
 use std::path::{Path, PathBuf};
 
 /// The largest unit that a disk may write at once, so that a torn write affects one copy only.
@@ -113,7 +113,7 @@ impl PreallocatedFile {
         let room = self.room.max(OVERHEAD + content.len()).next_multiple_of(PAGE);
         let mut copy = self.encode(1, content);
         copy.resize(room, 0);
-        holdfast_rt::replace_file(disk, &self.path, &copy.repeat(2))?;
+        holdfast_os::replace_file(disk, &self.path, &copy.repeat(2))?;
         self.trusted = true;
         Ok(())
     }
@@ -176,7 +176,7 @@ pub(super) fn is_only_space(error: &DiskError) -> bool {
 mod tests {
     use super::*;
     use crate::fixtures::empty_disk;
-    use holdfast_rt::{Fault, SimDisk};
+    use holdfast_os::{Fault, SimDisk};
 
     const FILE: &str = "/log/kept";
     const MAGIC: &[u8; 8] = b"HFTEST\0\x01";

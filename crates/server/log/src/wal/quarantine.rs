@@ -4,7 +4,7 @@
 //! removes the copies. At most [`QUARANTINE_FILES`] are saved; after that no more repairs are made.
 
 use super::archive;
-use holdfast_rt::{Disk, DiskError, if_exists};
+use holdfast_os::{Disk, DiskError, if_exists};
 use std::path::{Path, PathBuf};
 
 /// Damaged files of a log that are kept; past that nothing is repaired.
@@ -39,7 +39,7 @@ pub(super) fn keep(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<Option<Pa
     let name = path.file_name().expect("a file has a name").to_string_lossy();
     let copy = quarantine_dir.join(format!("{name}.{:08x}", crc32c::crc32c(&bytes)));
     if !disk.exists(&copy)? {
-        holdfast_rt::replace_file(disk, &copy, &bytes)?;
+        holdfast_os::replace_file(disk, &copy, &bytes)?;
     }
     disk.sync_dir(&quarantine_dir)?;
     Ok(Some(copy))
@@ -48,7 +48,7 @@ pub(super) fn keep(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<Option<Pa
 /// Marks an archived segment as damaged. A normal start does not read the content of archived segments.
 pub(super) fn suspect(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<(), DiskError> {
     let name = path.file_name().expect("a file has a name").to_string_lossy();
-    holdfast_rt::replace_file(disk, &dir.join(SUSPECT), name.as_bytes())
+    holdfast_os::replace_file(disk, &dir.join(SUSPECT), name.as_bytes())
 }
 
 /// The marked segment with its problem, if it is really damaged.

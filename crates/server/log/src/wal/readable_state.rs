@@ -16,7 +16,7 @@ use crate::{
     interface::{READ_BYTES, one_read},
 };
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskFile};
+use holdfast_os::{Disk, DiskFile};
 use holdfast_types::{EventId, Index};
 use std::{
     collections::VecDeque,

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock};
 use holdfast_types::{EventId, Index, NodeId};
 use std::{
     io,
@@ -355,7 +355,7 @@ pub fn raise_version(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let mut format = read_format(disk, dir)?;
     if format.version < VERSION {
         format.version = VERSION;
-        holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())?;
+        holdfast_os::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())?;
     }
     Ok(())
 }

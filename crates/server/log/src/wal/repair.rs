@@ -12,7 +12,7 @@
 //! - The damaged files stay in place until all entries were fetched, and keep the log from opening. During the
 //!   replacement the marker does. So a crash never leaves a shorter log that looks complete.
 //! - Every entry is linked by the hash chain, from a proven start to a proven end: that of the readable records after the
-//!   damage, or of the leader's log. See decision 16.
+//!   damage, or of the leader's log. See `docs/internals/log.md`.
 //! - A damaged file is replaced or removed only after a copy of it is durable.
 //! - A log copied from a leader may be shorter than what this member acknowledged in an earlier term. The vote for that
 //!   leader is stored first, and explains it to the other members.
@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{Head, wal::quarantine::QUARANTINE_FILES};
 use bytes::Bytes;
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Failpoint, if_exists};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock, Failpoint, if_exists};
 use holdfast_types::{Index, NodeId};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -321,7 +321,7 @@ impl Repair {
         }
         let path = segment_path(&repair_dir, first);
         let header = SegmentHeader { log_id: self.log_id, before: self.head };
-        holdfast_rt::replace_file(&*self.disk, &path, &header.encode())?;
+        holdfast_os::replace_file(&*self.disk, &path, &header.encode())?;
         self.open_file = Some((self.disk.open(&path)?.into(), SEGMENT_HEADER as u64));
         self.files.push(part);
         Ok(())
@@ -460,7 +460,7 @@ impl Repair {
             end: self.damaged.is_end.then(|| self.head.to_bytes().to_vec()),
         };
         let body = postcard::to_stdvec(&replacing).expect("names are plain data");
-        holdfast_rt::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
+        holdfast_os::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
         Failpoint::RepairMarked.reached();
         replace_damaged_files(disk, &self.dir)?;
 
@@ -490,8 +490,8 @@ impl Repair {
             let plain = self.disk.read(&path)?;
             let packed = archive::packed(self.log_id, before, end, &plain);
             let packed =
-                packed.map_err(|error| DiskError::new(holdfast_rt::Operation::Write, &path, error))?;
-            holdfast_rt::replace_file(&*self.disk, &packed_path(&self.dir, part.first), &packed)?;
+                packed.map_err(|error| DiskError::new(holdfast_os::Operation::Write, &path, error))?;
+            holdfast_os::replace_file(&*self.disk, &packed_path(&self.dir, part.first), &packed)?;
         }
         Ok(())
     }
@@ -521,7 +521,7 @@ fn replace_damaged_files(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError>
         } else {
             segment_path(&dir.join(REPAIR_DIR), part.first)
         };
-        holdfast_rt::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
+        holdfast_os::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
         Failpoint::RepairReplaced.reached();
     }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{EntryHeader, Head, Kind, ReadError, Record, entry};
 use bytes::Bytes;
-use holdfast_rt::DiskError;
+use holdfast_os::DiskError;
 use holdfast_types::{Index, NodeId, Term};
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
@@ -601,7 +601,7 @@ impl Wal {
         // The format file changes last, so that a start after a crash repeats the steps above.
         let format = Format { mode: Mode::Replicated, ..format };
         Ok(self.write_using_reserve(|| {
-            holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())
+            holdfast_os::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())
         })?)
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     fixtures::{DIR, create_member, id, share, small},
 };
 use bytes::Bytes;
-use holdfast_rt::{Fault, Random as _, SimDisk, SimRandom};
+use holdfast_os::{Fault, Random as _, SimDisk, SimRandom};
 use holdfast_types::{EventId, Index, Term};
 use std::path::Path;
 

@@ -6,7 +6,7 @@ use super::{
     readable_state::LogDirectory,
 };
 use crate::ReadError;
-use holdfast_rt::{Disk, DiskFile};
+use holdfast_os::{Disk, DiskFile};
 use holdfast_types::Index;
 use std::io::{self, Read};
 

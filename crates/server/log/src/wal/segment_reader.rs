@@ -6,7 +6,7 @@ use super::{
 };
 use crate::Head;
 use bytes::{Bytes, BytesMut};
-use holdfast_rt::{DiskError, DiskFile};
+use holdfast_os::{DiskError, DiskFile};
 use std::sync::Arc;
 
 /// The size of each read.

@@ -14,7 +14,7 @@ use super::{
     readable_state::LogDirectory,
 };
 use crate::{SnapshotError, SnapshotWriter};
-use holdfast_rt::{DiskError, DiskFile, if_exists};
+use holdfast_os::{DiskError, DiskFile, if_exists};
 use holdfast_types::EventId;
 use std::{
     io::{self, Write},

@@ -1,14 +1,14 @@
 //! Marks a directory that another member has refused as an older copy. It must not be started again, because
 //! every start would make it look newer.
 
-use holdfast_rt::{Disk, DiskError, if_exists};
+use holdfast_os::{Disk, DiskError, if_exists};
 use std::path::Path;
 
 const REFUSED: &str = "refused";
 
 /// Marks the directory, with the reason.
 pub(super) fn save(disk: &dyn Disk, dir: &Path, why: &str) -> Result<(), DiskError> {
-    holdfast_rt::replace_file(disk, &dir.join(REFUSED), format!("{why}\n").as_bytes())
+    holdfast_os::replace_file(disk, &dir.join(REFUSED), format!("{why}\n").as_bytes())
 }
 
 /// The reason why this directory must not be started.

@@ -11,7 +11,7 @@ use super::{
     readable_state::LogDirectory,
 };
 use crate::{Head, Kind, ReadError};
-use holdfast_rt::{Disk, DiskError, if_exists};
+use holdfast_os::{Disk, DiskError, if_exists};
 use holdfast_types::Index;
 use std::path::{Path, PathBuf};
 

@@ -10,7 +10,7 @@ use super::{
     replica::RawEntry,
 };
 use futures_util::FutureExt;
-use holdfast_rt::DiskError;
+use holdfast_os::DiskError;
 use holdfast_types::{Index, limits};
 use std::{
     collections::VecDeque,
@@ -374,7 +374,7 @@ impl Drop for StopOnPanic {
         callbacks.into_iter().for_each(|job| job.done()(Err(LogStopped)));
         if std::thread::panicking() {
             let source = std::io::Error::other("the writer of the log panicked");
-            self.0.fail(&DiskError::new(holdfast_rt::Operation::Write, Path::new("log"), source));
+            self.0.fail(&DiskError::new(holdfast_os::Operation::Write, Path::new("log"), source));
         }
     }
 }

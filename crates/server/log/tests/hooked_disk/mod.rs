@@ -1,6 +1,6 @@
 //! An in-memory disk that calls a hook before each write and sync, to block or panic.
 
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
 use std::{fmt, path::Path, sync::Arc};
 
 /// Called before each write and sync of a file.

@@ -14,7 +14,7 @@ use holdfast_log::{
     },
     wal::Wal,
 };
-use holdfast_rt::{Disk, DiskError, Operation, RealDisk, SimDisk, ThreadSpawner};
+use holdfast_os::{Disk, DiskError, Operation, RealDisk, SimDisk, ThreadSpawner};
 use holdfast_testkit::Postgres;
 use holdfast_types::NodeId;
 use std::{

@@ -5,10 +5,10 @@ use super::{
     repositories::join_with_limit,
 };
 use holdfast_api::{ApplyRequest, VolumeProblem};
+use holdfast_backup_store::Deletion;
 use holdfast_domain::{State, volumes::Volume};
 use holdfast_server_http::{Http, Result};
 use holdfast_server_storage::backups::{catalog, store_setting::StoreSettings};
-use holdfast_store::Deletion;
 use holdfast_types::{ByteSize, DurationMs, NodeId, OrgId, limits, volume::Origin};
 use std::{os::unix::fs::MetadataExt as _, path::Path};
 use tokio::time::{Instant, timeout_at};
@@ -231,7 +231,7 @@ fn wrong_password(url: &str, org: Option<OrgId>) -> holdfast_server_http::ApiErr
 /// Says that a store would be lost with this server, if it is a directory on any disk of the server's machine.
 pub async fn on_own_machine(http: &Http, url: &str) -> Option<String> {
     let data_dir = http.cluster.as_ref()?.data_dir().to_owned();
-    let store_dir = holdfast_store::directory_of(url)?.to_owned();
+    let store_dir = holdfast_backup_store::directory_of(url)?.to_owned();
     let url = url.to_owned();
     tokio::task::spawn_blocking(move || own_machine_warning(&url, &store_dir, &data_dir)).await.ok()?
 }

@@ -233,7 +233,7 @@ fn fence_preview(cluster: &Cluster, is_leader: bool) -> ActionPreview {
 
 async fn write_fence(cluster: Cluster, name: String) -> Finished {
     let log = cluster.log().clone();
-    let result = holdfast_rt::blocking(move || (log.fence(), log.head())).await;
+    let result = holdfast_os::blocking(move || (log.fence(), log.head())).await;
     let why = match result {
         Ok((Ok(epoch), head)) => {
             let done = format!(

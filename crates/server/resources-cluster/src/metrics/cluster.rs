@@ -133,7 +133,7 @@ pub(crate) fn disk(http: &ApiState, page: &mut Page) {
     if let Some(free) = report.disk_free {
         page.gauge("disk_free_bytes", "Free space of the log's file system.", free);
     }
-    if let Ok(size) = holdfast_rt::RealDisk.usable_space(&dir) {
+    if let Ok(size) = holdfast_os::RealDisk.usable_space(&dir) {
         page.gauge("disk_size_bytes", "Usable size of the log's file system.", size);
     }
 

@@ -14,7 +14,7 @@ use axum::{
 };
 use holdfast_api::Code;
 use holdfast_domain::view;
-use holdfast_rt::metrics::{CONTENT_TYPE, Page};
+use holdfast_os::metrics::{CONTENT_TYPE, Page};
 use holdfast_server_core::{COMMAND_QUEUE, metrics::Outcome};
 use holdfast_server_http::{ApiError, ApiState, Http, refused};
 use holdfast_server_storage::audit::AUDIT_QUEUE;

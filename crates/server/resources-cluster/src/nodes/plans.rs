@@ -188,7 +188,7 @@ struct PlanStream {
     heartbeat_changes: watch::Receiver<u64>,
     stopping: Stopping,
     log_requests: Option<LogRequests>,
-    _permit: holdfast_rt::Permit<NodeId>,
+    _permit: holdfast_os::Permit<NodeId>,
 }
 
 impl PlanStream {

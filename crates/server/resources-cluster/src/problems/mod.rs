@@ -1,5 +1,5 @@
 //! The one list of problems, which `holdfast doctor` and the console's overview print
-//! (docs/decisions/0129-one-list-of-problems.md).
+//! (docs/internals/status.md).
 //!
 //! Invariant: the list shows a caller only what the operations for servers, hosts, backups and apps would show.
 

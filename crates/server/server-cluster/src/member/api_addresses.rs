@@ -1,4 +1,4 @@
-//! The addresses at which nodes and command lines reach the servers (docs/decisions/0114-names-and-addresses.md).
+//! The addresses at which nodes and command lines reach the servers (docs/internals/network.md).
 //!
 //! Consensus stores one for each member. Each member also finds all of its own, and the others ask it for them. Those are
 //! kept in memory only: they matter while that member runs.
@@ -87,7 +87,7 @@ impl Cluster {
                 self.0.api_addresses.lock().insert(self.node_id(), pinned_urls);
 
                 self.ask_for_api_addresses().await;
-                holdfast_rt::next_tick(INTERVAL).await;
+                holdfast_os::next_tick(INTERVAL).await;
             }
         };
         let _: Option<()> = shutdown.run_until_cancelled(keep).await;
@@ -95,7 +95,7 @@ impl Cluster {
 
     /// The addresses of this machine. Its public ones are those of the node with the same interfaces.
     fn machine(&self, core: &Core) -> Host {
-        let own = holdfast_rt::host_addresses();
+        let own = holdfast_os::host_addresses();
         let state = core.state();
 
         let mut public = Vec::new();

@@ -48,7 +48,7 @@ impl Cluster {
         // No peer has been heard from right after a start.
         let mut pause = tokio::time::sleep(MEMBER_LIST_TTL.into());
         while shutdown.run_until_cancelled(pause).await.is_some() {
-            pause = holdfast_rt::next_tick(INTERVAL);
+            pause = holdfast_os::next_tick(INTERVAL);
             let status = self.log().status();
             for change in monitor.check(&status) {
                 log_change(&self, &status, &change);

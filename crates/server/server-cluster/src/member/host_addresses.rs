@@ -30,7 +30,7 @@ impl Cluster {
     pub async fn keep_addresses(self, core: Core, shutdown: CancellationToken) {
         // Each change is a new plan for every agent.
         let rate_limit = Announcements::default();
-        while shutdown.run_until_cancelled(holdfast_rt::next_tick(INTERVAL)).await.is_some() {
+        while shutdown.run_until_cancelled(holdfast_os::next_tick(INTERVAL)).await.is_some() {
             if core.leads() && !core.state().nodes.is_empty() {
                 shutdown.run_until_cancelled(self.record_addresses(&core, &rate_limit)).await;
             }
@@ -81,7 +81,7 @@ impl Cluster {
     /// The addresses of a member: those of its interfaces if it answers, and those that it is configured with.
     async fn addresses_of(&self, id: NodeId, member: &Member) -> Host {
         let own = if id == self.node_id() {
-            holdfast_rt::host_addresses()
+            holdfast_os::host_addresses()
         } else {
             match self.call(id, member, &RpcRequest::Addresses, PEER_HEALTH_REPORT_TIMEOUT.into()).await {
                 Ok(RpcResponse::Addresses(addresses)) => addresses,

@@ -28,7 +28,7 @@ use holdfast_log::{
     },
     wal::{CreateError, OpenError, Wal},
 };
-use holdfast_rt::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
+use holdfast_os::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
 use holdfast_server_core::{
     CommandResult, Secret,
     encryption::{KeyError, Source},
@@ -302,10 +302,10 @@ pub async fn join(
 
     // Store the keys, options and certificates that the cluster has sent.
     if let (Some(keys), Source::File(path)) = (&welcome.master_keys, &master_key) {
-        holdfast_rt::replace_file(&RealDisk, path, keys)?;
+        holdfast_os::replace_file(&RealDisk, path, keys)?;
     }
     if let Some(path) = &options_file {
-        holdfast_rt::replace_file(&RealDisk, path, welcome.options.as_bytes())?;
+        holdfast_os::replace_file(&RealDisk, path, welcome.options.as_bytes())?;
     }
     if let Some(parts) = admission.authority.clone() {
         Authority::from_parts(cluster, parts)?.save(data_dir)?;
@@ -413,7 +413,7 @@ fn request_id_and_nonce(
     let id = RequestId::from_parts(now, OsRandom.u128());
     let nonce = OsRandom.u128();
     let text = format!("asked = \"{digest}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
-    holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
+    holdfast_os::replace_file(&RealDisk, &path, text.as_bytes())?;
     Ok((id, nonce))
 }
 

@@ -24,7 +24,7 @@ impl Cluster {
         loop {
             let lacks_key = core.key_error().await.is_some();
             self.log().note_unfit(Unfit::KEYS, lacks_key);
-            if shutdown.run_until_cancelled(holdfast_rt::next_tick(INTERVAL)).await.is_none() {
+            if shutdown.run_until_cancelled(holdfast_os::next_tick(INTERVAL)).await.is_none() {
                 return;
             }
         }

@@ -1,4 +1,4 @@
-//! Lets other machines reach a server that was started alone, without a restart (docs/decisions/0117-one-command-joins.md).
+//! Lets other machines reach a server that was started alone, without a restart (docs/internals/consensus.md).
 //!
 //! The addresses are stored in the member's settings, and the listeners follow those.
 
@@ -130,7 +130,7 @@ impl Cluster {
         let _change_guard = start_options.change_lock.lock().await;
 
         let addresses =
-            Addresses { routed: holdfast_rt::own_addresses(), all: holdfast_rt::host_addresses() };
+            Addresses { routed: holdfast_os::own_addresses(), all: holdfast_os::host_addresses() };
         let before = self.settings();
         let after = Arc::new(reachable_settings(&before, start_options, advertise, &addresses)?);
         if after.peer != before.peer && self.log().status().members.len() > 1 {

@@ -350,7 +350,7 @@ impl Cluster {
     pub async fn persist_commit_index(self, shutdown: CancellationToken) {
         let mut persisted = self.0.log.head().index;
         while shutdown
-            .run_until_cancelled(holdfast_rt::next_tick(COMMIT_INDEX_FLUSH_INTERVAL.into()))
+            .run_until_cancelled(holdfast_os::next_tick(COMMIT_INDEX_FLUSH_INTERVAL.into()))
             .await
             .is_some()
         {

@@ -12,7 +12,7 @@ use holdfast_log::{
     cluster::{ClusterLog, NotRepaired, OpenClusterError, postgres::CopyError},
     wal::{OpenError as OpenLogError, Recovered, Wal},
 };
-use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_os::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
@@ -73,7 +73,7 @@ fn open_cluster_log(
 ) -> Result<(ClusterLog, Recovered), OpenClusterError> {
     // After a failed write memory may not match the disk. The process aborts without destructors, and the next
     // start reads what is on the disk.
-    let on_fatal = Box::new(|error: &holdfast_rt::DiskError| {
+    let on_fatal = Box::new(|error: &holdfast_os::DiskError| {
         tracing::error!(%error, "the log's disk failed; this process stops now");
         std::process::abort();
     });

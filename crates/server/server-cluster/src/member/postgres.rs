@@ -11,7 +11,7 @@ use holdfast_log::{
     cluster::postgres::{self, CopyError, Standby, Target},
     wal,
 };
-use holdfast_rt::{Disk, RealDisk, SystemClock};
+use holdfast_os::{Disk, RealDisk, SystemClock};
 use std::{io, path::Path, sync::Arc};
 
 /// Configures `data_dir` to keep its log in the database that `settings` name. Does nothing if they name none.

@@ -17,7 +17,7 @@ use holdfast_log::{
     cluster::{Member, NotRepaired, Others, Question, RepairResponse, Transport, TransportError},
     wal::Options,
 };
-use holdfast_rt::{Clock, Disk};
+use holdfast_os::{Clock, Disk};
 use holdfast_types::{DurationMs, NodeId};
 use std::{path::Path, sync::Arc};
 use tokio::{net::TcpListener, sync::watch};
@@ -181,7 +181,7 @@ impl Cluster {
 
         let dir = self.0.data_dir.join("log");
         let quarantined =
-            holdfast_log::wal::quarantined(&holdfast_rt::RealDisk, &dir).unwrap_or_default().len();
+            holdfast_log::wal::quarantined(&holdfast_os::RealDisk, &dir).unwrap_or_default().len();
         if quarantined == 0 {
             return None;
         }

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use holdfast_log::Log;
-use holdfast_rt::{Disk, RealDisk};
+use holdfast_os::{Disk, RealDisk};
 use holdfast_server_storage::backups;
 use holdfast_types::{Epoch, EventId, Index, MemberRole, Term, Timestamp};
 use serde::{Deserialize, Serialize};

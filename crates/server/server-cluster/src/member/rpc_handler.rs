@@ -119,7 +119,7 @@ impl Cluster {
         match rpc {
             RpcRequest::Http(rpc) => self.answer_http(rpc).await,
             RpcRequest::Report => Ok(RpcResponse::Report(Box::new(self.report()))),
-            RpcRequest::Addresses => Ok(RpcResponse::Addresses(holdfast_rt::host_addresses())),
+            RpcRequest::Addresses => Ok(RpcResponse::Addresses(holdfast_os::host_addresses())),
             RpcRequest::ApiAddresses => {
                 let own = self.0.api_addresses.lock().get(&self.node_id()).cloned();
                 Ok(RpcResponse::ApiAddresses(own.unwrap_or_default()))
@@ -297,7 +297,7 @@ mod tests {
     use axum::{Router, routing::get};
     use holdfast_golden::assert_wording;
     use holdfast_log::MemoryLog;
-    use holdfast_rt::{OsRandom, SystemClock};
+    use holdfast_os::{OsRandom, SystemClock};
     use holdfast_server_storage::audit::Audit;
     use std::sync::Arc;
     use tokio::{runtime::Handle, sync::Notify};

@@ -9,7 +9,7 @@ use holdfast_domain::{
     upgrades::{self, End, Next, Process, Step, Survey, Upgrade, UpgradeCommand},
 };
 use holdfast_log::wal;
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use holdfast_server_core::Core;
 use holdfast_server_storage::backups::before_upgrade;
 use holdfast_types::{
@@ -172,7 +172,7 @@ impl Cluster {
             if shutdown.is_cancelled() {
                 return;
             }
-            shutdown.run_until_cancelled(holdfast_rt::next_tick(TICK)).await;
+            shutdown.run_until_cancelled(holdfast_os::next_tick(TICK)).await;
         }
 
         loop {
@@ -195,13 +195,13 @@ impl Cluster {
                 self.versions().installer.plan.send_replace(plan);
             }
             self.versions().forget_silent_nodes();
-            holdfast_rt::next_tick(TICK).await;
+            holdfast_os::next_tick(TICK).await;
         }
     }
 
     async fn lead_upgrades(&self, core: &Core) {
         loop {
-            holdfast_rt::next_tick(TICK).await;
+            holdfast_os::next_tick(TICK).await;
             let state = core.state();
             if let Some(upgrade) = state.upgrades.running() {
                 self.advance(core, &state, upgrade).await;

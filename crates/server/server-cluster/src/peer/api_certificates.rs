@@ -12,7 +12,7 @@
 
 use super::ca::{Authority, CaError, Identity};
 use holdfast_api::PINNED_PROTOCOL;
-use holdfast_rt::Clock;
+use holdfast_os::Clock;
 use holdfast_types::{DurationMs, HostName, Timestamp};
 use parking_lot::Mutex;
 use rustls::{ServerConfig, server::ClientHello};
@@ -186,7 +186,7 @@ pub fn host_of(address: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_rt::SimClock;
+    use holdfast_os::SimClock;
     use holdfast_types::DurationMs;
 
     const NOW: Timestamp = Timestamp::from_ms(1_763_673_600_000);

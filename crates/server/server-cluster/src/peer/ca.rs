@@ -14,7 +14,7 @@
 
 use super::API_CERTIFICATE_TTL;
 use crate::peer::api_certificates::PEER_CERT_CLOCK_SKEW_MAX;
-use holdfast_rt::{Disk, DiskError, Operation, RealDisk};
+use holdfast_os::{Disk, DiskError, Operation, RealDisk};
 use holdfast_types::{NodeId, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -161,12 +161,12 @@ impl Authority {
     /// The disk fails.
     pub fn save(&self, data_dir: &Path) -> Result<(), CaError> {
         let dir = private_dir(data_dir)?;
-        holdfast_rt::replace_file(
+        holdfast_os::replace_file(
             &RealDisk,
             &dir.join(CA_KEY),
             self.issuer.key().serialize_pem().as_bytes(),
         )?;
-        holdfast_rt::replace_file(&RealDisk, &dir.join(CA), self.certificate.as_bytes())?;
+        holdfast_os::replace_file(&RealDisk, &dir.join(CA), self.certificate.as_bytes())?;
         Ok(())
     }
 
@@ -320,7 +320,7 @@ impl Identity {
     pub fn save(&self, data_dir: &Path) -> Result<(), CaError> {
         let dir = private_dir(data_dir)?;
         for (name, text) in [(CA, &self.authority), (MEMBER_KEY, &self.key), (MEMBER, &self.certificate)] {
-            holdfast_rt::replace_file(&RealDisk, &dir.join(name), text.as_bytes())?;
+            holdfast_os::replace_file(&RealDisk, &dir.join(name), text.as_bytes())?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::peer::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{ClusterLog, TransportError};
-use holdfast_rt::{Clock, ConnectionPermit, ConnectionPool};
+use holdfast_os::{Clock, ConnectionPermit, ConnectionPool};
 use holdfast_types::{MemberRole, NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{

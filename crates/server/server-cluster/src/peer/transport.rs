@@ -10,7 +10,7 @@ use crate::peer::PEER_MESSAGE;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{Member, Transport, TransportError};
-use holdfast_rt::Clock;
+use holdfast_os::Clock;
 use holdfast_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{

@@ -55,7 +55,7 @@ impl Cipher {
         Self(aead::LessSafeKey::new(key))
     }
 
-    fn seal(&self, random: &dyn holdfast_rt::Random, aad: &[u8], plain: &[u8]) -> Vec<u8> {
+    fn seal(&self, random: &dyn holdfast_os::Random, aad: &[u8], plain: &[u8]) -> Vec<u8> {
         let random_bytes = random.u128().to_le_bytes();
         let nonce: [u8; NONCE] = random_bytes[..NONCE].try_into().expect("a range of twelve bytes");
         let mut sealed = Vec::with_capacity(NONCE + plain.len() + aead::AES_256_GCM.tag_len());
@@ -106,7 +106,7 @@ impl MasterKey {
     /// Wraps the data key of an environment, or that of the cluster.
     pub(crate) fn wrap(
         &self,
-        random: &dyn holdfast_rt::Random,
+        random: &dyn holdfast_os::Random,
         env: Option<EnvId>,
         key: &DataKey,
     ) -> Wrapped {
@@ -145,7 +145,7 @@ impl DataKey {
     }
 
     /// Creates a random key.
-    pub fn fresh(random: &dyn holdfast_rt::Random) -> Self {
+    pub fn fresh(random: &dyn holdfast_os::Random) -> Self {
         let mut bytes = [0; 32];
         bytes[..16].copy_from_slice(&random.u128().to_le_bytes());
         bytes[16..].copy_from_slice(&random.u128().to_le_bytes());
@@ -153,7 +153,7 @@ impl DataKey {
     }
 
     /// Encrypts a value for its place.
-    pub fn seal(&self, random: &dyn holdfast_rt::Random, aad: &AssociatedData<'_>, value: &str) -> Sealed {
+    pub fn seal(&self, random: &dyn holdfast_os::Random, aad: &AssociatedData<'_>, value: &str) -> Sealed {
         self.cipher.seal(random, &aad.bytes(), value.as_bytes()).into()
     }
 
@@ -184,7 +184,7 @@ fn expanded(key: &[u8; 32], purpose: &[&[u8]]) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_rt::SimRandom;
+    use holdfast_os::SimRandom;
 
     #[test]
     fn ciphertext_decrypts_only_in_its_own_context() {

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
     use holdfast_domain::State;
     use holdfast_golden::assert_wording;
-    use holdfast_rt::SimRandom;
+    use holdfast_os::SimRandom;
 
     #[tokio::test]
     async fn key_is_sent_only_from_a_file_to_a_server_without_one() {

@@ -37,7 +37,7 @@ impl Source {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn create_if_first(&self, random: &dyn holdfast_rt::Random, state: &State) -> io::Result<()> {
+    pub fn create_if_first(&self, random: &dyn holdfast_os::Random, state: &State) -> io::Result<()> {
         let Self::File(path) = self else { return Ok(()) };
         if path.exists() || state.secrets.keys().next().is_some() {
             return Ok(());
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use holdfast_domain::secrets::{KeyName, Wrapped};
     use holdfast_golden::assert_wording;
-    use holdfast_rt::SimRandom;
+    use holdfast_os::SimRandom;
     use std::os::unix::fs::PermissionsExt as _;
 
     const KEYS: [&str; 2] =

@@ -195,7 +195,7 @@ impl Keyring {
     /// There is no master key.
     pub async fn new_data_key(
         &self,
-        random: &dyn holdfast_rt::Random,
+        random: &dyn holdfast_os::Random,
         env: Option<EnvId>,
     ) -> Result<(DataKey, Wrapped), KeyError> {
         // Read again: data keys that an old master key wraps are lost when it is removed.

@@ -64,6 +64,6 @@ impl Keyring {
 
         let salt = data_key.derive("route password", &format!("{route} {}", value.since));
         let credentials = STANDARD_NO_PAD.encode(format!("{}:{password}", basic_auth.user));
-        Ok(Some(holdfast_rt::hash_credentials(salt, credentials.as_bytes())))
+        Ok(Some(holdfast_os::hash_credentials(salt, credentials.as_bytes())))
     }
 }

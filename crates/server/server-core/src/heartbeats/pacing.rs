@@ -1,4 +1,4 @@
-//! When the nodes of a large cluster renew their leases (docs/decisions/0074-many-nodes.md).
+//! When the nodes of a large cluster renew their leases (docs/internals/hosts.md).
 //!
 //! The interval grows with the number of nodes, up to half of the lease. It is divided into slots, and each role has
 //! its own: so renewals arrive in small batches, also after an event that made all nodes renew at once.

@@ -4,7 +4,7 @@ use super::*;
 use crate::fixtures::{START, clock, empty_lease, envelope, log_with, open_core};
 use holdfast_domain::{Actor, Confirmation, Confirmed, Event, state::AdoptedLog};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Clock, SimClock};
+use holdfast_os::{Clock, SimClock};
 use holdfast_types::{Digest, Epoch, TokenId};
 
 const NODE: NodeId = NodeId::from_u128(7);

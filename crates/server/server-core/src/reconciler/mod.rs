@@ -17,7 +17,7 @@ use holdfast_domain::{
     plan::{self, Observed, Step},
     state::RouteState,
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{ChangeId, EnvId, EventId, NodeId, Timestamp};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
@@ -479,7 +479,7 @@ mod tests {
         config::{ChangeStep, ConfigCommand, Inherits},
     };
     use holdfast_log::MemoryLog;
-    use holdfast_rt::{Clock, SimClock};
+    use holdfast_os::{Clock, SimClock};
     use holdfast_types::{DurationMs, Name};
     use tokio::sync::Notify;
 

@@ -210,7 +210,7 @@ async fn correct_log_time(core: &Core) {
     let to = core.clocks().time();
 
     let reader = core.clone();
-    let spent = match holdfast_rt::blocking(move || forgotten_requests(&reader, to)).await {
+    let spent = match holdfast_os::blocking(move || forgotten_requests(&reader, to)).await {
         Ok(Ok(spent)) => spent,
         Ok(Err(error)) => {
             tracing::error!(%error, "the log's time cannot be corrected");

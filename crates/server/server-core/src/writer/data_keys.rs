@@ -9,7 +9,7 @@ use holdfast_domain::{
     secrets::{KeyName, Sealed, SecretsCommand},
     state::RegistryLogin,
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{ConfigKey, NamespaceId, OrgId, ValueKind, registry::Credential};
 use std::sync::Arc;
 

@@ -14,13 +14,13 @@ const MIN_COMMANDS: usize = 16;
 pub(super) struct GroupCommit {
     expected: usize,
     since: Instant,
-    timer: holdfast_rt::PreciseTimer,
+    timer: holdfast_os::PreciseTimer,
 }
 
 impl GroupCommit {
     /// Starts without a delay.
     pub(super) fn new() -> Self {
-        Self { expected: 0, since: Instant::now(), timer: holdfast_rt::PreciseTimer::new() }
+        Self { expected: 0, since: Instant::now(), timer: holdfast_os::PreciseTimer::new() }
     }
 
     /// Records how many commands were just answered.

@@ -32,7 +32,7 @@ use holdfast_domain::{
     view::Views,
 };
 use holdfast_log::{AppendError, Authority, Log};
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::PlanVersion};
 use parking_lot::{Mutex, RwLock};
 use snapshot::SaveSnapshotError;
@@ -92,8 +92,8 @@ type Waiting = (Proposal, Responder);
 
 struct CoreState {
     log: Arc<dyn Log>,
-    clock: Arc<dyn holdfast_rt::Clock>,
-    random: Arc<dyn holdfast_rt::Random>,
+    clock: Arc<dyn holdfast_os::Clock>,
+    random: Arc<dyn holdfast_os::Random>,
     queue: mpsc::Sender<Waiting>,
     state: RwLock<Arc<State>>,
     applied: watch::Sender<EventId>,
@@ -148,8 +148,8 @@ impl Core {
     /// The log cannot be read or decoded completely.
     pub fn open(
         log: Arc<dyn Log>,
-        clock: Arc<dyn holdfast_rt::Clock>,
-        random: Arc<dyn holdfast_rt::Random>,
+        clock: Arc<dyn holdfast_os::Clock>,
+        random: Arc<dyn holdfast_os::Random>,
     ) -> Result<(Self, Driver), StartError> {
         // Read the head only once. The log may grow meanwhile, and the state and the views must end at the same event.
         let head = log.head().event;
@@ -319,7 +319,7 @@ impl Core {
         &self.0.heartbeats
     }
 
-    /// Monotonic time, for ages and timeouts in memory: [`holdfast_rt::Clock::steady`].
+    /// Monotonic time, for ages and timeouts in memory: [`holdfast_os::Clock::steady`].
     pub fn steady(&self) -> Timestamp {
         self.0.clock.steady()
     }
@@ -338,7 +338,7 @@ impl Core {
     }
 
     /// The random number generator.
-    pub fn random(&self) -> &dyn holdfast_rt::Random {
+    pub fn random(&self) -> &dyn holdfast_os::Random {
         self.0.random.as_ref()
     }
 
@@ -494,8 +494,8 @@ impl Driver {
     /// Decides, writes, publishes and answers commands until shutdown, then finishes what is in flight.
     pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let views_task = holdfast_rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
-            let clock_task = holdfast_rt::spawn(clock::watch(self.core.clone()));
+            let views_task = holdfast_os::spawn(views::follow(self.core.clone(), shutdown.clone()));
+            let clock_task = holdfast_os::spawn(clock::watch(self.core.clone()));
             let mut authority = self.core.0.log.authority();
             let mut waiting: Vec<Waiting> = Vec::new();
 

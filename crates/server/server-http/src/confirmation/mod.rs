@@ -22,7 +22,7 @@ use holdfast_domain::{
     Actor, Confirmation, Confirmed, State,
     state::{Holder, Scope},
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_server_core::Core;
 use holdfast_server_storage::audit::{Audit, AuditedAttempt, Ended, Note, confirmed_by};
 use holdfast_types::{

@@ -19,7 +19,7 @@ use axum::{
 use holdfast_api::{ActDone, Client, ClientError, Fingerprint, routes};
 use holdfast_domain::{Command, Event, NewToken, Role, TokenCommand};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
+use holdfast_os::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
 use holdfast_server_cluster::peer::{ApiCertificates, Authority};
 use holdfast_server_core::{
     Secret,
@@ -518,7 +518,7 @@ async fn tokens_are_bounded_per_actor_and_globally() {
 async fn unwritable_journal_rejects_all_guarded_actions() {
     let server = ConfirmationServer::start().await;
     let token = server.token("ann").await;
-    server.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
+    server.disk.fail_next(holdfast_os::Operation::Sync, Fault::Io);
     let refused = server.confirm("ann", &token).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
     let (cause, _disk_error) = refused.detail.split_once(": ").expect("a cause");

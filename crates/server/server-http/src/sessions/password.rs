@@ -12,7 +12,7 @@ use argon2::{
 };
 use holdfast_api::{Code, Password};
 use holdfast_domain::Actor;
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_os::{Permit, SharedPool};
 use holdfast_types::limits;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

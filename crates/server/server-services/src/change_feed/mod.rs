@@ -166,7 +166,7 @@ impl ChangeFeed {
             let history = History::of(&self.0.core);
             topics.cursor = history.last_event();
             topics.state = Some(history.state().clone());
-            drop(holdfast_rt::spawn(follow(Arc::downgrade(&self.0))));
+            drop(holdfast_os::spawn(follow(Arc::downgrade(&self.0))));
         }
 
         let cursor = topics.cursor;

@@ -21,7 +21,7 @@ impl FeedFixture {
         let log = log_with([Event::OrgCreated { org: ORG, name: "main".parse().expect("a name") }]).await;
         let (core, driver) = open_core(log, clock());
         let stop = CancellationToken::new();
-        drop(holdfast_rt::spawn(driver.run(stop.clone())));
+        drop(holdfast_os::spawn(driver.run(stop.clone())));
         Self { feed: ChangeFeed::new(core.clone()), core, _stop: stop.drop_guard() }
     }
 

@@ -13,7 +13,7 @@ use holdfast_domain::{
     state::Webhook,
     webhooks::{GivenUp, WebhookCommand},
 };
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_server_core::{CommandResult, Core};
 use holdfast_types::{Backoff, DurationMs, EventId, WebhookId, limits};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

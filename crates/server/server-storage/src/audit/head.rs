@@ -5,7 +5,7 @@
 //! it may be old or unreadable; then a start knows less, but nothing wrong.
 
 use super::segments::Start;
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

@@ -5,7 +5,7 @@ use super::{
     head::Head,
     journal::{JournalError, Verified},
 };
-use holdfast_rt::Disk;
+use holdfast_os::Disk;
 use holdfast_types::hex;
 use std::path::{Path, PathBuf};
 

@@ -6,7 +6,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_backup::{BackupDestination, Key, Live, Reuse};
 use holdfast_log::Log;
-use holdfast_rt::{RealDisk, SystemClock};
+use holdfast_os::{RealDisk, SystemClock};
 use holdfast_server_core::Core;
 use holdfast_types::limits;
 use std::{
@@ -34,7 +34,7 @@ pub async fn make(
     let key_file = dir.with_file_name("key");
     if !key_file.exists() {
         let bytes = [core.random().u128(), core.random().u128()].map(u128::to_le_bytes).concat();
-        holdfast_rt::replace_file(&RealDisk, &key_file, STANDARD.encode(bytes).as_bytes())?;
+        holdfast_os::replace_file(&RealDisk, &key_file, STANDARD.encode(bytes).as_bytes())?;
     }
     let key = Key::from_file(&key_file)?;
     let source = Arc::new(Live::new(log, Arc::new(RealDisk), &data_dir.join("log")));

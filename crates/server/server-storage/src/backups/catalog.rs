@@ -12,8 +12,8 @@
 use crate::backups::store_setting::StoreSettings;
 use holdfast_api::StoredVolume;
 use holdfast_backup::Key;
+use holdfast_backup_store::{Deletion, Location};
 use holdfast_restic::{Contents, Error, Repository};
-use holdfast_store::{Deletion, Location};
 use holdfast_types::{
     NodeId,
     volume::{BackupStore, RepositoryName},
@@ -100,7 +100,7 @@ pub fn log_folder(cluster: &str, key: &Key) -> String {
 
 /// Opens a store. A directory must exist. Blocks.
 pub fn location(store: &StoreSettings) -> Result<Location, CatalogError> {
-    Location::existing(&store.url, || holdfast_store::settings_from(&store.variables))
+    Location::existing(&store.url, || holdfast_backup_store::settings_from(&store.variables))
         .map_err(|error| CatalogError::Open { cause: redacted(store, &error) })
 }
 
@@ -117,7 +117,9 @@ pub async fn probe(store: &StoreSettings, nonce: u128) -> Result<Deletion, Catal
 
 /// Creates the directory of a store that is one. Nodes do not: to them a missing directory is a disk that is not mounted.
 pub async fn create_folder(store: &StoreSettings) -> Result<(), CatalogError> {
-    let Some(dir) = holdfast_store::directory_of(&store.url).map(ToOwned::to_owned) else { return Ok(()) };
+    let Some(dir) = holdfast_backup_store::directory_of(&store.url).map(ToOwned::to_owned) else {
+        return Ok(());
+    };
     tokio::fs::create_dir_all(dir)
         .await
         .map_err(|error| CatalogError::Create { url: store.url.clone(), error })

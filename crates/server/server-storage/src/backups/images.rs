@@ -8,7 +8,7 @@ use futures_util::TryStreamExt as _;
 use holdfast_backup::{FILE_CHUNK, Files, ObjectError};
 use holdfast_domain::State;
 use holdfast_oci::{ClusterImages as _, FetchError};
-use holdfast_rt::{Clock as _, SystemClock};
+use holdfast_os::{Clock as _, SystemClock};
 use holdfast_types::{BackupStep, Digest, DurationMs, limits, registry::Repository};
 use std::collections::BTreeSet;
 

@@ -30,7 +30,7 @@ use crate::images::ImageStore;
 use holdfast_backup::{BackupDestination, Key, OpenStoreError};
 use holdfast_domain::State;
 use holdfast_log::Log;
-use holdfast_rt::{Spawner, ThreadSpawner};
+use holdfast_os::{Spawner, ThreadSpawner};
 use holdfast_server_core::Core;
 use holdfast_types::{
     BackupStep, ByteSize, Digest, DurationMs, EventId, Timestamp, limits, registry::Repository,
@@ -281,8 +281,8 @@ fn spawn_thread(worker: Worker, stop: CancellationToken) -> std::io::Result<ones
     ThreadSpawner.spawn(
         "backups",
         Box::new(move || {
-            holdfast_rt::lower_priority();
-            holdfast_rt::block_on(&runtime, stop.run_until_cancelled(worker.run()));
+            holdfast_os::lower_priority();
+            holdfast_os::block_on(&runtime, stop.run_until_cancelled(worker.run()));
             runtime.shutdown_background();
             let _receiver_gone = sender.send(());
         }),

@@ -6,7 +6,7 @@ use super::{
 };
 use holdfast_backup::{BackupError, Reuse};
 use holdfast_domain::{BackupNote, state::Backups};
-use holdfast_rt::SystemClock;
+use holdfast_os::SystemClock;
 use holdfast_types::{BackupStep, DurationMs, Timestamp, limits};
 use std::sync::Arc;
 use tokio::runtime::Handle;

@@ -9,7 +9,7 @@ use holdfast_api::Problem;
 use holdfast_backup::{ArchiveError, Archiver, BackupDestination, Key, Live, Source, VerifyError};
 use holdfast_domain::{Actor, BackupNote, Command, state::BackupFailed};
 use holdfast_log::Log;
-use holdfast_rt::{Disk, RealDisk};
+use holdfast_os::{Disk, RealDisk};
 use holdfast_server_core::Core;
 use holdfast_types::{Backoff, BackupStep, DurationMs, EventId, Timestamp, limits};
 use std::{error::Error, path::Path, sync::Arc};

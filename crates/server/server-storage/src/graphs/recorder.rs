@@ -5,7 +5,7 @@
 use super::frame::{self, Frame, Key, Row, Series};
 use holdfast_api::graphs::{GraphRange, Measurements, Traffic};
 use holdfast_domain::State;
-use holdfast_rt::metrics::BUCKETS;
+use holdfast_os::metrics::BUCKETS;
 use holdfast_types::{
     NodeId, Timestamp,
     plan::{Lease, NodeRole},

@@ -6,7 +6,7 @@
 
 use super::frame::{self, Frame, Key, Row, Series};
 use holdfast_api::graphs::GraphRange;
-use holdfast_rt::RealDisk;
+use holdfast_os::RealDisk;
 use holdfast_types::{EnvId, RouteId, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

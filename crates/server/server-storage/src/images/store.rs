@@ -15,7 +15,7 @@
 //! All methods block on the disk, except [`ImageStore::lock`].
 
 use holdfast_domain::images::PUSH_GRACE;
-use holdfast_rt::{RealDisk, SpareSpace};
+use holdfast_os::{RealDisk, SpareSpace};
 use holdfast_types::{ByteSize, Digest, quota, registry::Repository};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};

@@ -8,7 +8,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, RequestCommand};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Clock as _, Disk as _, SimDisk};
+use holdfast_os::{Clock as _, Disk as _, SimDisk};
 use holdfast_server::{Journal, Options};
 use holdfast_types::{NodeId, RequestId, TokenId, limits};
 use serde_json::json;

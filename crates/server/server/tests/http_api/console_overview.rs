@@ -12,7 +12,7 @@ use holdfast_domain::{
     volumes::VolumeCommand,
 };
 use holdfast_golden::{assert_wording, element_text};
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, InstanceNote, InstanceUsage, NoteKind,
     env_fault::{EnvFault, Symptom},

@@ -9,7 +9,7 @@ use holdfast_api::{
     Receipt, TokenRole, Whoami, routes,
 };
 use holdfast_golden::{assert_wording, element_text};
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_server::{Options, providers::Settings};
 use holdfast_types::DurationMs;
 use reqwest::{Response, StatusCode, header::HeaderMap};
@@ -58,7 +58,7 @@ impl OidcFixture {
         let issuer = Issuer::start(START.as_ms()).await;
         let providers = Some(Settings { url: url.into(), providers: vec![issuer.provider()] });
         let options = Options { providers, ..Options::default() };
-        let api = TestServer::audited_with(&holdfast_rt::SimDisk::new(1), options).await;
+        let api = TestServer::audited_with(&holdfast_os::SimDisk::new(1), options).await;
         let fixture = Self { api, issuer };
         fixture.add("ann", None).await;
         fixture.link("ann", SUBJECT).await.expect("linked");

@@ -42,7 +42,7 @@ async fn edges_get_a_hash_that_follows_the_secret() {
         let (generation, hash) = edge_password(&api).await;
         let hash = hash.expect("a hash");
         assert!(generation > held);
-        assert_eq!(hash, holdfast_rt::hash_credentials(hash.salt, credentials.as_bytes()));
+        assert_eq!(hash, holdfast_os::hash_credentials(hash.salt, credentials.as_bytes()));
         held = generation;
     }
     change_secrets(&api, json!({ "secrets": {}, "unset": ["SITE"] })).await;

@@ -8,7 +8,7 @@ use holdfast_api::{
     Client, ClientError, Code, Enrolment, EnrolmentRequest, LoginRequest, LoginStep, OwnTokenRequest,
     Password, PersonChange, SecondFactorProof, SecondFactorRequirement, Session, TokenRole, routes,
 };
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_server::{CODE_FAILURES, totp};
 use holdfast_types::DurationMs;
 use reqwest::StatusCode;

@@ -403,7 +403,7 @@ async fn adding_master_key_at_runtime_clears_warning() {
     api.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
     // The cluster's own key was made by another member.
     let other = Keyring::new(Source::File(key_file(others.path(), &KEYS[..1]))).await;
-    let (_, key) = other.new_data_key(&holdfast_rt::OsRandom, None).await.expect("made");
+    let (_, key) = other.new_data_key(&holdfast_os::OsRandom, None).await.expect("made");
     let made = Command::Secrets(SecretsCommand::MakeKey { key });
     api.submit(made).await;
     let reason = async || api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;

@@ -5,7 +5,7 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{Client, Code, JoinTokenRequest, Outcome, routes};
-use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
+use holdfast_os::{Clock, OsRandom, Random, SystemClock};
 use holdfast_server::{Config, Core, Server, ServerError};
 use holdfast_types::{DurationMs, RequestId};
 use std::{path::Path, time::Duration};

@@ -61,7 +61,7 @@ async fn panicked_view_is_quarantined_and_others_continue() {
     let rebuilt = api.owner().start(routes::VIEW_REBUILD, &[&"config"]).await.expect("an answer");
     assert_eq!((rebuilt.equal, rebuilt.quarantined), (false, Some(why)));
     assert!(api.owner().start(routes::VIEW_REBUILD, &[&"apps"]).await.expect("rebuilt").equal);
-    let opened = Core::open(api.log.clone(), api.clock.clone(), Arc::new(holdfast_rt::OsRandom));
+    let opened = Core::open(api.log.clone(), api.clock.clone(), Arc::new(holdfast_os::OsRandom));
     let (restarted, _driver) = opened.expect("it starts");
     let checkpoints = restarted.with_views(|views| [views.checkpoint("apps"), views.checkpoint("config")]);
     assert_eq!(checkpoints, [Some(api.head()), Some(stopped.checkpoint)]);

@@ -15,7 +15,7 @@ use holdfast_domain::{
 use holdfast_golden::element_text;
 use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_oci::{Login, Trust};
-use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
+use holdfast_os::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
 use holdfast_server::{
     Audit, CommandResult, Core, ImageQuery, Images, Journal, Options, Secret, Transport,
     encryption::{Keyring, Source},

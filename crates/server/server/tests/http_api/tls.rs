@@ -184,10 +184,10 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
 #[tokio::test]
 async fn expiring_certificate_is_renewed_at_runtime() {
     let api = TestServer::start().await;
-    let now = holdfast_rt::Clock::now(&holdfast_rt::SystemClock);
+    let now = holdfast_os::Clock::now(&holdfast_os::SystemClock);
     // This server's clock is so far behind that its certificate has already expired for clients.
     let behind = now.minus(holdfast_server::API_CERTIFICATE_TTL).minus(DurationMs::from_secs(3600));
-    let clock = Arc::new(holdfast_rt::SimClock::new(behind));
+    let clock = Arc::new(holdfast_os::SimClock::new(behind));
     let ours = Authority::make("ours", behind).expect("an authority");
     let print = fingerprint(&identity(&ours));
     let shown = ApiCertificates::issued(ours, Vec::new(), clock.clone());
@@ -218,7 +218,7 @@ async fn ca_certificate_verifies_ip_and_name_from_tls_1_2() {
     let ours = authority("ours");
     let known = identity(&ours);
     let names = holdfast_server::peer::hosts(["one.example:7071"]);
-    let shown = ApiCertificates::issued(ours, names, Arc::new(holdfast_rt::SystemClock));
+    let shown = ApiCertificates::issued(ours, names, Arc::new(holdfast_os::SystemClock));
     let address = serve_this(&api, shown, Options::default()).await;
     let greet = async |config: Arc<rustls::ClientConfig>, name: &'static str| {
         let stream = TcpStream::connect(address).await.expect("connected");

@@ -8,7 +8,7 @@ use holdfast_api::{
     ClientError, Code, LoginRequest, OwnTokenRequest, Password, PasswordChange, PersonChange, PersonRequest,
     Problem, Session, TokenRole, Whoami, routes,
 };
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_types::{DurationMs, PersonId};
 use reqwest::StatusCode;
 

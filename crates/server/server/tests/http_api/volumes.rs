@@ -17,7 +17,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{Command, Event, InstanceCommand, NodeHealth};
 use holdfast_golden::assert_wording;
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_server::encryption::{Keyring, Source};
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EventId, Generation, InstanceId, NodeId, Timestamp, VolumeId,

@@ -8,7 +8,7 @@ use holdfast_api::{
 use holdfast_domain::{Actor, Command, DeployCommand, RequestCommand};
 use holdfast_golden::assert_wording;
 use holdfast_log::AppendError;
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_types::{ByteSize, Digest, DurationMs, RequestId, Timestamp, limits};
 use std::sync::atomic::Ordering;
 

@@ -2,7 +2,7 @@
 
 use holdfast_api::{Code, Problem};
 use holdfast_dump::Refusal;
-use holdfast_rt::OverShare;
+use holdfast_os::OverShare;
 use holdfast_types::DurationMs;
 
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +14,7 @@ pub(super) enum Error {
     #[error("the node of the database runs {0}")]
     NodeBusy(OverShare),
     #[error("the temporary disk for the dump cannot be made: {0}")]
-    Disk(#[from] holdfast_pool::Error),
+    Disk(#[from] holdfast_volume_pool::Error),
     #[error("the temporary server for the dump cannot be started: {0}")]
     Start(String),
     #[error("{}; run the import again", crate::runtime::one_off::PREEMPTED)]

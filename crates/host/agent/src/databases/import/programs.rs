@@ -4,7 +4,7 @@ use super::error::Error;
 use crate::runtime::{Exec, Runtime, Streams, timed_command::run_step};
 use holdfast_api::exec::CHUNK_BYTES;
 use holdfast_dump::Refusal;
-use holdfast_rt::{OsRandom, Random as _};
+use holdfast_os::{OsRandom, Random as _};
 use holdfast_types::{DurationMs, InstanceId};
 use serde::de::DeserializeOwned;
 use std::{future::pending, io, os::fd::OwnedFd};

@@ -12,8 +12,8 @@ use crate::{
 };
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_dump::throwaway::Step;
-use holdfast_pool::Image;
 use holdfast_types::{ByteSize, database::VOLUME_PATH, plan::InstanceSpec, volume::Mount};
+use holdfast_volume_pool::Image;
 use std::{
     path::PathBuf,
     sync::{Arc, OnceLock},
@@ -84,7 +84,7 @@ impl<'a> Throwaway<'a> {
     }
 
     /// Returns the directory for a container, or the image file for a microVM.
-    async fn create_disk(&self, spec: &InstanceSpec) -> Result<PathBuf, holdfast_pool::Error> {
+    async fn create_disk(&self, spec: &InstanceSpec) -> Result<PathBuf, holdfast_volume_pool::Error> {
         let disk = self.disk;
         let is_for_guest = spec.microvm.is_some();
         let created = self.volume.run_blocking(move |volume| {

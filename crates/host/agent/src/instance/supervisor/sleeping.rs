@@ -8,7 +8,7 @@ use crate::{
     instance::prober::Prober, sleep::Sleeper, volume_jobs::snapshots_and_commands::prepare_for_sleep,
 };
 use holdfast_agent_host::command::detail;
-use holdfast_rt::sleep_pool::RETURN_WAIT;
+use holdfast_os::sleep_pool::RETURN_WAIT;
 use holdfast_types::{
     plan::{Change, InstanceSpec, Reason},
     sleep::WAKE_TIMEOUT,

@@ -9,7 +9,7 @@ use crate::{runtime::StartError, volumes::Attachment};
 use futures_util::future::OptionFuture;
 use holdfast_agent_host::command::detail;
 use holdfast_api::LogEnding;
-use holdfast_rt::{Clock, Disk, DiskError, RealDisk, SystemClock, replace_file, since_boot};
+use holdfast_os::{Clock, Disk, DiskError, RealDisk, SystemClock, replace_file, since_boot};
 use holdfast_types::{
     manifest::Task,
     plan::{Change, InstanceSpec, Reason},

@@ -15,8 +15,8 @@ use holdfast_guest::{
     shared::{archive, programs::INIT},
     shim,
 };
-use holdfast_pool::GUEST_OWNER;
 use holdfast_types::{limits, microvm, plan::InstanceSpec};
+use holdfast_volume_pool::GUEST_OWNER;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -235,8 +235,8 @@ impl Machine {
         fs::write(dir.join(shim::MACHINE), serde_json::to_vec(&machine)?)?;
 
         let image = scratch.join(Path::new(shim::SCRATCH).file_name().unwrap_or_default());
-        holdfast_pool::Scratch::create_inner(&image).map_err(|error| match error {
-            holdfast_pool::Error::Io { error, .. } => error,
+        holdfast_volume_pool::Scratch::create_inner(&image).map_err(|error| match error {
+            holdfast_volume_pool::Error::Io { error, .. } => error,
             other => io::Error::other(other),
         })?;
 

@@ -1,4 +1,4 @@
-//! The runtime of microVMs: QEMU's `microvm` with our own init. See `docs/decisions/0103-microvms.md`.
+//! The runtime of microVMs: QEMU's `microvm` with our own init. See `docs/internals/isolation.md`.
 //!
 //! QEMU runs in a container beside a shim, which has the output, signals and exit code of the app. So the monitor, the
 //! control group, the network, adoption and removal are those of [`Containers`]. What the host cannot see of a guest

@@ -295,7 +295,7 @@ async fn instances_are_not_trusted_inside_a_trusted_network() {
 async fn private_range_admits_no_instance_of_another_environment() {
     let _network = Network::new();
     let own_id = holdfast_types::InstanceId::from_u128(7);
-    let interface = holdfast_rt::instance_interface(own_id);
+    let interface = holdfast_os::instance_interface(own_id);
     // Local routes let the test connect from addresses that no interface of this machine has.
     let setup = format!(
         "route add local 10.0.0.0/8 dev lo table local

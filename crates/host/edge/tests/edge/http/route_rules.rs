@@ -115,7 +115,7 @@ async fn prefix_is_stripped_and_closed_paths_stay_closed() {
 fn with_password(mut route: EdgeRoute) -> EdgeRoute {
     let secret = "PASSWORD".parse().expect("a name");
     route.rules.basic_auth = Some(holdfast_types::manifest::BasicAuth { user: "team".to_owned(), secret });
-    route.password = Some(holdfast_rt::hash_credentials([7; 32], b"dGVhbTpzZXNhbWU"));
+    route.password = Some(holdfast_os::hash_credentials([7; 32], b"dGVhbTpzZXNhbWU"));
     route
 }
 

@@ -11,7 +11,7 @@ use crate::{
     page_context::{ApiResult, PageContext},
 };
 use holdfast_api::{ByWhom, ChangeRow, Code, Problem, routes::fill};
-use holdfast_rt::SharedPool;
+use holdfast_os::SharedPool;
 use holdfast_types::{NamespacePath, Timestamp};
 use maud::{Markup, html};
 use std::{sync::Arc, time::Duration};
@@ -41,7 +41,7 @@ async fn render_values<T: Send + 'static>(
     };
 
     let page = Arc::clone(page);
-    let content = holdfast_rt::blocking(move || {
+    let content = holdfast_os::blocking(move || {
         let _permit = permit;
         render(&page, &data)
     });

@@ -23,7 +23,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future;
-use holdfast_rt::{OsRandom, Random as _, RealDisk, ThreadSpawner};
+use holdfast_os::{OsRandom, Random as _, RealDisk, ThreadSpawner};
 use holdfast_types::NodeId;
 use openraft::Membership;
 use std::{io, path::Path, sync::Arc, time::Duration};
@@ -171,7 +171,7 @@ fn diverged(end: Head, own: Head) -> CopyError {
 /// The next entries of the member's log after `after`, which it must have.
 async fn export(log: &Arc<MemberLog>, after: Head, until: Head) -> Result<Vec<ExportedEntry>, CopyError> {
     let log = Arc::clone(log);
-    let page = holdfast_rt::blocking(move || log.export(&after, until.index, PAGE_BYTES)).await;
+    let page = holdfast_os::blocking(move || log.export(&after, until.index, PAGE_BYTES)).await;
     let Export::Entries(page) = page.map_err(io::Error::other)?.map_err(OpenError::from)? else {
         return Err(diverged(after, until));
     };

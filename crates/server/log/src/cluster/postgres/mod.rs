@@ -19,7 +19,7 @@
 //!   neither locks nor clocks. Timeouts only decide when to try.
 //! - After an unknown outcome the leader opens a new epoch before it answers anything.
 //!
-//! The reasons are in docs/decisions/0105-log-on-postgres.md.
+//! The reasons are in docs/internals/consensus.md.
 
 mod copy;
 mod sequencer;

@@ -23,7 +23,7 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use holdfast_rt::Failpoint;
+use holdfast_os::Failpoint;
 use holdfast_types::{Index, NodeId, Term};
 use openraft::{
     Membership, RaftMetrics, ServerState, StoredMembership,

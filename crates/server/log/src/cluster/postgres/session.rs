@@ -194,7 +194,7 @@ pub(super) struct Session {
     timeout: Duration,
     /// The last warning. The driver reports it beside the results, before that of its statement.
     warning: Arc<Mutex<Option<String>>>,
-    connection: holdfast_rt::JoinHandle<()>,
+    connection: holdfast_os::JoinHandle<()>,
     /// The version of its tables; 0 if there are none.
     pub version: i32,
 }
@@ -252,7 +252,7 @@ impl Session {
         // This task drives the connection, and keeps the last notice from the server.
         let warning = Arc::new(Mutex::new(None));
         let last_notice = Arc::clone(&warning);
-        let connection = holdfast_rt::spawn(async move {
+        let connection = holdfast_os::spawn(async move {
             while let Some(Ok(message)) =
                 std::future::poll_fn(|context| connection.poll_message(context)).await
             {
@@ -315,7 +315,7 @@ impl Session {
         let Ok(answer) = tokio::time::timeout(timeout, answer).await else {
             let token = self.client.cancel_token();
             let tls = self.tls.clone();
-            holdfast_rt::spawn(async move { tokio::time::timeout(timeout, token.cancel_query(tls)).await });
+            holdfast_os::spawn(async move { tokio::time::timeout(timeout, token.cancel_query(tls)).await });
             return Err(timeout);
         };
         Ok(answer)

@@ -1,6 +1,6 @@
 //! Where the database is: a URL as libpq reads it, a password, and TLS.
 
-use holdfast_rt::{Disk as _, RealDisk};
+use holdfast_os::{Disk as _, RealDisk};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,

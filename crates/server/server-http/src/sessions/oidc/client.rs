@@ -15,7 +15,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use holdfast_api::{Code, Problem};
 use holdfast_egress::Policy;
-use holdfast_rt::{ClientAddress, Permit, SharedPool};
+use holdfast_os::{ClientAddress, Permit, SharedPool};
 use holdfast_types::{DurationMs, Timestamp};
 use parking_lot::Mutex;
 use reqwest::Url;

@@ -45,7 +45,7 @@ pub(crate) struct Pending {
 
 impl Pending {
     /// The value for the browser's cookie.
-    pub(crate) fn seal(&self, random: &dyn holdfast_rt::Random, state: &str, login: &PendingLogin) -> String {
+    pub(crate) fn seal(&self, random: &dyn holdfast_os::Random, state: &str, login: &PendingLogin) -> String {
         let key = self.key.get_or_init(|| DataKey::fresh(random));
         let plain = serde_json::to_string(login).expect("it is plain data");
         BASE64_URL_SAFE_NO_PAD.encode(key.seal(random, &AssociatedData::Login { state }, &plain).as_bytes())
@@ -98,7 +98,7 @@ mod tests {
             to: "/".into(),
             begun: NOW,
         };
-        pending.seal(&holdfast_rt::OsRandom, state, &login)
+        pending.seal(&holdfast_os::OsRandom, state, &login)
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::audit::reading::JOURNAL_PAGE;
 use holdfast_api::{AuditRequest, AuditType, Outcome};
-use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock};
+use holdfast_os::{Disk, DiskError, DiskFile, DiskLock};
 use holdfast_types::{Timestamp, hex};
 use parking_lot::Mutex;
 use std::{

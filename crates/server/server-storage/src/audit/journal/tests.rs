@@ -2,7 +2,7 @@ use super::{JOURNAL_SEGMENT, *};
 use crate::audit::entry::JOURNAL_TEXT;
 use holdfast_api::{AuditRequest, AuditType, Outcome};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Fault, Operation, SimDisk};
+use holdfast_os::{Fault, Operation, SimDisk};
 
 const DIR: &str = "/data";
 

@@ -1,6 +1,6 @@
 use super::*;
 use crate::audit::{LogPosition, Note};
-use holdfast_rt::{Disk, SimDisk};
+use holdfast_os::{Disk, SimDisk};
 use std::path::Path;
 
 /// A journal of one line of ann and then so many of bob, each a millisecond after the one before.

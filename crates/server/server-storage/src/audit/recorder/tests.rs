@@ -2,7 +2,7 @@ use super::*;
 use crate::audit::{FLOOD_LINES, FLOOD_WINDOW};
 use holdfast_golden::assert_wording;
 use holdfast_log::MemoryLog;
-use holdfast_rt::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
+use holdfast_os::{Clock as _, Disk, Fault, Operation, OsRandom, SimClock, SimDisk};
 use holdfast_types::{
     DurationMs,
     limits::{CONFIRMATION_TTL, CONFIRMATIONS},

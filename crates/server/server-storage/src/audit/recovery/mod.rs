@@ -16,7 +16,7 @@ use super::{
     segments::{self, ChainReader, NAME, NEXT, Start},
 };
 use crate::audit::journal::JOURNAL_CACHED_LINES_MAX;
-use holdfast_rt::{Disk, DiskError};
+use holdfast_os::{Disk, DiskError};
 use holdfast_types::hex;
 use std::{collections::VecDeque, path::Path, sync::Arc};
 

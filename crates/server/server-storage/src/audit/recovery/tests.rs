@@ -5,7 +5,7 @@ use crate::{
 };
 use holdfast_api::{AuditRequest, AuditType, Outcome};
 use holdfast_golden::assert_wording;
-use holdfast_rt::{Fault, SimDisk};
+use holdfast_os::{Fault, SimDisk};
 use holdfast_types::Timestamp;
 use std::ops::RangeInclusive;
 

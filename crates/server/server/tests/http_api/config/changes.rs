@@ -13,7 +13,7 @@ use holdfast_api::{
 };
 use holdfast_domain::config::Settings;
 use holdfast_golden::assert_wording;
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_types::{ChangeId, DurationMs, ValueKind};
 use serde_json::json;
 

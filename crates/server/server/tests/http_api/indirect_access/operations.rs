@@ -12,7 +12,7 @@ use super::{
     world::{Member, QUOTA_MIB, World, payroll_role},
 };
 use holdfast_api::{Problem, TokenRole, git::GitAction, operation::Declared, routes};
-use holdfast_rt::SimRandom;
+use holdfast_os::SimRandom;
 use holdfast_types::git::PushState;
 use serde_json::{Value, json};
 

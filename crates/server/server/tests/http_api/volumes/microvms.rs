@@ -5,7 +5,7 @@ use crate::http_api::test_server::*;
 use holdfast_api::{ApplyRequest, Code, TokenRequest, TokenRole, routes};
 use holdfast_domain::{Command, InstanceCommand};
 use holdfast_golden::assert_wording;
-use holdfast_rt::Clock as _;
+use holdfast_os::Clock as _;
 use holdfast_types::{
     DurationMs,
     manifest::Runtime,

@@ -1,5 +1,5 @@
 //! Reads the logs of an environment through the API, and merges them by time. The reasons are in
-//! docs/decisions/0123-logs-in-the-console.md.
+//! docs/internals/console.md.
 //!
 //! ```text
 //!   Instances ─select─▶ sources ─read once, or follow─▶ Reader (a cursor per log) ─take─▶ Batch
