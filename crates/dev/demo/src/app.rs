@@ -138,7 +138,7 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
     accept_backlog(&mut connections, &app, &plain, secure.as_ref()).await;
     drop((plain, secure));
 
-    // Answers that are being sent get one more second.
+    // Wait for the connections to close. One second beyond `linger_end` lets answers that are being sent finish.
     let all_closed = async { while connections.join_next().await.is_some() {} };
     if timeout_at(linger_end + Duration::from_secs(1), all_closed).await.is_err() {
         eprintln!("demo-app: {} connections were still open at the end of the wait", connections.len());

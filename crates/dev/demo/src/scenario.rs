@@ -412,7 +412,8 @@ impl Scenario {
 
         self.load()?.settle()?;
         let after = self.platform.metrics()?;
-        // The edge counts the connections that an instance has closed first. The kill caused the increase.
+        // The metric `CLOSED_FIRST` counts the connections that the instance closed before the edge did. Its increase
+        // is the number of connections that the kill has cut.
         let cut = after.of_instance(CLOSED_FIRST, id).saturating_sub(before.of_instance(CLOSED_FIRST, id));
         let routes = if self.is_full() { 3 } else { 2 };
         let (allowed_failures, justification) = match self.runtime {

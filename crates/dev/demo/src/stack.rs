@@ -182,7 +182,8 @@ fn build_images(dir: &Path) -> Outcome {
     fs::write(dir.join("2.py"), MIGRATION).map_err(image_failure)?;
     fs::write(dir.join("3.py"), BROKEN).map_err(image_failure)?;
 
-    // Release N is the image with the tag N - 1 plus one layer.
+    // Each release adds one layer to the image before it. Release 1 adds the app to the base image, and releases 2 and
+    // 3 each add a migration.
     let layers = [
         (EXAMPLE, "/app"),
         ("2.py", "/app/shop/migrations/0002_note.py"),

@@ -41,12 +41,12 @@ pub fn screen(output: &str) -> String {
                 let (parameters, rest) = sequence.split_at(end);
                 characters = rest.chars();
                 match characters.next() {
-                    // The cursor moves up, so the lines below it will be redrawn.
+                    // `A` moves the cursor up. The lines below the cursor will be redrawn, so they are dropped.
                     Some('A') => {
                         let rows = parameters.trim_start_matches('[').parse().unwrap_or(1);
                         lines.truncate(lines.len().saturating_sub(rows).max(1));
                     }
-                    // These commands erase from the cursor on.
+                    // `J` and `K` erase from the cursor on.
                     Some('J' | 'K') if is_at_line_start => lines.last_mut().expect("there is a line").clear(),
                     _ => {}
                 }

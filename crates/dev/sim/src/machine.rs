@@ -223,6 +223,7 @@ impl Machine {
                     process.stage = Stage::Stopping { until: random_time_within(now, 8, random) }
                 }
                 Stage::Booting { until } if now >= until => {
+                    // An image with the tag `BROKEN` never becomes ready. It crashes and boots again.
                     if process.spec.image.reference.ends_with(BROKEN) {
                         process.stage = Stage::Booting { until: random_time_within(now, 8, random) };
                         changes.push((id, crashed()));

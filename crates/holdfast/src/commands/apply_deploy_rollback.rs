@@ -167,7 +167,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     }
 
     let sources = Sources::find(context, &loaded).await?;
-    // Ask for consent again, because the manifest of a preview may read more than the user has allowed so far.
+    // Ask for consent again. The images and the manifest of a preview may read more than the user has allowed so far.
     require_consent(&loaded.consent)?;
 
     let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
@@ -264,7 +264,8 @@ async fn apply_manifest(
         let may_be_other_app =
             plan.is_of_other_project && matches!(mode, ApplyMode::Apply(_, Naming::ByFolder));
 
-        // If other users have made changes that the manifest already matches, apply it anyway to mark them as seen.
+        // Other users may have changed the environment, and the manifest already has their changes. In that case the
+        // apply only records that this project has seen them.
         if plan.has_unseen_changes && !may_be_other_app {
             context.write(routes::APPLY, &[&env.org], &request).await?;
         }
@@ -645,8 +646,8 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         confirm(yes, &format!("Roll {env} back to {destination}?"))?;
     }
 
-    // Pin the release that the plan has shown. With `--request-id` it is not pinned, because a repeated request must
-    // have the same body, and its plan could show another release.
+    // Request exactly the release that the plan has shown, except with `--request-id`. A repeated request must have
+    // the same body, and the plan of a repeated command may show another release.
     let shown_release = match plan {
         Some(plan) if !context.has_given_request_id() => Some(plan.release.id.to_string()),
         _ => None,

@@ -67,6 +67,7 @@ pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRo
     });
     let mut lines =
         vec![heading(deploy, serving_text), context.advice_about(app, &format!("  why: {reason}"))];
+    // If the deploy has failed because a newer deploy took its place, the output of the app does not explain that.
     if deploy.superseded_by.is_none() {
         lines.extend(last_output(context, env, deploy.release).await);
     }

@@ -44,7 +44,7 @@ pub async fn run(context: &Context, filter: Option<&str>) -> Result<(), Failure>
     }
 
     output::line(&explanation.summary);
-    // Lines about short waits are hidden, unless the user has passed a filter or `--verbose`.
+    // `reasons` leaves out short waits and repeated ones. A filter or `--verbose` shows all lines.
     if filter.is_some() || output::is_verbose() {
         explanation.lines.iter().for_each(|line| print_line(context, line));
     } else {

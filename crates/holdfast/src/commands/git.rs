@@ -147,8 +147,9 @@ pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure
 
 /// Chooses the environment that `git connect` connects to the repository.
 ///
-/// If the user names an app or gives no URL, this is the selected environment. The same applies if the current folder
-/// is a clone of the repository. Otherwise it is an environment of a new app.
+/// This is the selected environment if the user names an app or gives no URL, or if the current folder is a clone of
+/// the repository and `--dir` is not given. Otherwise it is an environment of an app that is named after the
+/// repository or `--dir`.
 async fn environment_to_connect(context: &Context, args: &ConnectArgs) -> Result<EnvironmentName, Failure> {
     let is_app_named = context.typed.app.is_some() || urls::has_variable("HOLDFAST_APP");
     let url = match &args.url {

@@ -59,7 +59,7 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
         context.write(routes::JOIN_TOKENS, &[], &JoinTokenRequest { expires_in, roles, labels }).await?
     };
 
-    // Without a secret, or with JSON output, there is no command to build.
+    // The command to join is built only for text output, and only if the receipt has the token's secret.
     let secret = match &mut done.receipt.result.secret {
         Some(secret) if context.form.is_text() => secret,
         _ => return write_progress::print_receipt(context, done).await,

@@ -101,7 +101,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
 
     saved.server = Some(context.servers());
     saved.token = Some(secret);
-    // Save the user's org only if it differs from the org that is selected anyway.
+    // If no org is saved yet, save the user's org, unless this command has selected that org anyway.
     if saved.org.is_none() {
         saved.org = user.org.clone().filter(|org| *org != context.org);
     }

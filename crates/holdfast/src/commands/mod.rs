@@ -439,6 +439,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
         Daily::Consent(OptionalVerb { verb }) => return consent::run(verb, &global),
         Daily::Init(args) => return init_from_compose::init(&args, &global),
+        // `print_all` exits the process.
         Daily::Help { all: true, .. } => help::print_all(cli()),
         Daily::Help { topic, .. } => return help::run(cli(), &topic),
         Daily::Completion { shell } => return completion::print_script(shell),
@@ -462,7 +463,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
     let reads_input = is_attached || matches!(command, Daily::Db(_));
 
     let result = holdfast_os::block_on(&runtime, async {
-        // An offline command is run here. Any other command is handed back, and goes to a server.
+        // `offline::run` runs a command that works without a server, and returns any other command unchanged.
         #[cfg(feature = "roles")]
         let Some(command) = offline::run(command, global.form()).await? else { return Ok(()) };
         #[cfg(not(feature = "roles"))]
@@ -470,7 +471,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         with_context(command, &global).await
     });
 
-    // A read of standard input cannot be cancelled, so dropping the runtime would wait for it.
+    // Dropping a runtime waits for a pending read of standard input, which cannot be cancelled. Skip that wait.
     if reads_input {
         runtime.shutdown_background();
     }

@@ -51,8 +51,8 @@ impl ScopeArgs {
             if let Some(org) = org {
                 scopes.push(RoleScope::Org(org));
             } else if global.org.is_some() && !self.cluster {
-                // An org is selected without `--org`, so it comes from HOLDFAST_ORG and does not become a scope. If it
-                // is not the user's own org, fail, because the user would wrongly expect the role to apply there.
+                // The org comes from HOLDFAST_ORG and not from `--org`, so it does not become a scope. The user may
+                // still expect the role to apply there, so fail unless it is the user's own org.
                 require_own_org(context).await?;
             }
             return Ok(scopes);

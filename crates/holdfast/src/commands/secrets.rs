@@ -329,7 +329,7 @@ fn read_values(
         return Err(usage("--file is for one name without a value; for several, use --from FILE"));
     }
 
-    // Without `--file`, read from standard input ("-"), or prompt for each value if that is a terminal.
+    // Without `--file`, read from standard input ("-"). On a terminal there is no path, and each value is prompted for.
     let input_path = match file {
         Some(file) => Some(file),
         None if std::io::stdin().is_terminal() => None,

@@ -180,8 +180,8 @@ pub async fn finish_with(
         serving.urls.clear();
     }
 
-    // Print the full receipt if a part of the result is missing, because the receipt says which part. Also print it for
-    // `--verbose` and `--request-id`.
+    // Print the full receipt if the events or a secret are missing, because only the receipt says so. Also print it for
+    // `--verbose` and `--request-id`. `recover_receipt` reports a lost secret in the field `unchanged`.
     let has_lost_secret = is_recovered && receipt.result.unchanged.is_some();
     let is_incomplete = read_error.is_some() || has_lost_secret;
     let wants_receipt = is_incomplete || output::is_verbose() || context.has_given_request_id();
@@ -378,7 +378,7 @@ pub async fn deploy_to_end(
         let time_left = deadline.saturating_duration_since(Instant::now());
         let pause = (started.elapsed() / 20).min(time_left / 2);
 
-        // The live table is always refreshed at the shortest interval.
+        // The pause is never shorter than `WAIT_POLL`. With a live table, it is never longer either.
         let longest_pause = if live_table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
         tokio::time::sleep(pause.clamp(limits::WAIT_POLL.into(), longest_pause.into())).await;
     }

@@ -53,8 +53,8 @@ pub fn replace_after(
     text: &[u8],
     before_change: impl Fn() -> io::Result<()>,
 ) -> io::Result<bool> {
-    // Accept only regular files, because reading a terminal or a pipe would block. A link into /proc, such as
-    // /dev/stdout, is one of this process's own streams.
+    // Accept only regular files, because reading a terminal or a pipe can block. Also refuse a link into /proc, such as
+    // /dev/stdout, because it stands for one of this process's own streams.
     let is_stream = fs::read_link(path).is_ok_and(|target| target.starts_with("/proc"));
     if is_stream || fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
@@ -85,7 +85,7 @@ pub fn replace_after(
         Err(error) => error,
     };
 
-    // That has failed. After some errors, an existing file can still be overwritten in place.
+    // The rename has failed. If the file exists and `only_in_place` knows the error, overwrite the file in place.
     if old_metadata.is_none() {
         return Err(rename_error);
     }

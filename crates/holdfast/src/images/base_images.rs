@@ -51,8 +51,8 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
                     names.insert(name);
                 }
 
-                // Inside a heredoc, this `FROM` would be plain text. Do not record its stage in that case, because a
-                // fake stage could hide an image of the same name.
+                // After a heredoc may have been opened, this `FROM` may be plain text. Do not record its stage then,
+                // because a stage hides the image of the same name. The first `FROM` always starts a stage.
                 let is_real_stage = stage_count == 0 || !may_be_in_heredoc;
                 if is_real_stage {
                     stage_count += 1;

@@ -236,8 +236,8 @@ impl Engine {
             command.arg("--signature-policy").arg(write_temporary(dir, "policy.json", &policy)?);
         }
 
-        // The engine gets a copy of the Dockerfile under a fixed name. If the name ended in `.in`, Buildah would let
-        // the Dockerfile include any file of this machine.
+        // The engine gets a copy of the Dockerfile under a fixed name. The project must not choose that name, because
+        // Buildah lets a Dockerfile whose name ends in `.in` include any file of this machine.
         let dockerfile = write_temporary(dir, "Dockerfile", &inputs.dockerfile)?;
         if let Some(text) = &inputs.dockerfile_ignore_rules {
             write_temporary(dir, "Dockerfile.dockerignore", text)?;

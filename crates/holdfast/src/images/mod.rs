@@ -115,8 +115,8 @@ impl Sources {
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let inputs = Inputs::find(build, consent)?;
                 let builder = match local_engine(context, &loaded.manifest.app).await {
-                    // The image is to be built on this machine. If no engine is installed, the error is kept and
-                    // reported when the build starts.
+                    // The image is built on this machine. If no engine is installed, `Builder::Local` keeps the error,
+                    // and `send` reports it.
                     Some(engine_or_error) => {
                         if let Ok(engine) = &engine_or_error {
                             engine.register_base_images(&inputs, consent);

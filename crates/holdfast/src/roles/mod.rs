@@ -90,7 +90,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
     }
     crate::output::init_logging(global.form(), process::LOG_FILTER);
 
-    // `up` starts its children as /proc/self/exe, so `ps` would show them as `exe`. Set a proper name, if possible.
+    // `up` starts its children as /proc/self/exe, which `ps` shows as `exe`. Set a proper name, if possible.
     let _ = std::fs::write("/proc/self/comm", "holdfast");
 
     // With transparent huge pages, each page that a role touches would take up 2 MiB of memory. See

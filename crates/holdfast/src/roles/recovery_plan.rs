@@ -186,8 +186,8 @@ pub(crate) fn execute(
     let new_settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
     new_settings.save(data_dir).map_err(RecoveryError::Settings)?;
 
-    // Moving the plan out of the staging directory marks the recovery as done. If a crash leaves the directory behind,
-    // the next start deletes it and does not repeat the recovery.
+    // Moving the plan out of `stage` marks the recovery as done. If a crash then leaves `stage` behind, the next start
+    // deletes it and does not repeat the recovery.
     fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(io_error_at(&stage))?;
     disk.sync_dir(&stage)?;
     disk.sync_dir(data_dir)?;

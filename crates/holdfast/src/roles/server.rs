@@ -94,13 +94,14 @@ pub async fn run(args: ServerArgs, shared_options: String) -> Result<(), Failure
     }
     server.introduce(args.name.unwrap_or_else(crate::node_names::host_name), shared_options);
 
-    // A new cluster has a token for its first owner, which must reach the user who started the server.
+    // A new cluster has a token for its first owner. Give it to the user, unless the parent process does that.
     let url = server.url();
     if let Some(secret) = server.first_owner()
         && !args.leave_owner_token
     {
         owner_token::hand_over(&url, secret.reveal(), &data_dir);
     }
+    // A saved context with a token of this server may still have the default address. Point it to `url`.
     if url.starts_with("https://") {
         owner_token::update_context(&url, |token| server.knows(token));
     }

@@ -224,7 +224,7 @@ impl Up {
             let server = &children[0];
             let has_just_come_up = !is_up && all_settled(children) && self.is_ready(server).await;
             if has_just_come_up {
-                // Hand over the token only now. That deletes the server's copy, which was needed to enrol this machine.
+                // Hand over the token only now, because that deletes the copy on the server that `enrol` reads.
                 if let Some(token) = self.owner_token() {
                     owner_token::hand_over(&self.url(), &token, &self.machine.data_dir);
                 }

@@ -149,9 +149,9 @@ async fn load_config(
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.
 ///
-/// If the layer is cached but `access` may not use it, the layer is downloaded and unpacked again. Only that proves
-/// that the puller has the layer's content. A download with a matching hash would prove nothing: a chain id is the hash
-/// of a public text, so anyone can upload that text as a blob.
+/// If the layer is cached but `access` may not use it, the layer is downloaded and unpacked again. Unpacking proves
+/// that the puller has the layer's content. A matching hash is not enough: a chain id is the hash of a public text,
+/// and anyone can upload that text as a blob.
 async fn unpack_layer(
     cache: &Arc<Cache>,
     access: &Access,

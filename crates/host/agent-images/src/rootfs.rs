@@ -49,6 +49,7 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserN
     let work = &paths.scratch_work;
     create_empty_dir(work)?;
     create_empty_dir(&paths.root)?;
+    // The marker file `scratch_kept` says that this run takes over the scratch layer of the last run.
     if !paths.scratch_kept.exists() {
         create_empty_dir(scratch)?;
     }

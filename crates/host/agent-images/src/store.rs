@@ -210,8 +210,8 @@ impl ImageStore {
         loop {
             freed += cache.remove_unused_layers()?;
 
-            // Normally an image must have been unused for the whole TTL. While space is short, the cutoff lies in
-            // the future, so that any unused image qualifies.
+            // An image can be evicted if its last use was before `cutoff`. With enough space, that is one TTL ago.
+            // While space is short, `cutoff` lies in the future, so that any unused image qualifies.
             let ttl = Duration::from(IMAGE_UNUSED_TTL);
             let cutoff = if self.has_enough_space(extent) { now - ttl } else { now + ttl };
             let Some(oldest) = cache.state.lock().take_oldest(keep, cutoff) else { break };

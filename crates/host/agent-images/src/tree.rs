@@ -322,7 +322,7 @@ impl Tree {
             let current = stack.last().expect("the root is never removed");
             let name = c_name(&part);
             let may_create = budget.is_some();
-            // Only the first two cases reach the code below this `match`, which creates the directory.
+            // The first two arms go on to create the directory below. The other arms continue the loop or fail.
             let in_lower_layers = match current.enter(&name)? {
                 // Only lower layers have this directory.
                 Lookup::Dir(Dir { own: None, below }) if may_create => below,

@@ -343,8 +343,8 @@ impl LogStore {
             fs::remove_dir_all(&archived)?;
         }
 
-        // Remove the current log file. Its content is safe, because `link_files` gave it a hard link in `logs`. If the
-        // file were still here after a crash, it would be taken for a new log and would replace the archive.
+        // Remove the current log file, so that it is not taken for a new log after a crash. Its content is safe,
+        // because `link_files` gave it a hard link in `instance.logs`.
         if instance.log.exists() {
             fs::remove_file(&instance.log)?;
         }
@@ -587,8 +587,8 @@ fn compress(dir: &Path, live_instance: Option<&InstancePaths>, limit: u64) -> io
         // Leave out the newest file, because the instance's monitor may be about to switch to it.
         candidates.pop();
 
-        // Find the files that the monitor has open. At any time it may rename its next file to be the current one.
-        // Checking them in that same order, and after listing the directory, makes sure that neither is missed.
+        // Find the files that the monitor has open. At any time it may rename `log_next` to `log`. So `log_next` is
+        // checked first: if the rename happens in between, the file is then found as `log`.
         for path in [&instance.log_next, &instance.log] {
             if let Ok(metadata) = fs::metadata(path) {
                 open_inodes.insert(metadata.ino());

@@ -380,8 +380,8 @@ impl AddressPool {
         let is_in_use = assigned.keys().any(|id| crate::veth::exists(&crate::veth::host_end(*id)));
         let has_instances = !instances.is_empty();
 
-        // Choose a range and claim it. Another agent may claim it first, and then the choice is repeated with the new
-        // routes. A `refusal` explains why the configured range was not chosen.
+        // Choose a range and claim it. If another agent has claimed the range first, read the routes and choose again.
+        // A `refusal` explains why the configured range was not chosen.
         let (range, refusal) = loop {
             let routes = routes(tools).await?;
             let request = RangeRequest {

@@ -195,15 +195,15 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     let mut input = Some(input);
     let is_amid_input = AtomicBool::new(false);
 
-    // `attended` is declared after `input`, so it is dropped first. If the client vanishes, the command is then killed
-    // before it can mistake the closed input for a complete one.
+    // `attended` is declared after `input`, so it is dropped first. If the client vanishes, the command is therefore
+    // killed before its input closes, and cannot mistake a truncated input for a complete one.
     let mut attended = Attended { execution: started, sender, is_amid_input: &is_amid_input };
 
     sender.send(Frame::Started).await;
     let exited = CancellationToken::new();
     let hung_up = CancellationToken::new();
 
-    // The four futures below run concurrently.
+    // The four futures below run concurrently. `feed` never finishes, so only the other three end the session.
     let exit = async {
         let code = attended.execution.wait().await;
         exited.cancel();

@@ -107,8 +107,8 @@ impl Backends {
 
     /// Drops the state of the routes and instances that a new plan no longer has.
     ///
-    /// The counters of a removed instance are kept for the metrics until [`METRICS_RETIRED_INSTANCES_MAX`] other
-    /// instances were removed after it, and for as long as it has an open connection.
+    /// The counters of a removed instance are kept for the metrics. They are dropped once it has no open connection and
+    /// more than [`METRICS_RETIRED_INSTANCES_MAX`] removed instances are kept, the oldest first.
     pub fn forget_unused(&mut self, plan: &EdgePlan, planned_instances: &BTreeSet<InstanceId>) {
         self.routes.retain(|route, _| plan.routes.contains_key(route));
         self.request_pools.retain(|(id, limit), _| {
@@ -120,7 +120,7 @@ impl Backends {
         self.wakers.retain(|_, waker| Arc::strong_count(waker) > 1);
         self.hosts.retain(|_, host| host.strong_count() > 0);
 
-        // `retired` lists the removed instances, the oldest first. An instance that is back in the plan leaves it.
+        // `retired` lists the removed instances, the oldest first. Instances that are back in the plan are taken off.
         self.retired.retain(|instance| !planned_instances.contains(instance));
         let already_retired: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
         for (id, counters) in &self.instances {

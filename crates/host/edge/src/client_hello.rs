@@ -204,7 +204,7 @@ fn find_name(message: &[u8]) -> Result<HostName, Stop> {
     let _cipher_suites = hello.vector()?;
     let _compression_methods = hello.short_vector()?;
 
-    // The extensions come next, and the server name is one of them.
+    // The server name is in the extensions, which come next. So a whole message that ends here has no name.
     if is_whole && hello.is_empty() {
         return Err(Stop::Refused(Error::NoName));
     }

@@ -146,8 +146,8 @@ async fn dispatch(
         return Box::pin(relaying).await;
     }
 
-    // Look for a `tls` or `tcp` route, whose bytes are relayed as they are. Without such a route, the edge terminates
-    // TLS itself and serves HTTP.
+    // Look for a `tls` or `tcp` route, whose bytes are relayed as they are. If `relayed_route` is `None`, the edge
+    // terminates TLS itself and serves HTTP.
     let table = shared.active.table();
     let relayed_route = match (&hello, source) {
         // The edge answers a CA's validation itself, whatever the route is.
@@ -260,8 +260,8 @@ async fn pass_through(
             Outcome::BackendClosed
         }
         None => {
-            // The backend's host has stopped answering. Reset both ends, so that the client does not take a truncated
-            // response for a complete one, and so that unsent data is not delivered when the host returns.
+            // The backend's host has stopped answering. Resetting the client tells it that the response is truncated.
+            // Resetting the backend discards unsent data, which must not arrive when the host returns.
             reset(&client_end.stream);
             reset(&backend_end.stream);
             Outcome::HostSilent

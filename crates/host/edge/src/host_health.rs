@@ -66,8 +66,8 @@ pub async fn watch(shared: Arc<EdgeState>) {
         // Discard the tasks that have finished.
         while probes.try_join_next().is_some() {}
 
-        // Wait for a new plan, or retry soon if hosts are still unknown. Drop the hosts first, so that the wait does
-        // not keep them alive.
+        // Wait for a new plan, or retry soon if hosts are still unknown. `unknown` is dropped first, so that the wait
+        // does not keep its hosts alive.
         let must_retry = !unknown.is_empty();
         drop(unknown);
         tokio::select! {
@@ -129,8 +129,8 @@ async fn probe(shared: Arc<EdgeState>, host: Weak<Host>) {
                     tracing::warn!(host = %host.address(), "host does not answer; its backends are ejected");
                 }
 
-                // The host's firewall may drop packets for the host itself, and still forward those for instances.
-                // So after a miss its instances are probed too, each in turn.
+                // Probe the host's own address. Its firewall may drop that packet and still forward packets for
+                // instances, so after a miss one of its instances is probed too. The instances take turns.
                 pending_probes.push(probe_address(host.address().into()));
                 if missed_probes > 0 {
                     let targets = host.targets();

@@ -106,7 +106,7 @@ pub async fn accept(shared: Arc<EdgeState>, listener: TcpListener, source: Sourc
     };
     stop.run_until_cancelled(accept_loop).await;
 
-    // Closing the listener would reset the clients in its backlog, so they are accepted first. The loop is bounded
+    // Accept the clients that are still in the backlog, because closing the listener resets them. The loop is bounded
     // because new clients may keep arriving.
     for _ in 0..EDGE_BACKLOG {
         match accept_one(&shared, listener.get_ref(), source) {
@@ -156,8 +156,9 @@ fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAd
         Source::Tls | Source::Http => None,
     };
 
-    // Check the limits before the socket is registered with tokio, so that a refusal is cheap. They go by address,
-    // but all clients behind a load balancer share one. So `admit` may also ask whether this client has sent data.
+    // Check the limits before the socket is registered with tokio, so that a refusal is cheap. The limits count by
+    // address, and all clients behind a load balancer share one address. So if the edge is full, a client that has sent
+    // data may replace a connection that has sent none.
     let Some(permit) = shared.slots.admit(from.ip().into(), env, || has_sent_data(&socket)) else {
         shared.meter.count_ended(Outcome::OverBound);
         return Ok(());

@@ -337,8 +337,8 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
         };
         shared.meter.control_linked.store(u64::from(failure.is_none()), Relaxed);
 
-        // Reopen the stream of plans if it keeps lagging. Right after an outage, do so at the first sign of lag: the
-        // stream is probably dead, and our old plan may route to instances that were replaced.
+        // Reopen the stream of plans if it keeps lagging. Right after an outage one lagging answer is enough, because
+        // the stream is probably dead and our old plan may route to instances that were replaced.
         let has_failed_before = !backoff.is_new();
         let has_just_recovered = failure.is_none() && has_failed_before;
         let lagging_limit = if has_just_recovered { 1 } else { LAGGING_LEASES };

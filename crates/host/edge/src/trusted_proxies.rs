@@ -55,8 +55,8 @@ impl Peer {
         let trusted_sender = is_proxy.then_some(from.ip());
         let peer = Self { from, to: None, has_tls: source == Source::Tls, is_proxy, trusted_sender };
 
-        // On a TCP route we cannot detect a header: the app may speak first, and the client's own bytes may look like
-        // one. So there a header is read only on ports that are configured to require it.
+        // On a TCP route we cannot detect a PROXY header: the app may speak first, or the client's own bytes may look
+        // like a header. So a TCP port reads a header only if it is configured to require one.
         let is_tcp = matches!(source, Source::Tcp(_));
         let is_required =
             matches!(source, Source::Tcp(port) if shared.config.proxy_protocol_ports.contains(&port));

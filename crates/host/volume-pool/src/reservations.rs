@@ -170,20 +170,21 @@ impl Pool {
         let root = self.attach(&mut ledger)?;
         let path = self.layout.root();
 
-        // Measuring the pool reads all of its extents, so the last measurement is tried first. That is safe, because
+        // Measuring the pool reads all of its extents, so `budget` reuses a recent measurement. That is safe, because
         // writes to volumes never increase the space that the pool needs.
         let has_earlier_measurement = ledger.measured.is_some();
         let mut budget = self.budget(&mut ledger, root.as_ref())?;
 
         // Cap an absurd request just above the limit. It is still refused, but the sums below cannot overflow.
         let wanted = bytes.min(budget.limit + 1);
+        // If the request does not fit, measure again before growing the pool.
         if has_earlier_measurement && budget.size_for(wanted) > budget.capacity {
             ledger.forget_measurement();
             budget = self.budget(&mut ledger, root.as_ref())?;
         }
 
-        // btrfs frees deleted subvolumes in the background. `budget` stores no measurement meanwhile, so a missing one
-        // means that btrfs is still cleaning. If space is short, wait until it has finished and measure again.
+        // btrfs frees deleted subvolumes in the background, and `budget` leaves `ledger.measured` empty during that
+        // time. If space is short, wait until btrfs has finished and measure again.
         let is_cleaning = ledger.measured.is_none();
         if let Some(root) = &root
             && is_cleaning

@@ -235,8 +235,8 @@ impl Pool {
             self.extend_pooled(&path, size)?;
         }
 
-        // A guest grows its own file system when it sees the larger disk. And a file system that fills the new size
-        // already has nothing to gain.
+        // The file system is left alone in two cases: a guest grows its own when it sees the larger disk, or it already
+        // fills the new size.
         if is_guest_written || ext4::fills(present_size, size) {
             return Ok(());
         }

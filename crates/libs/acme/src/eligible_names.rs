@@ -36,7 +36,7 @@ pub(crate) fn missing_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> 
     let is_edge_listening = edges.http_port.is_some() || edges.tls_port.is_some();
 
     if is_public_ca && is_private_name {
-        // A name without an owner is the console's. It cannot use an uploaded certificate, since those belong to orgs.
+        // Only the console's name has no owner. Uploaded certificates belong to orgs, so the console cannot use one.
         let advice = if wanted.owner.is_some() {
             "upload a certificate for it"
         } else {

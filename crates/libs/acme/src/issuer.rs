@@ -168,6 +168,7 @@ impl<H: Host> IssuerState<H> {
             self.memory.lock().outage = None;
         }
 
+        // A name that leads to no edge can be validated only by DNS. Those failures have a backoff of their own.
         let has_dns_validation_failed =
             attempt.has_only_dns_method && (is_rejected || error.cause == Cause::DnsCommand);
         if has_dns_validation_failed {
@@ -181,8 +182,8 @@ impl<H: Host> IssuerState<H> {
             renewal.retry_at = renewal.retry_at.max(until);
         }
 
-        // Wait until the rate limit on failed validations allows another attempt. An earlier attempt would only fail
-        // at that limit, and this failure would replace the more useful error from the CA.
+        // Do not retry before the rate limit on failed validations allows one more attempt. This keeps the CA's error
+        // as the stored failure, which helps the user more than an error about the rate limit.
         let attempts_needed = 1;
         let limit_end = Limit::FailedValidations(name).available_at(&self.ledger.lock(), attempts_needed);
         renewal.retry_at = renewal.retry_at.max(limit_end);

@@ -331,8 +331,8 @@ impl<'a, H: Host> Attempt<'a, H> {
             poll.wait_for_next("validated the name").await?;
             with_nonces!(state.refresh().await.map(drop))?;
 
-            // The CA may have refused our request to validate only because it was a duplicate. So the refusal is an
-            // error only if the first poll shows that the validation has not begun.
+            // A refusal to start the validation is harmless if the CA has accepted an earlier copy of the request. It
+            // is an error only if the first poll shows that the validation has not begun.
             let is_not_begun = state.status == AuthorizationStatus::Pending
                 && state.challenges.iter().all(|challenge| challenge.status == ChallengeStatus::Pending);
             if let Some(error) = challenge_refusal.take()

@@ -88,8 +88,8 @@ pub(crate) async fn check<H: Host>(
         return Err(Error::new(Cause::Setup, "the last edge has stopped listening"));
     }
 
-    // So far HTTP comes before TLS. The order is reversed if the caller prefers TLS, or if the caller has no preference
-    // and some address answered only over TLS.
+    // `ways` has HTTP before TLS. Put TLS first if the caller prefers it. Without a preference, put it first if some
+    // address answered only over TLS.
     let has_tls_only_address = results.iter().any(|(_, result)| *result == ProbeResult::EdgeByTls);
     let is_tls_first = match preferred {
         Some(method) => method == Validation::TlsAlpn,

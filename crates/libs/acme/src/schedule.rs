@@ -106,7 +106,7 @@ impl Timer {
 impl<'a> View<'a> {
     /// Decides which jobs to start now, and when to plan again. Orders for certificates come before all other jobs.
     pub fn plan(&self) -> Plan<'a> {
-        // The timer remembers the earliest future time that it is asked about. That is when to plan again.
+        // `timer.is_due` also remembers the earliest time that is not due yet. That time is when to plan again.
         let mut timer = Timer { now: self.now, wake: self.now.plus(ACME_RETRY_MAX) };
         let outage_end = self.outage_end();
         let mut due_orders = Vec::new();

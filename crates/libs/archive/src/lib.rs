@@ -174,7 +174,7 @@ impl<W: Write> Packing<W> {
             return Err(changed_error());
         }
 
-        // A file with several names is stored under the first one, and the others link to that.
+        // A file with several hard links is stored once, under its first path. Later paths are stored as links to it.
         if before.nlink() > 1 {
             let inode = (before.dev(), before.ino());
             if let Some(first_path) = self.links.get(&inode) {

@@ -325,8 +325,8 @@ impl CacheWriter {
             Err(gone) => tracing::warn!(%gone, "cannot update the configuration cache"),
         }
 
-        // Pause, so that a burst of changes causes only one more write. The final write at shutdown must not pause,
-        // and is the only one with a `touch_after` of zero.
+        // Pause, so that a burst of changes causes only one more write. The final write at shutdown skips the pause.
+        // Only that write has a `touch_after` of zero.
         let is_final_write = touch_after == DurationMs::from_ms(0);
         if !is_final_write {
             sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;

@@ -298,7 +298,8 @@ impl Remote {
             .env("TMPDIR", folder.join(".git"));
         let output = self.run(command, Some(folder)).await?;
 
-        // The script prints the author, the subject and the output of `sha256sum`, which is the hash followed by `  -`.
+        // The script's last three lines are the author, the subject and the hash. `sha256sum` appends `  -` to the
+        // hash.
         let lines: Vec<&str> = output.lines().map(str::trim).collect();
         let [.., author, subject, hash] = lines[..] else { return Err(GitError::UnexpectedOutput) };
         let files_digest = format!("sha256:{}", hash.trim_end_matches([' ', '-']))

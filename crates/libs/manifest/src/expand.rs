@@ -183,7 +183,7 @@ fn expand_image(image: &mut Value<'_>, builds: &mut Builds, report: &mut Report<
         as_written(value, report.text);
     }
 
-    // After an error, a stand-in lets the rest of the manifest be checked.
+    // After an error, a default build or the reference "invalid" stands in, so that the other checks can still run.
     let span = build.span();
     let build = Build::deserialize(build.into_deserializer()).unwrap_or_else(|error| {
         report.add_serde_error(&error.span().unwrap_or(span.clone()), error.message());

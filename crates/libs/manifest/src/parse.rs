@@ -83,7 +83,7 @@ fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
 
         let span = error.span().unwrap_or(tree.span());
 
-        // If this loop has removed a required key, serde now reports that key as missing. The user must not see that.
+        // A key may be missing only because an earlier round of this loop removed it. That error is not reported.
         let follows_from_removal =
             error.message().starts_with("missing field") && removed.tables_that_lost_keys.contains(&span);
         if !follows_from_removal {

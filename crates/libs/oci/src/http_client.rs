@@ -98,12 +98,12 @@ impl Endpoint {
             )
         })?;
 
-        // A registry on this machine may speak plain HTTP or TLS, so the client tries both, unless the settings say
-        // that it speaks HTTP. If they have a certificate authority for it, the client uses TLS from the start.
+        // A registry on this machine may speak plain HTTP or TLS, so the client tries both, unless `setting.http` is
+        // set. If `setting` has a certificate authority, the client uses TLS from the start.
         let may_switch_to_tls = name.is_loopback() && !setting.http;
         let uses_tls = may_switch_to_tls && !setting.authorities.is_empty();
 
-        // A URL that the policy names may be reached even if it is in a private network.
+        // `naming` adds the registry to the policy's allowed URLs, so that it may be in a private network.
         let policy = match trust {
             Trust::Trusted => registries.policy.clone().naming(&base),
             Trust::Untrusted => registries.policy.clone(),

@@ -178,7 +178,7 @@ impl Source {
             let has_progress = check.received() > received_before;
             let error = match result {
                 Err(error) => error,
-                // Some proxies close the connection early without an error. The loop's condition detects that.
+                // Some proxies close the connection early without an error, so go on while bytes are missing.
                 Ok(()) if has_progress => continue,
                 // The request succeeded without new bytes, so there is nothing more to download.
                 Ok(()) => break,

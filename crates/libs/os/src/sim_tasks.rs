@@ -285,6 +285,7 @@ impl SimTasks {
         let Some(Chosen { task, process, mut future, wake }) = self.choose(is_runnable) else { return false };
         self.0.polls.set(self.0.polls.get() + 1);
         self.note(task);
+        // Clear `queued` before the poll, so that a wake-up during the poll queues the task again.
         wake.queued.store(false, Ordering::SeqCst);
         let waker = Waker::from(wake);
 
@@ -292,7 +293,8 @@ impl SimTasks {
         let polled =
             catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
 
-        // The future is dropped while its process is still the current one, and while the slots are not borrowed.
+        // Put an unfinished future back into its slot. Any other future is dropped after the `match`, while its process
+        // is still the current one and the slots are not borrowed.
         match polled {
             Ok(Poll::Pending) => {
                 // The slot is gone if the process was killed during the poll.

@@ -241,7 +241,8 @@ impl SleepPool {
             part.envs.iter().filter_map(|id| self.queue_position(part, *id)).collect();
         let is_any_starting = part.envs.iter().any(|id| self.envs[id].activity.is_starting);
 
-        // `promised` is the memory that environments earlier in the queue will get once their victims have stopped.
+        // `promised` adds up the memory that is reserved for environments earlier in the queue. They get it once the
+        // environments that make room for them have stopped.
         let mut promised = 0;
         for position in queue {
             let id = position.env;
@@ -251,7 +252,7 @@ impl SleepPool {
             let planned = &part.plan.envs[&id];
             let needed = planned.memory.bytes().saturating_sub(self.envs[&id].charged());
 
-            // Other environments are stopped only if that frees enough.
+            // The victims are the environments that may be stopped for this one. Stop them only if that frees enough.
             let shortfall = (self.charged(part, Phase::Awake) + promised + needed).saturating_sub(part.bytes);
             let victims = self.victims_for(part, position);
             let freeable: u64 = victims.iter().map(|victim| self.envs[victim].charged()).sum();

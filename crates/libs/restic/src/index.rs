@@ -144,7 +144,8 @@ impl Index {
 impl Repository {
     /// Reads all index files, and compares them with the packs that the store really has.
     pub(crate) fn index(&self) -> Result<Index> {
-        // List the packs after the index files. A pack is written before its index file, so none is then missed.
+        // List the index files first. A pack is written before its index file, so the second listing has every pack
+        // that was written for those files.
         let file_ids: Vec<Id> = self.objects.list(Kind::Index)?.into_keys().collect();
         let stored_packs = self.objects.list(Kind::Pack)?;
         let files = parallel(&file_ids, |(): &mut (), id| {
@@ -164,6 +165,7 @@ impl Repository {
                 if !is_first_mention {
                     continue;
                 }
+                // The blobs of a pack are usable only if the store has the pack, with the size that the index expects.
                 match stored_packs.get(&pack.id) {
                     Some(listed) if listed.size == pack.size() => {
                         let number = index.packs.len();

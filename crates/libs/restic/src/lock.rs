@@ -86,6 +86,7 @@ pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -
     let store_time = own_file.map_or(Timestamp::ZERO, |file| file.written);
 
     for (id, listed) in lock_files.into_iter().filter(|(id, _)| Some(*id) != own) {
+        // A lock file that was written long ago is stale, and need not be read.
         if store_time.since(listed.written) > REPOSITORY_LOCK_UNREAD {
             stale.push(id);
             continue;
@@ -96,7 +97,8 @@ pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -
             Err(error) => return Err(error),
         };
 
-        // A lock that has vanished may have been renewed under another name, so it counts like an unreadable lock.
+        // A file that is damaged or has vanished counts as an exclusive lock. A vanished lock may have been renewed
+        // under another name.
         let lock = parsed.unwrap_or_else(|| LockFile::unreadable(listed.written));
         if lock.is_stale(&id, SystemClock.now()) {
             stale.push(id);

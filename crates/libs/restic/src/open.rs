@@ -122,6 +122,7 @@ fn exists(objects: &Objects) -> Result<bool> {
 /// Tries `password` on the repository's key files, and returns the first master key that it decrypts.
 fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
     let ids = objects.list(Kind::Key)?;
+    // `failure` is the error to return if no key file yields a master key.
     let mut failure = if ids.is_empty() {
         objects.damaged("it has no key")
     } else {

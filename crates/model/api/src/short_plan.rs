@@ -210,14 +210,14 @@ impl Subject<'_> {
         let may_name_image = is_image || key.starts_with("folders.");
         let shorten = if may_name_image { short_image } else { short_hash };
 
-        // The plan has this pseudo-field when it repeats a release after a failed deploy.
+        // A plan that repeats a release after a failed deploy marks that with a field without a key in `deploy`.
         let is_repeated_deploy = self.kind == Kind::Table && self.name == "deploy" && key.is_empty();
 
         let text = match (field.before, field.after) {
             (Some(_), Some(_)) if is_repeated_deploy => {
                 "the last one failed, so this release is deployed again".to_owned()
             }
-            // Shortening would hide the difference.
+            // The short forms are equal, so show the values in full.
             (Some(before), Some(after)) if shorten(before) == shorten(after) => {
                 format!("{key} {before} → {after}")
             }

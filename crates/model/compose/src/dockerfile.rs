@@ -19,7 +19,7 @@ const PROCESSES_MAX: usize = 256;
 /// has no Dockerfile, one is generated. The process named `web` gets a public route.
 pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     let mut translator = Translator::new(input);
-    // There are no Compose files, so this has no result. It only reads the variables in `.env`.
+    // The project has no Compose files. This call is needed only because it also reads the variables in `.env`.
     translator.load_compose_files();
     let compose_root = None;
     let app = translator.app_name(compose_root);
@@ -32,7 +32,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let dockerfile_name = if main_file == "Containerfile" { main_file } else { "Dockerfile" };
     let dockerfile = translator.read_if_exists(dockerfile_name);
     let procfile = translator.read_if_exists("Procfile");
-    // A Dockerfile that exists but cannot be read has recorded an error, and must not be replaced by a generated one.
+    // If a Dockerfile exists but cannot be read, `translator.errors` has an error. No Dockerfile is generated then.
     let should_generate = dockerfile.is_none() && translator.errors.is_empty();
     let generated = if should_generate { translator.generate_dockerfile(&at) } else { None };
 

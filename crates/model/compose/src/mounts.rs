@@ -328,7 +328,8 @@ impl Translator<'_> {
 
         // A mount without a source is an anonymous volume.
         if source.is_empty() {
-            // Compose files mount `node_modules` to keep a bind mount from hiding it. A built image already has it.
+            // Compose files use a volume at `node_modules` so that a bind mount does not hide that directory. A built
+            // image already has the directory, so the volume is not needed.
             let is_built_image = context.is_some();
             if is_built_image && target.ends_with("/node_modules") {
                 self.note(at, format!("{target} is not mounted: the image has it"));

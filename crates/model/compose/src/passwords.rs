@@ -206,12 +206,12 @@ impl Secrets {
     ) {
         let candidates_by_secret = self.candidates(usages, deployed);
 
-        // Generated and unused secrets are not renamed, so their names are taken from the start.
+        // Generated and unused secrets keep their names, so no other secret may take one of those.
         let unused = self.values.keys().filter(|key| !candidates_by_secret.contains_key(*key));
         let mut taken: BTreeSet<SecretKey> = unused.chain(self.generated.keys()).cloned().collect();
 
-        // A secret's provisional key depends on its position in the Compose file. To be independent of that position,
-        // the secrets choose their names in the order of their qualified names, such as `DB_PASSWORD`.
+        // Each secret's `key` is provisional, and depends on its position in the Compose file. So the secrets are
+        // ordered by their qualified names instead, which begin with the service's name, as in `DB_PASSWORD`.
         let mut ordered: Vec<(&SecretKey, &Candidates)> = candidates_by_secret.iter().collect();
         ordered.sort_by(|(_, left), (_, right)| left.qualified.cmp(&right.qualified));
 
@@ -223,6 +223,7 @@ impl Secrets {
             }
         }
 
+        // Each remaining secret gets its plain name. If that name is ambiguous or taken, it gets a qualified name.
         for &(key, candidates) in &ordered {
             if self.final_names.contains_key(key) {
                 continue;

@@ -320,6 +320,7 @@ impl Translator<'_> {
         let mut first_http_port: Option<&ServicePort> = None;
 
         for port in &service.ports {
+            // The user has declared a route for this port in `x-holdfast`, so none is generated.
             if has_declared_route(service, port) {
                 self.record_address(port, &service.name, Reach::routed_if(port.is_http));
                 continue;

@@ -72,8 +72,8 @@ struct KnownImage {
 impl Translator<'_> {
     /// Translates each service of a Compose project into a process or a task.
     pub(crate) fn services(&mut self, project: &Project) -> Vec<Service> {
-        // Collect the host names that are in use, so that no alias can take one of them. `name_of` normalizes a name,
-        // so two services can end up with the same one.
+        // Collect the host names that are in use, so that no alias can take one of them. Two services can collide here,
+        // because `name_of` normalizes their names.
         let mut taken_names = BTreeSet::new();
         for (name, node) in &project.services {
             let process_name = name_of(name);
@@ -189,8 +189,8 @@ impl Translator<'_> {
         }
         let context = self.build_path(context_node)?;
 
-        // Look up the Dockerfile, whose path is relative to the context. The result is not needed, but the lookup makes
-        // the caller ask for the user's consent if the file is outside the project.
+        // The Dockerfile's path is relative to the context. `build_path` is called only for its side effect: it reads
+        // the file, so that the user is asked for consent if the file is outside the project.
         if let Some(file) = build.get("dockerfile") {
             let at = At { directory: context.as_str().into(), ..file.at.clone() };
             self.build_path(&Node { at, ..file.clone() });
@@ -464,8 +464,8 @@ impl Translator<'_> {
                 continue;
             }
 
-            // Compose waits for a dependency's health check only if the `condition` asks for it. Waiting in other cases
-            // could deadlock, because the dependency may need this service to become healthy.
+            // Compose waits for a dependency's health check only if the `condition` asks for it. Otherwise this service
+            // must wait only for the start, because the dependency may need this service in order to become healthy.
             let has_health_check =
                 dependency.get("healthcheck").is_some_and(|check| check.get("test").is_some());
             let waits_only_for_start = !matches!(declaration.text_of("condition"), Some(HEALTHY | COMPLETED));
@@ -640,7 +640,7 @@ impl Translator<'_> {
         }
 
         let pids = caps.get("pids").or(node.get("pids_limit"));
-        // Only well-known images have a default of more than 1Gi. They need much memory, and also start many threads.
+        // A default above 1Gi marks a well-known large server. Large servers also start many threads.
         let is_large_server = !matches!(default_memory, "512Mi" | "1Gi");
         let pids_limit = match self.parse_or_refuse(pids, number) {
             Some(count) if count > 0 => Some(count),

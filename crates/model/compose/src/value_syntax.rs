@@ -57,13 +57,14 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), SyntaxErr
                 closer = None;
                 continue;
             }
-            // A command substitution stays in the word as it is written, including its delimiters.
+            // Any other character inside quotes or a command substitution is kept, and so is a substitution's closer.
             (_, Some(end)) => {
                 if char == end {
                     closer = None;
                 }
                 char
             }
+            // A backtick or `$(` opens a command substitution, which stays in the word as it is written.
             ('`', None) => {
                 closer = Some('`');
                 char

@@ -43,7 +43,7 @@ impl Translator<'_> {
         share_folders(&mut mounts);
         self.refuse_lost_data(project, services, &mounts);
 
-        // Handle named volumes first. If another volume gets the same name, the error then points to that other volume.
+        // Handle named volumes first, so that an error about a duplicate name points to the unnamed volume.
         let (named, unnamed): (Vec<_>, Vec<_>) =
             mounts.into_iter().partition(|entry| matches!(entry.mount.source, Source::Named(_)));
         let mut remaining = [named, unnamed].concat();
@@ -55,8 +55,8 @@ impl Translator<'_> {
             let volume_mounts: Vec<_> =
                 remaining.extract_if(.., |entry| entry.mount.source == first.source).collect();
 
-            // A duplicate name is an error. If duplicates were numbered instead, reordering the Compose file could swap
-            // the data of two volumes.
+            // A duplicate name is an error. Duplicates are not numbered, because numbers would depend on the order of
+            // the Compose file, and reordering it could then swap the data of two volumes.
             let name = name_of(first.source.text());
             let is_name_free = names.insert(name.clone());
             if !is_name_free {
@@ -82,8 +82,8 @@ impl Translator<'_> {
             Source::Folder(_) | Source::Anonymous(_) => None,
         };
 
-        // The size may come from the volume's declaration, or from the other `x-holdfast` keys for this volume. Take it
-        // out of those keys, so that it is written only once. The declaration takes precedence.
+        // The size comes from the volume's declaration, or else from `extension_keys`. It is removed from those keys,
+        // so that it is written only once.
         let mut extension_keys = self.extend_volume(project, declared, name);
         let size_index = extension_keys.iter().position(|key| key.name == "size");
         let extension_size = size_index.map(|index| extension_keys.remove(index).value);

@@ -319,7 +319,7 @@ impl Builder {
                 self.close(finished)?;
             }
             Event::Alias { anchor_id, .. } => {
-                // An anchor is recorded only when its value ends, so an unknown anchor belongs to an enclosing value.
+                // An anchor is recorded only when its value ends. If it is unknown, this alias is inside that value.
                 let Some(node) = self.anchors.get(&anchor_id).cloned() else {
                     return Err(YamlError::RecursiveAlias);
                 };

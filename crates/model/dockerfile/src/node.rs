@@ -28,7 +28,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
     let json = serde_json::from_str(&text).map_err(GenerateError::InvalidPackageJson)?;
     let package = Package(json);
 
-    // `framework` is the name of a package, and `title` begins the description of the project.
+    // `framework` is the framework's package name. `title` begins the project's description, as in "a Node.js app".
     let no_framework = ("", "a Node.js");
     let (framework, title) =
         FRAMEWORKS.into_iter().find(|(name, _)| package.has(name)).unwrap_or(no_framework);
@@ -229,6 +229,7 @@ fn app_instructions(
         start_instructions(script)
     );
 
+    // If the development dependencies stay in the image, or if there is nothing to build, one stage is enough.
     let keeps_dev_dependencies = needs_source || runs_development_tool(source, package, script)?;
     if keeps_dev_dependencies {
         return Ok(format!(

@@ -79,8 +79,8 @@ impl Installer {
         // The lock file only hints at the version, so an unreadable one is treated as empty.
         let lock = lock_file.and_then(|name| source.text(name).ok()).unwrap_or_default();
 
-        // List the major versions of the package manager that suit the project, with the preferred one first. Only the
-        // lock files of Yarn 2 and later have `__metadata`, and Yarn 3 writes version 6 of that format.
+        // List the major versions of the package manager that suit the project, with the preferred one first. A lock
+        // file has `__metadata` since Yarn 2, and its `version: 6` means Yarn 3.
         let suitable_majors = match program {
             "npm" => "11 10 12",
             "yarn" if lock.contains("__metadata:\n  version: 6") => "3",

@@ -123,6 +123,7 @@ fn detect_app(source: &Source<'_>, declared_packages: &BTreeSet<String>) -> Resu
 fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
     let project = &pyproject["project"];
     let settings = &pyproject["tool"]["uv"];
+    // With dynamic metadata, a workspace or `sources`, uv may read any file, so the whole project is copied first.
     let needs_source =
         !project["dynamic"].is_null() || !settings["workspace"].is_null() || !settings["sources"].is_null();
     let files =

@@ -315,8 +315,8 @@ fn covers_production(scope: &RoleScope) -> bool {
 
 /// Checks the images that a deploy takes from the built-in registry.
 ///
-/// Each image must belong to the deployed app and must still exist. If it is named by a tag, the user who pushed that
-/// tag must have been allowed to deploy to this environment.
+/// Each image must belong to the deployed app and must still exist. If a new image is named by a tag, the user who
+/// pushed that tag must have been allowed to deploy to this environment.
 pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
     let started = events.iter().find_map(|event| match event {
         Event::DeployStarted { env, release, .. } => Some((*env, *release)),

@@ -40,7 +40,7 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         return Ok(());
     }
 
-    // Cluster operators may do work that affects all environments, such as draining a node, unless it deploys.
+    // A cluster operator's command may affect previews too, as draining a node does. Allow it, unless it deploys.
     let deploys = events
         .iter()
         .any(|event| matches!(event, Event::EnvironmentCreated { .. } | Event::DeployStarted { .. }));
@@ -62,8 +62,8 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         return Ok(());
     }
 
-    // Previews may neither give nor withdraw host name grants. Only a withdrawal affects two environments in one
-    // decision, so the number of environments identifies it.
+    // Previews may neither give nor withdraw host name grants. A withdrawal is the only decision that affects more than
+    // one environment.
     let withdraws_grant = envs.len() > 1;
     let gives_grant = events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_))));
     if withdraws_grant || gives_grant {

@@ -106,8 +106,8 @@ impl VersionDetails {
                     if reused.contains(name) {
                         value.by = bundle.rolled_back(name).map_or(actor, |earlier| earlier.by);
                     }
-                    // A user had already set the same value that this apply brings. The user stays its origin, and
-                    // the apply is recorded as the origin that the user has replaced.
+                    // `confirmed` lists the values that a user had already set, and that this apply brings unchanged.
+                    // Their origin stays `User`, and the apply's value is stored in `replaced`.
                     if confirmed.contains(name) {
                         let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
                         value.origin = Origin::User { replaced: Some(Box::new(applied)) };

@@ -126,15 +126,15 @@ fn issue(
 fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rejection> {
     let token = state.tokens.get(&id).ok_or_else(|| missing(format!("token {id}")))?;
 
-    // Logging out ends a token, but the Git connections that it authorised keep working. Such a token can still be
-    // revoked, so that a thief cannot protect a connection by logging out.
+    // Logging out ends a token, but the Git connections that it authorised keep working. So a logged-out token can
+    // still be revoked. Otherwise a thief could protect a connection by logging out.
     let is_still_grantor = token.is_logged_out && state.git_grantors().contains(&Actor::Token(id));
     if token.dead && !is_still_grantor {
         return Ok(done(Vec::new(), "already revoked"));
     }
 
-    // Another owner must remain. A token that will expire counts as an owner too. Otherwise the cluster's first token
-    // could not be revoked in favour of one that expires.
+    // Another owner must remain. That owner may be a token that will expire, so that the cluster's first token can be
+    // replaced with an expiring one.
     if token.lives(context.now) && !token.granted.roles.is_empty() {
         check_keeps_an_owner(state, Actor::Token(id), &Roles::new(), context.now)?;
     }

@@ -240,8 +240,8 @@ impl OutlineReader {
         let is_in_left_out_schema =
             statement.subject_schema().is_some_and(|schema| database.left_out_schemas.contains(schema));
         if is_in_left_out_schema {
-            // A `COPY` needs a stand-in table even though its rows are not imported. If the `COPY` failed, psql would
-            // read the rows as SQL.
+            // The rows of this schema are not imported, but a `COPY` still needs a stand-in table. After a failed
+            // `COPY`, psql reads the rows as SQL.
             if let Some(target) = statement.copy_target() {
                 let table_and_column_names = 1 + target.columns.len();
                 database.stand_ins.push(target);

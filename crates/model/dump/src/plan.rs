@@ -187,13 +187,13 @@ impl Plan {
         let declared = &source.outline.declared_extensions;
         let declared_with_requirements = target.with_requirements(declared);
 
-        // Report the platform extensions that are left out. `extensions` has only those that could be loaded, so also
-        // check the names that were read from the dump's text.
+        // Report the platform extensions that are left out. `extensions` has only those that could be loaded, so add
+        // `source.database.extensions`, the names that were read from the dump's text.
         let mut names: BTreeSet<&String> = source.database.extensions.iter().collect();
         names.extend(extensions.iter().map(|extension| &extension.name));
         for name in names {
             let belongs_to_platform = platforms::schemas_left_out_with(name, declared).is_some();
-            // If the manifest declares pg_cron, it is created anew, so it is not reported.
+            // Only pg_cron can be both declared and a platform extension. It is then created anew, and not reported.
             if belongs_to_platform && !declared.contains(name) {
                 self.left_out.push(LeftOut::Extension(name.clone()));
             }

@@ -88,6 +88,7 @@ pub async fn prune(
     // An archived part is not needed once the newest backup contains its entries.
     if let Some(newest) = kept_ids.last() {
         for part in &archived_parts {
+            // `span` reads the part's range of entries from its name.
             let is_in_backup = span(&part.name).is_some_and(|(_, last_index)| last_index <= newest.index());
             let is_past_grace = part.written.plus(grace.min(ARCHIVE_GRACE)) <= now;
             if is_in_backup && is_past_grace {

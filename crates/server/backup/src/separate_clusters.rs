@@ -205,7 +205,7 @@ pub async fn repair(store: &BackupDestination, key: &Key, plan: &RepairPlan) -> 
     verify::objects(store, key, &manifest).await?;
     store.mark(&plan.owner).await?;
 
-    // The data is copied before the manifests, so that a moved manifest never refers to missing data.
+    // Copy the objects and the archived parts first, so that a moved manifest never refers to missing data.
     let mut copied = Sum::default();
     for share in &plan.others {
         for object in object_names(store, key, share).await? {
@@ -216,7 +216,7 @@ pub async fn repair(store: &BackupDestination, key: &Key, plan: &RepairPlan) -> 
         copy_archived_parts(store, key, &plan.others, &mut copied).await?;
     }
 
-    // Move the manifests.
+    // Move the manifests. Each is removed from this store only after it has been copied.
     for share in &plan.others {
         let destination = store.within(&share.to);
         if let Origin::Cluster(cluster) = &share.origin {

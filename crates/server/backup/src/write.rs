@@ -197,7 +197,8 @@ impl Sender<'_> {
     ) -> Result<(Vec<Run>, Entries), BackupError> {
         let previous_head = previous.as_ref().map(|manifest| manifest.head.head());
 
-        // The full parts of the previous backup never change, so they need not be uploaded again.
+        // The full parts of the previous backup never change, so they need not be uploaded again. Each part is
+        // listed as one run, and the full ones come first.
         let mut runs = previous.map(|manifest| manifest.log).unwrap_or_default();
         let reusable_count =
             if self.reuse == Reuse::Objects { runs.partition_point(|run| run.full) } else { 0 };

@@ -170,8 +170,8 @@ impl Forms {
         let placeholders = fields.iter().map(|field| (field.name.to_owned(), field.name.to_uppercase()));
         let example_input = FormData(hidden.iter().cloned().chain(placeholders).collect());
 
-        // A conditional write is refused if another user has changed the resource meanwhile. A digest of each initial
-        // value then tells which fields this user has edited.
+        // A write with `If-Match` is refused if another user has changed the resource meanwhile. The form then has to
+        // tell which fields this user has edited, so it carries a digest of each initial value.
         let is_conditional = hidden.iter().any(|(name, _)| name == IF_MATCH);
         if is_conditional {
             for field in &fields {
@@ -212,7 +212,7 @@ impl Forms {
             None => self.initial(field),
         };
 
-        // Secret input is removed from `entered`, and the user must type it again. Such a field becomes required,
+        // A field that is missing from `entered` held a secret, which is not shown again. The field becomes required,
         // because submitting it empty would overwrite the stored value.
         let must_be_retyped = entered.is_some_and(|form| !form.has(name));
 

@@ -150,8 +150,8 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
         components::json_value("Result", value)
     };
 
-    // This message is never updated, so it tells the user not to wait for the end of background work here. A deploy
-    // needs no such remark, because the page below the message shows its progress.
+    // The message is never updated, so it warns that it will not show how background work ends. A deploy needs no
+    // warning, because the page below the message shows its progress.
     let is_deploy = receipt.as_ref().is_some_and(|receipt| receipt.result.deploy.is_some());
     let news = html! {
         @if is_started && !is_deploy {

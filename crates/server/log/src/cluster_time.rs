@@ -79,7 +79,8 @@ impl Clocks {
             .map(|(id, _)| **id)
             .collect();
 
-        // The answers of the other members may be late, so allow for their uncertainty.
+        // The answers of the other members may be late. Each clock is judged with at least the largest uncertainty of
+        // any voter.
         let voter_uncertainty =
             voter_readings.iter().map(|(_, reading)| reading.uncertainty).max().unwrap_or_default();
         let skew_max_ms = limits::CLOCK_SKEW_MAX.as_ms();

@@ -149,7 +149,7 @@ pub(crate) async fn plan(
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
 
-    // No digests are given in advance, so each image is resolved now.
+    // The closure supplies no known digest, so each image is resolved now.
     let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;
 
     // Ports that are in use need the user's confirmation. The plan lists them, and continues as if they were confirmed.
@@ -169,8 +169,8 @@ pub(crate) async fn plan(
     let (given_secret_changes, given_secret_warnings) =
         secrets::plan_given(http, org, env_id, &request.secrets, &mut requested_manifest).await?;
 
-    // The draft is the release that the apply would create. If drafting fails, that is reported only after the checks
-    // below, whose errors take precedence.
+    // The draft is the release that the apply would create. Its error is returned only after the two checks below, so
+    // that their errors take precedence.
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
 
     // The command is decided but not submitted, so that the plan is refused whenever the apply would be.
@@ -183,11 +183,12 @@ pub(crate) async fn plan(
         draft.map_err(|error| submission::would_be_refused(&error))?;
 
     let env = existing_env(&state, org, &request).map(Arc::as_ref);
+    // A caller who may not read the files of earlier releases must not learn from the plan whether they are equal.
     let is_masked = mask_hidden_files(&state, caller, env, &mut manifest, &mut warnings);
     let release_exists =
         !is_masked && env.is_some_and(|env| has_release(&state, env, &declared, &manifest, &images));
 
-    // If nothing changes about what runs, show the differences in how the manifest is written.
+    // If the release would run the same as before, show how the text of the manifest differs instead.
     let mut changes = manifest_diff::changes(&state, env, &manifest, &images);
     if changes.is_empty()
         && let Some(current) = env.and_then(|env| manifest_diff::target(&state, env))

@@ -113,6 +113,7 @@ pub(crate) async fn of_node(
             if source.push.state == PushState::Building {
                 source.report(&http, &build, GitStep::Fetched { push: source.number, commit, files }).await?;
             }
+            // The answer tells the agent whether to go on with the build.
             let should_continue = source.is_still_building(&http);
             Ok(Json(should_continue).into_response())
         }

@@ -138,6 +138,7 @@ pub(crate) async fn restore_beside(
     };
     let restore = Restore { to, ..restore_of(&volume, requested_source(body)?) };
 
+    // The restored data may be from before an upgrade. The copy then runs the database server of that time.
     let restored_server =
         restore.database(state, &rooms).map_err(|rejection| would_be_refused(&rejection))?;
     let server = restored_server.as_deref().unwrap_or(current_server);
@@ -178,7 +179,7 @@ pub(crate) async fn upgrade(
 
     let manifest = only_database(state, &volume, &reference, body.version)?;
 
-    // No digest is given in advance, so the image is resolved now.
+    // The closure supplies no known digest, so the image is resolved now.
     let images = image_pinning::pin(http, caller, env.org, &manifest, |_| None).await?;
     let new = DatabaseServer {
         database: Database { version: body.version, ..old.database.clone() },

@@ -89,7 +89,8 @@ fn to_api(state: &State, bar: &Bar, end: Timestamp) -> TimelineBar {
             Phase::Draining => PhaseKind::Draining,
             Phase::Ended => continue,
             Phase::Ready => {
-                // Split the phase in two: the instance counts as stable once it has been ready for the settling time.
+                // Split the phase into `Ready` and `Stable`. An instance is stable once it has been ready for the
+                // settling time.
                 let stable_from = from.plus(settling);
                 if stable_from > from {
                     phases.push(TimelinePhase { name: PhaseKind::Ready, from, to: stable_from.min(to) });

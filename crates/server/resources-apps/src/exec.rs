@@ -52,7 +52,7 @@ pub(crate) async fn open(
     path: PathParams,
     mut parts: Parts,
 ) -> Result<Response> {
-    // If another server has forwarded the request, that server has the client, and this one only notifies the agent.
+    // If the request was forwarded, the client is connected to the server `by`. This server only notifies the agent.
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return pass_on(&http, by, &parts);
     }
@@ -159,8 +159,8 @@ impl Session {
             _ = wait_for_revocation(&self.http, &node_caller) => return Err(self.agent_lost(node)),
         };
 
-        // Tell the agent if the client is gone for good: it has left, or its credential is no longer valid. The wait
-        // for a revocation also ends when this server stops, so the credential is checked once more.
+        // Tell the agent if the client has left or its credential is no longer valid. An error in `outcome` can also
+        // mean that this server is stopping, so the credential is checked once more.
         let has_client_left = outcome.is_ok();
         if has_client_left || self.caller.check_still_valid(&self.http).is_err() {
             send_last(&mut agent, Frame::Left).await;
@@ -250,8 +250,8 @@ impl Session {
         if is_own && instance.env == self.env.id { Some((id, instance)) } else { None }
     }
 
-    /// Waits until a run has started. A known run needs no timeout here, because the planner ends it if it cannot
-    /// start.
+    /// Waits until a run has started. There is no timeout for a run that this server knows, because the planner ends a
+    /// run that cannot start.
     async fn await_run(&self, id: InstanceId) -> Result<()> {
         let mut applied = self.http.core.applied();
         let deadline = Instant::now() + AGENT_REQUEST_TIMEOUT.into();
@@ -269,8 +269,8 @@ impl Session {
                 _ => {}
             }
 
-            // Wait for the next event. An unknown run may just not have reached this server yet, so it is waited for
-            // too, but only until the deadline.
+            // Wait for the next event. If the run is unknown, it may not have reached this server yet, so wait until
+            // the deadline before reporting it as missing.
             let has_changed = if run.is_some() {
                 applied.changed().await.is_ok()
             } else {

@@ -58,7 +58,7 @@ pub(crate) async fn logs(
         return Err(missing(format_args!("instance {id}")));
     };
 
-    // `ask` identifies the request to the agent. The 0 is a placeholder that is replaced when the request is sent.
+    // The field `ask` is the number by which the agent knows the request. The 0 is replaced when the request is sent.
     let LogsQuery { lines, previous, since, until, stream, follow, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, until, stream };
     let tail_lines = query.tail.unwrap_or(TAIL);
@@ -82,8 +82,8 @@ pub(crate) async fn logs(
     let agent_must_be_local = None;
     let mut upload = send_to_agent(&http, &stopping, node, request, agent_must_be_local).await;
 
-    // If the agent is not connected here, try the other servers. A log that is not followed is fetched through one of
-    // them. Failing that, they tell the agent to upload the log here.
+    // If the agent is not connected here, try the other servers. Without `follow`, first try to fetch the whole log
+    // through one of them. Otherwise, or if that fails, ask them to have the agent upload the log here.
     if forwarded.is_none() && matches!(upload, Err(NoAnswer::NotConnected(_))) {
         if !follow && let Some(answer) = from_other_members(&http, parts.clone()).await {
             return Ok(answer);

@@ -203,7 +203,8 @@ fn rows(
         let cap = env.cap_of(name, process);
         let resize = release.resize(name, process.microvm(state.required_microvm(env_id)));
 
-        // The last moments of an instance that was killed at its cap were not measured, so that cap counts as a peak.
+        // If an instance was killed at its cap, the samples miss its last moments. That cap therefore counts as a peak
+        // too.
         let samples = needs.get(&Key { owner: env_id.as_u128(), series: Series::Need(name.clone()) });
         let measured_peak = samples.map(|row| ByteSize::from_bytes(row.peaks[0]));
         let reached_cap = own_cap.filter(|own| own.state == CapState::Reached).map(|own| own.size);
@@ -229,7 +230,8 @@ fn rows(
             .filter(|instance| instance.process == *name && instance.holds_memory())
             .collect();
 
-        // The cap is still changing if a host has not applied it yet, or if an instance does not run with it yet.
+        // The cap is still changing if a host has not applied it yet, or if an instance does not run with it yet. With
+        // `Resize::Replace`, a new cap comes with new instances, so one that is still starting counts too.
         let host_lags = state.replicas_of(env_id).any(|(id, instance)| {
             let is_live_replica = instance.process == *name && instance.is_live();
             is_live_replica && hosts.applies_cap(id, instance) == Some(false)

@@ -81,7 +81,7 @@ pub(crate) fn warnings(
             ));
         }
 
-        // Warn about each volume that a microVM gets for the first time.
+        // Warn about each volume that containers could use so far, or that is new.
         let mut volume_nodes = Vec::<NodeId>::new();
         for declared in manifest.volumes_of(name) {
             let volume = &declared.name;
@@ -90,7 +90,7 @@ pub(crate) fn warnings(
                 match env_id.and_then(|id| state.volumes.named(id, volume, replica)) {
                     Some((_, existing)) => {
                         volume_nodes.push(existing.node);
-                        // A volume needs an operator's trust once a microVM has had it.
+                        // A volume needs trust if a microVM has had it and no operator has trusted it since.
                         let was_in_microvm = existing.needs_trust();
                         is_new_to_microvm |= !was_in_microvm;
                     }

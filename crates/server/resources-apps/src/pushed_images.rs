@@ -486,8 +486,9 @@ impl RegistryRequest {
             // in the size check below.
             let _missing = images.ensure(repository, &blob.digest).await;
 
-            // A blob that is hidden from the caller counts as missing, even if this server has it. `ImageStore::keep`
-            // returns the size of a stored blob, and protects the blob from removal for a while.
+            // A blob that is hidden from the caller counts as missing, unless it was recently uploaded to another
+            // server. `ImageStore::keep` returns the size of a stored blob, and protects the blob from removal for a
+            // while.
             let may_use = !hidden_blobs.contains(&blob.digest)
                 || images.was_sent_elsewhere(repository, &blob.digest).await;
             let stored_size = if may_use {

@@ -160,8 +160,8 @@ pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &Environm
             continue;
         }
 
-        // The author of a value must be allowed to read all that the preview reads. A deploy would not catch this,
-        // because it checks authors only for the namespaces that it adds.
+        // The author of a value must be allowed to read every namespace that the preview reads. `closed_namespaces`
+        // lists those that the author may not read. A deploy checks authors only for the namespaces that it adds.
         if let Some(path) = state.closed_namespaces(value.by, env.id).first() {
             let detail = format!(
                 "this preview reads the namespace {path}, and {name} of the environment {VALUES_OF_PREVIEWS} was set by \
@@ -303,15 +303,16 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     let EnvironmentRef { id: env, record, .. } = existing?;
     write.precondition.check(Some(record.changed))?;
 
-    // The login of a database may be changed only by a password rotation, which tells the database first. A rotation
-    // sends no options for variables, so a request with options cannot be one.
+    // Only a password rotation may change the login of a database, because it tells the database first. A rotation
+    // sends no `options`, so a request with options must not set a login.
     let may_be_rotation = options.is_none();
     if !may_be_rotation && let Some(name) = secrets.keys().find(|name| state.is_database_login(env, name)) {
         let detail = format!("{name} is the login of a database, which would not know the new value");
         return Err(refused(Code::Conflict, detail).with_hint("holdfast db rotate-password"));
     }
 
-    // Older releases may have the same login under another name. It changes too, so that a rollback still works.
+    // Older releases may know a database login under another name. That alias gets the new value too, so that a
+    // rollback still works.
     for (name, value) in secrets.clone() {
         for alias in state.logins_under_other_names(env, &name) {
             secrets.entry(alias).or_insert_with(|| value.clone());
@@ -472,8 +473,10 @@ async fn compare(
         }
 
         if is_current {
+            // A user has already set the value that this apply brings.
             comparison.confirmed.insert(name.clone());
         } else if was_applied {
+            // The apply brings its old value again, but a user has replaced it since. The user's value stays.
             comparison.outdated.insert(name.clone());
         } else {
             comparison.changed.insert(name.clone(), value.clone());

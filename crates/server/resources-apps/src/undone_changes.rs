@@ -59,8 +59,8 @@ pub(crate) fn warnings(state: &State, applier: &Applier<'_>, differences: &[Diff
             };
             let planned = unclaimed.remove(index);
 
-            // An author who has never applied, such as a user in the console's editor, has probably seen the change.
-            // Such an author is warned only if the plan reverts it exactly.
+            // An author who has never applied, for example a user in the console's editor, has probably seen the
+            // change. That author is warned only if the plan reverts the change exactly.
             let is_exact_revert = planned.after == past.before;
             if has_applied || is_exact_revert {
                 undone.push(planned.path.as_str());

@@ -71,7 +71,7 @@ fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut Re
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let report = backups.and_then(|backups| backups.report());
 
-    // Ignore a backup that was written to an earlier destination.
+    // `place` is the destination of backups. Ignore the last backup if the destination has changed since.
     let mut last_backup = state.backups.made.as_ref();
     if let Some(report) = &report {
         last_backup = last_backup.filter(|backup| backup.place == report.place);

@@ -45,6 +45,7 @@ pub fn negotiate<F: Copy>(
     if accept.trim().is_empty() {
         return Ok((offers[0].form, offers[0].media[0]));
     }
+    // `ranges` returns the accepted media types with the most preferred first, so the first match wins.
     for range in ranges(&accept) {
         for offer in offers {
             if let Some(media) = offer.media.iter().find(|media| matches_range(media, range)) {

@@ -88,8 +88,8 @@ pub(crate) fn edits(
             PutBody::Inherit => Put::Inherit,
         };
 
-        // A secret that keeps its current text must expect the current version, or a concurrent update would be lost.
-        // That does not apply if the text comes from the draft.
+        // An edit that keeps the current text of a secret expects the current version, so that a concurrent update is
+        // not lost. If the text comes from the draft, no version is expected.
         let expect = match expected_version {
             Some(version) => Some(Expect::Version(version)),
             None if drafted_secret.is_some() => None,

@@ -352,7 +352,7 @@ pub(crate) async fn rollback(
     let ConfigRollbackRequest { release, note, in_steps, stages } = write.body;
 
     // `in_steps` splits a large rollback into several releases. `stages` rolls one release out to more and more
-    // clients. They cannot be combined, because each release would have to wait for the rollout of the previous one.
+    // clients. The two cannot be combined, because a release must wait for the rollout of the previous one.
     let stages = rollouts::check_stages(stages)?;
     if in_steps && !stages.is_empty() {
         return Err(no_stages(
@@ -442,8 +442,8 @@ fn rollback_edits(
     });
     let mut rewritten = rewritten.peekable();
 
-    // Read the old values in batches. A key that holds its old value again needs no edit, so one batch may not be
-    // enough to fill the write.
+    // Read the old values in batches, until the write is full or no key is left. A key that holds its old value again
+    // needs no edit.
     let mut edits = Vec::new();
     let mut bytes = 0;
     while rewritten.peek().is_some() {

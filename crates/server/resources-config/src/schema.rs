@@ -43,7 +43,7 @@ pub(crate) async fn set(
         return Err(refused(Code::InvalidSchema, detail));
     }
 
-    // Without a schema of its own, the namespace's values must satisfy the inherited one.
+    // A `null` removes the namespace's own schema. Its values must then satisfy the inherited schema.
     let text: Option<Arc<str>> = if schema.is_null() { None } else { Some(schema.to_string().into()) };
     let effective = match &text {
         Some(text) => Schema::parse(text).map(Some),
@@ -58,7 +58,7 @@ pub(crate) async fn set(
         Err(fault) => Err(submission::would_be_refused(&ConfigRefusal::from(fault).into())),
     };
 
-    // Violations can be overridden by a confirmation. Without one, the command is refused, and the refusal lists them.
+    // A confirmation overrides the violations. Without a confirmation, the command is refused with a list of them.
     let has_violations = violations.iter().next().is_some();
     let confirm = if has_violations { Confirm::IfRequested } else { Confirm::Never };
 

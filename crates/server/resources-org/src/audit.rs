@@ -353,9 +353,10 @@ pub fn merge(
     from_end: bool,
     cursor: &mut Cursor,
 ) -> Merged {
+    // `start` becomes the cursor just before the returned rows, and `cursor` the one just after them.
     let mut start = cursor.clone();
 
-    // A page is cut if its source stopped searching backwards before it reached its first row.
+    // `cut` means that a source stopped its backward search before it reached its first row.
     let has_unsearched_rows = from_end && sources.iter().any(|(_, page)| page.cut);
 
     let mut queues = Vec::new();
@@ -368,8 +369,8 @@ pub fn merge(
         queues.push(SourceQueue { source, page, rows });
     }
 
-    // Repeatedly take the earliest row of all sources. When reading from the end, all rows are taken, and the earliest
-    // are dropped again to stay within the limit.
+    // Repeatedly take the earliest row of all sources. With `from_end`, all rows are taken, and only the last `limit`
+    // of them are kept.
     let mut rows: VecDeque<Sourced> = VecDeque::new();
     while from_end || rows.len() < limit {
         let unfinished = queues.iter_mut().filter(|queue| queue.has_more());

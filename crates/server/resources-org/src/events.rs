@@ -298,8 +298,8 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let subject = envelope.event.subject();
     let id = id_of(subject, &visible.state.cluster);
 
-    // The scope of an event usually names its app and environment. For these subjects it only controls who may read
-    // the event, so it is not shown.
+    // The scope of an event usually names its app and environment. The scope of a request, a change or an org only
+    // controls who may read the event, so it is not shown.
     let scope = match subject {
         Subject::Request(_) | Subject::Change(_) | Subject::Org(_) => None,
         _ => envelope.scope.as_ref(),

@@ -178,7 +178,8 @@ fn next_change(
             return Some(Change::Add(*node, learner));
         }
 
-        // Check the stable voters, so that a change is repeated if an earlier leader left it half done.
+        // A vote counts only once the member is in `stable_voters`. So a change that an earlier leader has left half
+        // done is repeated.
         let lacks_vote = member.votes && !status.stable_voters.contains(node);
         if lacks_vote && has_caught_up(status, node) {
             match input.held.get(node) {
@@ -189,8 +190,8 @@ fn next_change(
         }
     }
 
-    // Standbys get their votes only in a group that leaves an odd number of voters: one joins an even number of voters,
-    // and two join an odd number.
+    // Standbys get votes only if that makes the number of voters odd. An even number of voters needs one standby,
+    // and an odd number needs two.
     let standbys_needed = if status.voters.len().is_multiple_of(2) { 1 } else { 2 };
     if standbys.len() < standbys_needed {
         return None;

@@ -162,8 +162,8 @@ impl Sequencer {
                 envelopes.push(envelope);
             }
 
-            // A decided command can still be a refusal. Unlike the rejections above, it is recorded with its events, so
-            // that a resent request gets the same answer.
+            // The `outcome` of a decided command can still be a refusal. That refusal is recorded in the log, so that
+            // a resent request gets the same answer.
             let answer = match outcome {
                 Ok(done) => {
                     CommandResult::Executed { done, event: self.pending_state.head, replayed: false, caused }

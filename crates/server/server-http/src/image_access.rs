@@ -75,9 +75,9 @@ pub(crate) async fn check_manifest(
 
 /// Checks that a deploy does not leak the files of a private image to developers through a volume.
 ///
-/// An operator's image can copy its files into a volume. A developer's image can read those files if it shares the
-/// volume, or if it gets the volume back after the deploy fails. In both cases the deploy is allowed only if developers
-/// may pull the operator's image anyway.
+/// An operator's image can copy its files into a volume. A developer's image can read those files in two cases: it
+/// shares the volume, or it gets the volume back after the deploy fails. In both cases the deploy is allowed only if
+/// developers may pull the operator's image anyway.
 ///
 /// `chosen_by_developers` lists the images in `images` that developers have chosen. All others count as an operator's.
 pub(crate) async fn check_fallback(

@@ -142,8 +142,8 @@ fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
     for layer in layers {
         let mut archive = tar::Archive::new(decompress(layer)?.take(bytes_left));
 
-        // Raw mode keeps the tar reader from loading very long names into memory. Such names are then truncated, but
-        // their start is enough to match them against `paths`.
+        // Raw mode keeps the tar reader from loading very long names into memory. A long name arrives truncated, but
+        // its start is enough to match it against `paths`.
         for entry in archive.entries()?.raw(true) {
             let mut entry = entry?;
             let kind = entry.header().entry_type();

@@ -447,8 +447,8 @@ impl<'a> Targets<'a> {
                     self.add_deploy(apply);
                 }
 
-                // Even with a deploy, the old release can get the new secrets. They are kept if the deploy fails, and
-                // the next restart loads them.
+                // The old release can get the new secrets even if the command has a deploy: if that deploy fails,
+                // the secrets are kept, and the next restart loads them.
                 self.add(preparation.env, Through::Inputs);
             }
 

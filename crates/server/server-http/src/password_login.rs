@@ -92,8 +92,8 @@ async fn check_password(http: &Http, name: &str, password: &Password, parts: &Pa
     let device = Device::of(&http.core, &parts.headers, &parts.extensions).await;
     let known_device = device.filter(|device| Some(device.member) == id);
 
-    // `begin` counts the login as a failure until it is known to have succeeded. The hasher is reserved before that,
-    // so that a login that finds all hashers busy is not counted.
+    // Reserve a hasher first, so that a login that finds all hashers busy is not counted. Then `begin` counts the
+    // login as a failure, until it is known to have succeeded.
     let lane = if known_device.is_some() { Lane::Known } else { Lane::Unknown };
     let hasher = auth.hashers.reserve(lane)?;
     let attempt = auth.logins.begin(&throttled_name, address, known_device)?;

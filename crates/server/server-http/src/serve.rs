@@ -146,7 +146,8 @@ pub fn serve_with(
             tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
         }
 
-        // Close the remaining connections. Each of them keeps the log open, which would block the next server.
+        // Force the remaining connections to close. Each of them keeps the log open, and the next server process
+        // needs to lock it.
         force_close.cancel();
         connections.wait().await;
     })

@@ -127,8 +127,8 @@ impl Submission {
                         with_retry_after(refusal(problem_code(&code), text, path, event), retry_after);
                     add_clock_hint(http, &mut refused.problem);
 
-                    // The request is too old to run now. But it may be a retry of one that did run, and whose result
-                    // the log has forgotten since.
+                    // The request is too old to run now. But an earlier attempt may have run, and the log may have
+                    // forgotten its result since. Then the outcome is unknown.
                     if refused.problem.code == Code::RequestExpired
                         && http.core.state().requests.may_have_forgotten(self.id)
                     {

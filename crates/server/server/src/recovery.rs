@@ -272,7 +272,8 @@ impl Recovery {
             submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
         }
 
-        // The cluster's own store, which belongs to no org, may be mounted elsewhere now, or have a new access key.
+        // Update the cluster's own backup store, which belongs to no org. It may be mounted elsewhere now, or have a
+        // new access key.
         let org = None;
         let stored_setting = store_setting::decrypt(core, &state, org).await?;
         let mut setting = stored_setting.unwrap_or_else(|| self.store.clone());
@@ -425,8 +426,8 @@ async fn backups_of(
         }
         generation = Some(name.generation);
 
-        // One generation has two repositories if the node got its own access key along the way. Their backups are
-        // concatenated in the order that keeps the newest backup last.
+        // One generation has two repositories if the node got its own access key during that generation. The
+        // repository with the newest backup must come last in `copies.backups`.
         let newest_here = contents.backups.last().map(|backup| backup.at);
         let newest_so_far = copies.backups.last().map(|backup| backup.at);
         let insert_at = if newest_here < newest_so_far { 0 } else { copies.backups.len() };

@@ -590,8 +590,8 @@ pub async fn init(
         .map_err(|error| log_error(data_dir, holdfast_log::cluster::OpenClusterError::Log(error)))?;
     let had_log = log_owner.is_some();
 
-    // The stored `joined` flag is kept only if there is a log. A server that began to join but was never admitted has
-    // the flag without a log. Clearing the flag lets it found its own cluster.
+    // A server that began to join but was never admitted has the `joined` flag and no log. The flag is cleared in
+    // that case, so that the server can found its own cluster.
     let joined = had_log && stored_settings.is_some_and(|stored| stored.joined);
     let settings = Settings { joined, ..settings.clone() };
     holdfast_server_cluster::use_database(data_dir, &settings)

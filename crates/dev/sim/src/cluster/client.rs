@@ -35,7 +35,7 @@ pub(crate) async fn client(cluster: Arc<SimCluster>) {
             Some((_, core)) => core.state(),
             None => Arc::new(State::default()),
         };
-        // Clients use the true time.
+        // Clients use the true time, `cluster.now()`, even if the clocks of the nodes are wrong.
         let mut proposals = workload::proposals(&state, &cluster.random, cluster.now(), &mut sent);
 
         // Clients send only requests, and leave the system's own commands to the leader. The exception is the command

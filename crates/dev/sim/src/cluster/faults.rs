@@ -311,7 +311,7 @@ fn cut(cluster: &Arc<SimCluster>, node: NodeId, kind: FaultKind, wait: u64) {
         return;
     }
 
-    // Each way is a sender and a receiver.
+    // A way is one direction of a link, written as `(sender, receiver)`.
     let mut ways = Vec::new();
     if kind == FaultKind::CutOff {
         for other in others {

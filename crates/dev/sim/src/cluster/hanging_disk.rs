@@ -71,7 +71,7 @@ async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old_lead
     while begun.elapsed() < FAILOVER_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         if round::has_violation(cluster, tasks) {
-            // Another violation was already recorded, so the timeout need not be reported too.
+            // Stop waiting. Returning true keeps the caller from recording a timeout as a second violation.
             return true;
         }
 

@@ -119,8 +119,8 @@ async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutc
     }
     change_leader(&cluster, &tasks, candidate, victim, cut).await;
 
-    // Record whether the power cut took place. It is tied to a disk operation, which the victim may never have reached.
-    // Only a cut directly after the promotion needs no operation.
+    // Record whether the power cut took place. `After(0)` always does. Every other cut waits for a disk operation,
+    // which the victim may never have reached.
     let has_disk_failed = cluster.disk_faults_of(victim) > faults_before;
     let is_directly_after_promotion = cut.when == When::After(0);
     lock(&outcome).happened = has_disk_failed || is_directly_after_promotion;
@@ -199,8 +199,8 @@ async fn change_leader(
             cluster.start(victim);
         }
 
-        // A cut of the kind `After` is armed as soon as the promotion has succeeded, and hits the victim that many disk
-        // operations later. With zero operations, leave the loop, so that all nodes lose power at once.
+        // `After(operation)` cuts the victim's power that many disk operations after the promotion has succeeded.
+        // `After(0)` leaves the loop at once, and the code after the loop cuts the power.
         if let When::After(operation) = cut.when
             && !is_promoted
             && has_promotion_succeeded(cluster)
@@ -221,7 +221,7 @@ async fn change_leader(
         }
     }
 
-    // A power cut after the promotion hits all nodes.
+    // Every `After` cut ends with a power loss on all nodes.
     if let When::After(_) = cut.when {
         for node in cluster.nodes() {
             cluster.crash(node, Power::Lost);

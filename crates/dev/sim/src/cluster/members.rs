@@ -72,7 +72,7 @@ async fn submit_until_final(cluster: &Arc<SimCluster>, era: Era, command: Comman
     body_hash[..16].copy_from_slice(&random.u128().to_le_bytes());
     let request_id = RequestId::from_parts(cluster.now(), random.u128());
 
-    // A join token needs a creator with a role, which the simulated operator does not have in the log.
+    // The creator of a join token must have a role. The simulated operator has none, so the system creates the token.
     let creates_join = matches!(command, Command::Cluster(ClusterCommand::CreateJoin { .. }));
     let actor = if creates_join { Actor::System } else { operator() };
     let mut proposal =
@@ -83,7 +83,7 @@ async fn submit_until_final(cluster: &Arc<SimCluster>, era: Era, command: Comman
         let Some(leader) = cluster.leader_of(era) else { continue };
         let answer = client::ask(cluster, leader, proposal.clone()).await;
         match &answer {
-            // The cluster's clocks are wrong and it rejects the request id, so the request needs a new one.
+            // A request id contains a time. The cluster has refused that time, so try again with a new id.
             Some(CommandResult::Refused { code, .. }) if is_about_time(code) => {
                 let new_id = RequestId::from_parts(cluster.now(), random.u128());
                 proposal.request = Some((new_id, body_hash));
@@ -270,8 +270,8 @@ async fn run_old_identity(
     copy: Option<(SimDisk, Process)>,
     wait: u64,
 ) {
-    // Each start of a member is a new incarnation. Peers can refuse the member only if they have seen a later
-    // incarnation than the one on its disk. An empty disk counts as the first incarnation.
+    // Each start of a member is a new incarnation, and an empty disk counts as the first one. Go on only if all peers
+    // have seen a later incarnation than the disk has, because only then can they refuse the member.
     let copied_incarnation = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
     if !is_outdated_for_all(cluster, node, copied_incarnation) {
         return;
@@ -284,7 +284,7 @@ async fn run_old_identity(
         machine.is_retired = false;
     });
     cluster.start(node);
-    // Prevent restarts. Each start raises the incarnation, which could then overtake the one that the peers know.
+    // A retired machine is not restarted. Each restart would raise the incarnation, until it is no longer outdated.
     cluster.with_machine(node, |machine| machine.is_retired = true);
     let Some(life) = cluster.life(node) else { return };
     lock(&cluster.operators).outdated_process = Some(life.process);

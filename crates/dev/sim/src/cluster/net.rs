@@ -48,7 +48,7 @@ impl Transport for MemberTransport {
             // Mix the message into the trace that shows whether two runs of a seed are identical.
             cluster.add_to_trace(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
 
-            // The network delivers one copy of the message for each delay, or loses the message.
+            // `delays` has one delay for each copy of the message that arrives. `None` means that the message is lost.
             let (reply, receiver) = oneshot::channel();
             let Some(delays) = cluster.delays(from, to) else {
                 return cluster.lose_message(reply, receiver).await;

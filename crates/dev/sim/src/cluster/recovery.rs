@@ -96,6 +96,8 @@ async fn recover_from(cluster: &Arc<SimCluster>, survivors: &[NodeId]) {
         }
     }
 
+    // `last_committed` is the last event that any survivor knows to be committed, so it is certain to survive. The
+    // longest log may go beyond it.
     let last_committed = logs.iter().map(|(position, ..)| position.committed).max_by_key(|head| head.event);
     let longest_log =
         logs.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));

@@ -127,6 +127,7 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
         if is_log_ahead {
             continue;
         }
+        // The log's time has just been corrected. Resend some earlier requests, to test that none of them runs twice.
         if was_log_ahead {
             was_log_ahead = false;
             resend_requests(cluster, leader).await;

@@ -409,7 +409,7 @@ impl SimCluster {
         let Some((life, is_disk_powered)) = ended.flatten() else { return };
 
         self.log(|| format!("{} crashes, power {power:?}", number(node)));
-        // If the disk has no power although only the process was to be killed, an injected fault cut it during a write.
+        // `Power::On` with a disk that has no power means that an injected fault has cut the power during a write.
         self.count(|tally| match power {
             Power::On if is_disk_powered => tally.kills += 1,
             Power::On => tally.power_losses_in_write += 1,
@@ -419,14 +419,15 @@ impl SimCluster {
             tasks.kill(life.process);
         }
 
-        // Sometimes copy the disk, so that a later fault can restart the member from outdated data. Never copy the
-        // disk of a sole voter, because no peer could refuse that copy.
+        // Sometimes copy the disk, so that a later fault can restart the member from outdated data. Only peers can
+        // refuse an outdated member, so the disk of a sole voter is never copied.
         let had_peers = life.running.as_ref().is_some_and(|running| running.log.status().voters.len() > 1);
         let should_copy = self.random.percent(50) && had_peers;
         let process = life.process;
         drop(life);
 
         self.with_machine(node, |machine| {
+            // `kill` keeps the data that was not synced. `restart` simulates a power cut, which may lose that data.
             match power {
                 Power::On if is_disk_powered => machine.disk.kill(),
                 Power::On | Power::Lost => machine.disk.restart(),

@@ -77,6 +77,7 @@ async fn run(cluster: Arc<SimCluster>, is_entry_lost: bool, outcome: Arc<Mutex<O
 
     // As soon as the candidate is elected, block the voter's acknowledgements for longer than an election timeout.
     cluster.network().cut.insert((voter, candidate));
+    // To lose the entry itself too, also block the direction from the candidate to the voter.
     if is_entry_lost {
         cluster.network().cut.insert((candidate, voter));
     }
@@ -84,7 +85,7 @@ async fn run(cluster: Arc<SimCluster>, is_entry_lost: bool, outcome: Arc<Mutex<O
     tokio::time::sleep(longest_election * 4).await;
     let is_stuck = is_elected(&cluster, candidate) && !cluster.has_authority(candidate);
 
-    // The previous leader is connected again and takes over, while candidate and voter stay apart.
+    // Remove all cuts except those between candidate and voter. Then wait for the previous leader to take over.
     if is_entry_lost {
         cluster.network().cut.retain(|way| *way == (voter, candidate) || *way == (candidate, voter));
         let takeover_deadline = Instant::now() + Duration::from_secs(10);

@@ -133,8 +133,8 @@ impl SimHosts {
                 now: *now,
             };
 
-            // Check that no step removes an instance on incomplete knowledge. The deliberate mistake `OfflineIsLost`
-            // does just that, but it is meant to be caught by another invariant, so it is exempt here.
+            // Check that no step removes an instance on incomplete knowledge. The deliberate mistake `OfflineIsLost` is
+            // exempt, because it tests that another invariant catches the removal.
             if self.control.mistake != Some(Mistake::OfflineIsLost) {
                 for step in &self.pending {
                     view.check(&step.command)?;

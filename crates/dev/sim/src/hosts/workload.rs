@@ -206,7 +206,7 @@ impl SimHosts {
         }
 
         let mut manifest = manifest(app, &self.random);
-        // The first app has no volumes, so that purging is tested too: an environment with volumes is never purged.
+        // Only an environment without volumes is ever purged. The first app gets none, so that purging is tested too.
         if self.has_volumes && app != APPS[0] {
             declare(&mut manifest, &self.random);
         }
@@ -267,7 +267,7 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
         one_per_host: random.percent(20),
         spare_host: random.percent(10),
     };
-    // Only two hosts are sure to have room at the end of a round. So if each replica needs its own host, allow two.
+    // Only two hosts are sure to have room at the end of a round, so `one_per_host` allows at most two replicas.
     let max_replicas = if placement.one_per_host { 2 } else { 4 };
     let replicas = 1 + random.below(max_replicas) as u32;
     let ports = vec![Port { name: name("http"), port: 8080, protocol: None }];

@@ -58,7 +58,7 @@ pub fn check(observed: &Observations) -> Result<(), Violation> {
             ));
         }
 
-        // Nor may the request run in an older epoch than was known when it was sent. Event 1 is at index 0.
+        // The request must not run in an older epoch than was known when it was sent. Event ids count from 1.
         let epoch = observed.events_read[event.get() as usize - 1].epoch;
         if !is_replayed && epoch < call.known_epoch {
             let what = format!(

@@ -54,8 +54,8 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
         }
         let is_automatic = failover == Failover::Automatic && named_request.is_none();
 
-        // The removal of a leader is confirmed itself, so its successor needs no further confirmation. The successor's
-        // entry normally gives the removal as its reason. After a second election it gives one of the other two.
+        // If the old leader was removed, the confirmation of that removal also covers its successor. The successor's
+        // entry normally has the reason `REMOVED`, and after a second election `ELECTED` or `PROMOTION_INTERRUPTED`.
         let has_successor_reason = matches!(entry.why.as_str(), REMOVED | ELECTED | PROMOTION_INTERRUPTED);
         let is_after_removal = has_successor_reason && removed.contains(&old_leader);
         let is_recovery = entry.why == RECOVERED && observed.recovering_node == Some(node);

@@ -42,8 +42,8 @@ pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) ->
                     return broken(format!("{id} writes to {} on {host}, which is fenced", disk.label));
                 }
 
-                // Record this writer under its volume and under its label, which restored copies of a volume share.
-                // Each insertion returns the writer that was recorded there before, if any.
+                // Record this writer under its volume's id and under its label. A restored copy of a volume has another
+                // id, but the same label. Each `insert` returns the writer that was recorded there before, if any.
                 let writer = (id, host, mount);
                 let previous_of_volume = writers_by_volume.insert(mount.volume, writer);
                 let previous_of_label = if written_off.contains(id) {

@@ -49,8 +49,8 @@ impl Starts {
         let mut migrations = tasks.filter(|(_, task)| task.when == Some(When::Deploy)).map(|(name, _)| name);
 
         let Some(run) = state.runs.get(id) else {
-            // This is a replica of a process. It must wait for the release's migrations, unless the process is
-            // unchanged. That is the case if a replica of another deploy already matches what this deploy would place.
+            // An instance without a run is a replica of a process. It must wait for the release's migrations, unless
+            // the process is unchanged: a replica from another deploy already matches what this deploy would place.
             let is_unchanged = state.replicas_of(instance.env).any(|(_, other)| {
                 other.process == instance.process
                     && other.deploy != instance.deploy

@@ -141,8 +141,8 @@ fn value_body(
         return Err(invalid_value(key, what).with_hint(hint));
     }
 
-    // Send the type only if the user has given it or the server cannot detect it. The server refuses a value without a
-    // type if the key holds a secret, so leaving the type out keeps a secret from being replaced by accident.
+    // Send the type only if the user has given it, or if the server cannot detect it. This protects secrets from being
+    // replaced by accident: if the key holds a secret, the server refuses a value that has no type.
     let is_detectable = kind != ValueKind::Binary && kind == detected_kind;
     let must_send_kind = args.kind.is_some() || !is_detectable;
     let sent_kind = if must_send_kind { Some(kind) } else { None };

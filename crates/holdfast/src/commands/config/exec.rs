@@ -182,15 +182,15 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let mut failed_update = None;
 
     loop {
-        // Retry only a failure to render or write. Retrying an input that the program has refused would restart the
-        // program again and again.
+        // Retry an update only if its values could not be rendered or written. An input that the program has refused is
+        // not retried, because each retry restarts the program.
         let update_to_retry = if is_input_current { None } else { failed_update.as_ref() };
         tokio::select! {
             ended = program.child.wait() => {
                 let status = ended.map_err(|error| Failure::local(format!("lost the program: {error}")))?;
 
-                // Report a crash to the servers. A program without its own process group runs on a terminal, where the
-                // user sees how it ends and may have stopped it.
+                // Report a crash to the servers, except on a terminal. There the user sees how the program ends, and
+                // may have stopped it. Only on a terminal does the program have no process group of its own.
                 let has_crashed = !status.success() && !program.was_asked_to_exit;
                 let is_on_terminal = program.group.is_none();
                 if has_crashed && !is_on_terminal {

@@ -96,8 +96,8 @@ pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
             let is_not_found = failure.problem.code == Code::NotFound;
             let mut failure = explain_missing(context, failure, &namespace, "list").await;
 
-            // `--default` applies to a missing key, but not to a missing namespace. `explain_missing` adds a hint only
-            // if the namespace exists, so the hint tells the two cases apart.
+            // `--default` applies to a missing key, but not to a missing namespace. The hint tells them apart:
+            // `explain_missing` adds one if the namespace exists, and otherwise returns the error about the namespace.
             let is_key_missing = is_not_found && failure.problem.hint.is_some();
             if !is_key_missing {
                 return Err(failure);

@@ -143,8 +143,7 @@ impl Subscription {
             ..Settings::new(context.org.clone(), args.namespace.clone())
         };
 
-        // If the user has named several servers, the subscription switches between them itself. The first client must
-        // then not fail over on its own.
+        // With several servers, the subscription switches between them. So turn off the failover of the first client.
         let first = if context.other_clients.is_empty() {
             context.client.clone()
         } else {
@@ -177,8 +176,8 @@ impl Subscription {
     /// Waits for the first values of the namespace, at most until `deadline`. The values come from a server if one
     /// answers soon, and otherwise from the local copy.
     pub async fn first(&self, deadline: Option<Instant>) -> Result<Snapshot, Failure> {
-        // First wait briefly for live values. A server that has just started may not know the namespace yet, so give up
-        // early only if every server refuses.
+        // First wait briefly for live values. One refusal does not end this wait, because a server that has just
+        // started may not know the namespace yet. A refusal from every server does.
         let mut refusals = Refusals::default();
         let first_answer = self.config.wait_until(|snapshot| {
             refusals.record(snapshot.trouble.as_ref());

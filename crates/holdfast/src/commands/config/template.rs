@@ -117,8 +117,8 @@ impl Text {
                 let event = document.event;
                 let release = document.release;
 
-                // Clients do not get the values of secrets. Remove their keys, so that a template which uses a secret
-                // fails instead of writing `none` as a password.
+                // Clients get `null` in place of a secret, which a template prints as `none`. Remove the keys of
+                // secrets, so that a template that uses one fails instead.
                 let mut values = render::json(document);
                 let mut has_secrets = false;
                 for (key, row) in &document.values {

@@ -63,10 +63,10 @@ pub(super) async fn rotate(context: &Context, name: &Name) -> Result<(), Failure
     let [user_key, password_key] = login_secrets(name);
 
     let status = context.client.read(routes::SECRETS, &env.names()).await.map_err(Failure::of_read)?;
-    // A rotation rewrites the secret that names the role, so that secret's version tells when the last one was.
+    // Each rotation rewrites the secret `user_key`, so its version is the version of the last rotation.
     let rotated_in_version = status.secrets.iter().find(|row| row.name == user_key).map(|row| row.version);
 
-    // Refuse while an instance from before the last rotation runs. It uses the role whose password would be replaced.
+    // An instance from before the last rotation still uses the role that is about to get a new password. So refuse.
     let outdated_instance =
         status.instances.iter().find(|instance| match (instance.version, rotated_in_version) {
             (Some(version), Some(rotated_in_version)) => version < rotated_in_version,

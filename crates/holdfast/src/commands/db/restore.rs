@@ -81,6 +81,7 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
 
     let path = routes::VOLUME_RESTORE.filled(&target.path());
     let mut action = Action::for_request(&command, path, &why.reason).named(&name);
+    // `--backup` names a base backup. All WAL that was archived after that backup is replayed too.
     let replay_wal = backup.is_some();
     let request =
         VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..Default::default() };

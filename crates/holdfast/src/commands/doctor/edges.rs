@@ -157,7 +157,7 @@ fn check_connection(
         }
     };
 
-    // If this machine has no route to the address, its failure says nothing about the edge.
+    // With `no_route`, the error from this machine says nothing about the edge, so only the server's test counts.
     let why = match server_test {
         ServerTest::Connected if from_here.no_route => {
             let what = format!("this machine has no {family} route to {target}; the server reaches it");

@@ -41,8 +41,8 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // Opening the journal locks the directory. A server may have written to the log before that, so check that the log
-    // still ends where it did when the user confirmed.
+    // Opening the journal locks the directory. Until then a server could still write to the log, so check that the log
+    // still ends at the position that the user has confirmed.
     let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
     let locked_position = wal::position(&disk, &log_dir).map_err(|error| log_failure(&error))?;
     check_token(&explained.token, &confirmation_token(&locked_position))?;

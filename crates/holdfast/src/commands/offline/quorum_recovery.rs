@@ -145,8 +145,8 @@ async fn from_database(
     };
     let own_log = log_position(disk, data_dir).ok();
 
-    // The command is a repetition if it has the earlier recovery's token, and the database holds either the log from
-    // before that recovery or the recovered one.
+    // The command repeats the earlier recovery if it has that recovery's token and names the same database. That
+    // database has the old cluster's id until the recovered log is written back, and the new id afterwards.
     let given_token = &why.confirm.confirm;
     let is_repeated = earlier_recovery.is_some_and(|plan| {
         let has_same_token = *given_token == Some(database_token(&plan.old_cluster, plan.old_end));
@@ -284,8 +284,8 @@ fn recover(
     reason: String,
     target: Option<&Target>,
 ) -> Result<(), Failure> {
-    // Opening the journal locks the directory. A server may have written to the log before that, so check that the log
-    // still ends where it did when the user confirmed.
+    // Opening the journal locks the directory. Until then a server could still write to the log, so check that the log
+    // still ends at the position that the user has confirmed.
     let (journal, _) = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
     let old_log = log_position(disk, data_dir)?;
     check_token(confirmed_token, &confirmation_token(&old_log))?;

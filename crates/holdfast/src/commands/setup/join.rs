@@ -80,8 +80,8 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
 
     let token = create_token(context, roles).await?;
 
-    // The user may reach the cluster through a tunnel or through the console's name, and a node can use neither. So
-    // use the leader's own URL, unless the user's URL is pinned to a certificate and works for other machines too.
+    // The machine joins at the user's URL only if that URL has a fingerprint and works from other machines. Any other
+    // URL may be a tunnel or the console's name, which a node cannot use. In that case, prefer the leader's own URL.
     let is_pinned = context.client.server().contains('#');
     let is_usable_by_node = is_pinned && is_reachable_from_other_machines(server);
     let leader_url = if is_usable_by_node { None } else { join_token::leader_url(context).await };

@@ -63,8 +63,8 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         return Ok(());
     }
 
-    // The restore creates a new volume with the old name, while an id that the user may have given keeps pointing at
-    // the old volume. So read the name from the first answer, and then wait for the volume by that name.
+    // The restore creates a new volume with the old name. `target` may hold an id, which keeps pointing at the old
+    // volume. So read the volume once to learn its name, and then wait by that name.
     let name = target.poll_until(event, |row| Some(row.name)).await?;
     let by_name = Target::new(context, name)?;
     by_name.wait_replaced(event).await?;

@@ -249,8 +249,7 @@ impl Buildah {
         let (reader, writer) = io::pipe()?;
         let mut child =
             command.arg(context).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
-        // `command` still holds the write ends of the pipe. Close them, or the loop below would never see the end of
-        // the output.
+        // `command` still holds the write ends of the pipe. The loop below ends only when they are closed.
         drop(command);
 
         let mut reader = BufReader::new(tokio::net::unix::pipe::Receiver::from_owned_fd(reader.into())?);

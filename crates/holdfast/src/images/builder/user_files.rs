@@ -70,8 +70,8 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
                 } else if is_first_use {
                     fs::hard_link(stored, path)?;
                 } else {
-                    // The content is linked into the context already. With a second hard link, the two paths would be
-                    // the same file in the image.
+                    // Another path of the context is already a hard link to this content. Copy it, so that the two
+                    // paths stay separate files in the image.
                     fs::copy(stored, path)?;
                 }
             }

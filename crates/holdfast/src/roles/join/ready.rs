@@ -42,7 +42,8 @@ pub(super) async fn wait(
                     *links_deadline.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS_TIMEOUT));
                 let has_waited_enough = Instant::now() >= links_due.min(deadline);
 
-                // An empty list means that no link was probed yet.
+                // An empty list means that no link was probed yet. With an `overlay_error`, the node's tunnel could not
+                // be set up, so do not wait for its links.
                 let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);
                 if is_linked || node.overlay_error.is_some() || has_waited_enough {
                     return Ok(node);

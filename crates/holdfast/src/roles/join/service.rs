@@ -97,7 +97,7 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
         return Err(Failure::new(Code::Conflict, what, next));
     }
 
-    // If a Holdfast service is running, it holds the ports itself and the check would fail.
+    // Skip the check of the ports if a Holdfast service is running, because that service holds the ports itself.
     let is_holdfast_running = runs_own_cluster || is_active_or_enabled(UNIT);
     if !is_holdfast_running {
         join.check_ports()?;

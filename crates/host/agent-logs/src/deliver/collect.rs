@@ -141,6 +141,7 @@ impl Collector {
                     size += added;
                     let done = step == Step::Ended && log.is_archived();
                     offsets.for_writer(writer).insert(id, Offset { next, done });
+                    // `Idle` means that the log has no more lines for now.
                     if step == Step::Idle {
                         self.fully_read_versions.insert((id, writer), version);
                     }

@@ -199,8 +199,8 @@ impl Table {
             return Lookup::Addresses(Vec::new());
         }
 
-        // A name such as `_grpclb._tcp.db` asks for special records of its owner `db`. If the owner is one of our own
-        // names, the answer is negative, because those have no such records.
+        // A name such as `_grpclb._tcp.db` asks for special records of its owner `db`. Our own names have no special
+        // records, so the answer is `Nothing` unless the owner is a foreign name.
         let owner = owner_of(name);
         let asks_for_special_records = owner != name && owner != TOP;
         if asks_for_special_records && self.find(client, owner) != Lookup::Foreign {
@@ -222,8 +222,8 @@ impl Table {
             return Lookup::Addresses(addresses);
         }
 
-        // Offices and cloud providers use `.internal` too, as in `metadata.google.internal`. So we report a name as
-        // missing only if it has the form `NAME.APP.internal`.
+        // Offices and cloud providers use `.internal` too, as in `metadata.google.internal`. So an unknown name is
+        // `Nothing` only if it has the form `NAME.APP.internal`. Any other name is `Foreign`.
         match below_own_app {
             Some(rest) if !rest.contains('.') => Lookup::Nothing,
             _ => Lookup::Foreign,

@@ -42,10 +42,10 @@ fn forwarded(ours: &str, direct: &[Ipv6Addr]) -> String {
         from_edges += &format!("ip6 saddr {edge} meta l4proto {{ tcp, udp }} accept\n");
     }
 
-    // `picked_up` handles connections that the kernel first sees in mid-stream. It lets packets to the outside pass,
-    // because they are masqueraded and so cannot continue a connection that was opened from outside.
+    // `picked_up` handles connections that the kernel first sees in mid-stream. It lets packets to the outside pass.
+    // Those packets are masqueraded, so they cannot continue a connection that was opened from outside.
     //
-    // Masquerading is also why `answer` accepts a reply from outside only with `ct status snat`.
+    // `answer` accepts a reply from outside only for a masqueraded connection, which `ct status snat` matches.
     format!(
         "chain tracked {{
     ct state established ct label {LABEL} accept

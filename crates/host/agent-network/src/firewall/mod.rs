@@ -207,9 +207,9 @@ impl Firewall {
         let previous = self.last_load();
         let rules = self.rules(access());
 
-        // Check whether the rules that we loaded last time are intact, by comparing them with a listing of the table.
-        // The listing also updates the record of refused connections. It is slow, so it is skipped if no program has
-        // touched the rules and no connection was refused.
+        // The rules that we loaded last time are intact if a new listing of the table equals the stored listing.
+        // Listing is slow, so it is skipped if no program has touched the rules. It is not skipped after a refused
+        // connection, because `list_table` also updates the record of refused connections.
         let mut intact_rules = None;
         if let Ok(loaded) = &previous {
             let may_skip_listing = is_untouched && self.has_refused_nothing().await;

@@ -148,9 +148,9 @@ impl Services {
             );
         }
 
-        // The chain `pick_N` picks one of N ready instances, and `counts` has the values of N that are in use. Create
-        // more chains than that, up to the next power of two, so that scaling a service rarely needs a new chain.
-        // Beyond `CHAINS_MAX`, only the chains in use are created.
+        // The chain `pick_N` picks one of N ready instances, and `counts` has the values of N that are in use.
+        // Chains are prepared for every N up to the next power of two, so that scaling rarely needs a new chain.
+        // Above `CHAINS_MAX`, chains are created only for the values in `counts`.
         let largest_count = self.counts.last().copied().unwrap_or_default();
         let prepared_chains = (largest_count + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
         let larger_counts = self.counts.range(prepared_chains + 1..).copied();

@@ -55,8 +55,8 @@ impl Pinger {
             let _ = tokio::time::timeout_at(deadline, sending).await;
         }
 
-        // Replies that are already queued are still read after the deadline. A later, hard deadline keeps a flood of
-        // replies from holding us here.
+        // After `deadline`, `timeout_at` still returns replies that are already queued. `hard_deadline` ends the loop
+        // even if a flood of replies keeps the queue full.
         let hard_deadline = deadline + timeout;
         let mut round_trips = vec![None; probes.len()];
         let mut reply = [0; 12];

@@ -146,7 +146,8 @@ impl Tunnel {
     /// Creates, updates or removes the tunnel, so that it reaches the peers of a plan. `has_moved` says that the
     /// address of this host has changed.
     async fn repair(&mut self, plan: &OverlayPlan, has_moved: bool) -> Result<(), ToolError> {
-        // Nodes on this machine are reached without the tunnel. The others need it once any of them has a key.
+        // Peers on this machine are reached without the tunnel. If no remaining peer has announced a key, there is
+        // no tunnel to build, so the list is emptied.
         let mut peers: Vec<_> =
             plan.peers.iter().filter(|(_, peer)| !self.is_on_this_machine(peer)).collect();
         let has_peer_with_key = peers.iter().any(|(_, peer)| peer.announced.is_some());
@@ -268,8 +269,8 @@ impl Tunnel {
                 link.forget_endpoint();
             }
 
-            // Reset a peer that is silent or has moved, which overwrites the endpoint that WireGuard has learnt. That
-            // does no harm to a peer behind NAT, because WireGuard learns its endpoint again from its next packet.
+            // Reset a peer that is silent or has moved. A reset overwrites the endpoint that WireGuard has learnt.
+            // A peer behind NAT stays reachable, because WireGuard learns the endpoint again from its next packet.
             let has_peer_moved = previously_announced.is_some_and(|previous| previous != announced);
             if link.is_silent() || has_peer_moved {
                 keys_to_reset.insert(key.clone());

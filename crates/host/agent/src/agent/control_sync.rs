@@ -243,8 +243,8 @@ impl AgentState {
             let host = *self.host_usage.lock();
             let pause = match self.link.renew(&lease, host).await {
                 Ok(answer) => {
-                    // Reopen the plan stream after an outage. The old stream would end only by a timeout, and replaced
-                    // instances would keep running until then.
+                    // Reopen the plan stream after an outage. The old stream may be dead, and until it times out the
+                    // agent gets no new plan and keeps running instances that were replaced.
                     let has_recovered = !backoff.is_new();
                     if has_recovered {
                         self.reopen_stream.notify_one();
@@ -284,7 +284,7 @@ impl AgentState {
             asleep: self.shared.sleepers.asleep(),
             notes: self.notes(),
             usage: self.usage(),
-            // The caps are read after the generation above, so they never belong to an older plan than that.
+            // The caps are read after `generation`, so they come from that generation's plan or a newer one.
             unapplied_caps: self.shared.caps.unapplied(&self.plan),
             draining: self.shared.network.draining().into_iter().collect(),
             draining_requests: Vec::new(),

@@ -164,7 +164,7 @@ impl Agent {
     ) -> Result<Self, StartError> {
         config.data_dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir);
 
-        // Check the machine before creating any file. A user who is not root is then told so, and sees no other error.
+        // Check the machine before creating any file, so that a user who is not root gets that error first.
         let tools = preflight::check(&config.data_dir)?;
 
         // Containers and the resolver run as other users, and must be able to read their control groups and files.

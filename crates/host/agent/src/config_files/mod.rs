@@ -137,7 +137,7 @@ impl ConfigFiles {
         let mut specs: Vec<InstanceSpec> = planned.filter(|spec| !spec.config.is_empty()).cloned().collect();
         let mut state = self.state.lock().await;
         for spec in &specs {
-            // The call itself starts the updates, so its result is not needed.
+            // `follow_set` starts the updates as a side effect, so its result is not needed.
             let _ = self.follow_set(&mut state, spec).await;
         }
 

@@ -147,8 +147,8 @@ async fn report_lag(volume: &Arc<Volume>, last_error: &Mutex<Option<String>>) {
         let has_progressed = archived_at > archiving_since;
         let has_recovered = !is_behind && (has_progressed || !has_backup_policy);
 
-        // Keep the first error that was reported. Its text may differ with each attempt, and each change to the report
-        // adds an event to the cluster's log.
+        // An error that is already reported is kept, because each change to the report adds an event to the cluster's
+        // log. `SLOW_STORE` only stands in for an unknown error, so a real error may replace it.
         let has_reported_error = reported_failure.as_deref().is_some_and(|text| text != SLOW_STORE);
         let failure = if is_behind && !has_reported_error {
             Some(last_error.lock().clone().unwrap_or_else(|| SLOW_STORE.to_owned()))
@@ -291,7 +291,7 @@ impl Archiver<'_> {
             return self.close_series(&series, Some(loss)).await;
         };
 
-        // The series also ends if backups have moved to another repository.
+        // If backups have moved to another repository, `for_backup` closes the series and returns `None`.
         let repository = self.take_repository().await?;
         let series_in_repository = archive_state::for_backup(volume, repository.url()).await?;
         if series_in_repository.is_none() {

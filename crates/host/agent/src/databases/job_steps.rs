@@ -70,7 +70,7 @@ impl DatabaseSteps for Postgres {
 
         let checked = checked.await;
         if let Err(Failed::Wal(intact_end, why)) = &checked {
-            // The intact WAL may have no commit after the backup. Its end then has the time of the last earlier commit.
+            // The intact WAL may have no commit after the backup. `end` then takes its time from `last_earlier_commit`.
             let end = WalEnd { at: intact_end.at.max(last_earlier_commit.at), ..*intact_end };
             let wal_break = WalBreak { series: base.series, end };
             volume.update(move |record| record.report.damage.add_break(wal_break)).await?;

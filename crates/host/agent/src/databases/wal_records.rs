@@ -53,7 +53,8 @@ impl Records {
         let is_first_page = start.is_multiple_of(SEGMENT_BYTES);
         let mut offset = if is_first_page { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES };
 
-        // Only the header tells whether this page continues a record, because a crash can leave one unfinished.
+        // The page's header tells whether the page continues a record. The previous page cannot tell, because a crash
+        // can leave its last record unfinished.
         const FLAGS_OFFSET: usize = 2;
         const REMAINING_LENGTH_OFFSET: usize = 16;
         let flags = page.get(FLAGS_OFFSET)?;

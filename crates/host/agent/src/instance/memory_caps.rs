@@ -63,7 +63,7 @@ impl MemoryCaps {
         set_limit: impl Fn(InstanceId, ByteSize) -> io::Result<()>,
     ) {
         let mut caps = self.0.lock();
-        // The plan is read under the lock. Otherwise an older plan could raise a limit that was just acknowledged.
+        // The plan is read under the lock, so that an older plan cannot raise a limit that was just acknowledged.
         let Some(plan) = plans.borrow().clone() else { return };
 
         // An instance keeps its previous cap until there is memory for a higher one.

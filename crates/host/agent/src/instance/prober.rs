@@ -346,6 +346,7 @@ impl<'a> Prober<'a> {
         let mut has_all_ports = false;
         let mut last_good_address = None;
         loop {
+            // Wait until the next probe is due. `wait_for_probe` returns earlier if the app opens the probed port.
             if has_all_ports {
                 self.check_translations_until(self.align_to_tick(next_probe), &mut translated).await;
             } else {
@@ -587,15 +588,15 @@ impl<'a> Prober<'a> {
 
         let Some((_, port)) = self.probed_port() else { return Err(ProbeError::NoPort) };
 
-        // A TCP probe always lists the open ports, because the list alone usually shows that the app is healthy.
+        // A TCP probe ignores `last_good_address` and lists the open ports. The list usually saves it from connecting.
         let target = match last_good_address.take() {
             Some(address) if health.kind != HealthKind::Tcp => address,
             _ => {
                 let ports = self.tcp_ports()?;
                 let address = ports.address_of(port)?;
                 if health.kind == HealthKind::Tcp && !ports.has_backlog(port) {
-                    // The port is open and no connection is waiting, so connecting would prove nothing more. It could
-                    // do harm: many servers log empty connections, and some block their sender.
+                    // The port is open and no connection is waiting, so the app is healthy. We avoid connecting,
+                    // because many servers log empty connections, and some block their sender.
                     return Ok(());
                 }
                 address

@@ -130,6 +130,7 @@ impl Supervisor {
                 Box::pin(self.fall_asleep(&spec, run.take())).await;
                 backoff.reset();
             }
+            // An instance that has finished, or whose restart policy has given up, waits for a new goal.
             if run.is_none() && stays_down(&spec, self.last_report().as_ref()) {
                 if let Some(sleeper) = &self.sleeper {
                     sleeper.stay_down();
@@ -177,14 +178,14 @@ impl Supervisor {
                     self.mark_ended();
                     let lasted = began.elapsed();
 
-                    // An instance has worked if it became ready. A worker, which has no ports, has also worked once any
-                    // of its runs lasted long enough.
+                    // The instance has worked if this run was ready. A worker has no ports, and has also worked if
+                    // this run lasted `WORK_MIN` or if an earlier run has worked.
                     let is_worker = spec.ports.is_empty() && spec.routed.is_empty();
                     let was_ready = self.last_report() == Some(Change::Ready);
                     let is_proven_worker = is_worker && (has_worked || lasted >= WORK_MIN);
                     has_worked = was_ready || is_proven_worker;
 
-                    // A clean exit still counts as a crash if the app should always run and has never worked.
+                    // With `Restart::Always`, a clean exit counts as a crash unless the instance has worked.
                     let may_exit = has_worked || spec.restart != Restart::Always;
                     let is_expected = exit.is_clean() && may_exit;
                     let backoff_reset_after = if is_expected {
@@ -504,7 +505,7 @@ impl Supervisor {
     ) -> Result<Option<Run>, StartError> {
         let shared = &self.shared;
         if !spec.volumes.is_empty() {
-            // Remove what is left of an earlier run, whose processes would still count as writers of the volumes.
+            // Remove what is left of an earlier run, because its processes still count as writers of the volumes.
             shared.discard(self.id).await;
         }
 
@@ -532,8 +533,8 @@ impl Supervisor {
             }
         }
 
-        // A volume is still left out if its files need a new owner. The owner may change only after a snapshot, so take
-        // one and create the container once more.
+        // If the container is still incomplete, it lacks a volume whose files need a new owner. The owner may change
+        // only after a snapshot, so take the snapshot and create the container once more.
         if !created.is_complete {
             shared.discard(self.id).await;
             prepared.volumes.snapshot_for_new_owner().await?;

@@ -238,7 +238,7 @@ impl Queue {
         let job = self.entries[&number].job.clone();
         let needed = ByteSize::from_bytes(job.cost(job.least_cap()));
 
-        // One app may use half of the reserve, but always enough to run this job alone.
+        // One app may use half of the reserve. If this job needs more than half, the app may use what the job needs.
         let app_share = (reserve.bytes() / 2).max(needed.bytes());
         let cap = job.cap_within(app_share).unwrap_or(job.least_cap());
 

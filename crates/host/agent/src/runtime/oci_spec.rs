@@ -302,7 +302,7 @@ fn shm(spec: &InstanceSpec) -> ByteSize {
 
 /// Builds the `mounts` part of the specification. The runtime mounts them in this order.
 fn mounts(input: &SpecInput<'_>) -> Value {
-    // The manifest's mounts come first, so that they cannot hide the mounts below.
+    // The manifest's mounts come first, so that they cannot hide the mounts that are added after them.
     let mut mounts = declared_mounts(input);
     mounts.extend(kernel_mounts(input.spec));
     mounts.push(etc_file(input, "hosts"));

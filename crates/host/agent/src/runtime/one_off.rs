@@ -102,7 +102,7 @@ impl OneOffs {
         // Remove what an earlier run with this id has left.
         self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
 
-        // A more urgent job may take the reservation away. The run is then cancelled, and awaited so that it ends cleanly.
+        // A more urgent job may take the reservation away. We then cancel the run and wait for it to end cleanly.
         let stop_run = cancel.child_token();
         let preempted = reservation.preempted();
         let mut run = pin!(self.run_to_end(one_off, &reservation, &stop_run));

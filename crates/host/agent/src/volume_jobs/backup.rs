@@ -103,8 +103,8 @@ async fn record_backup(
     finish(volume, result, move |record| {
         archive_state::report_end(record, series.as_ref());
 
-        // A manual backup keeps the time of the last completed one, so it does not postpone the schedule. Otherwise
-        // daily manual backups would prevent all scheduled ones.
+        // The schedule counts from `attempts.completed`. A manual backup leaves an existing time unchanged, so that
+        // frequent manual backups do not keep postponing the scheduled ones.
         let attempts = &mut record.jobs.schedule.backup;
         match attempts.completed {
             Some(last_completed) if is_manual => attempts.complete(last_completed),
@@ -124,7 +124,8 @@ async fn record_backup(
         upkeep.expired.extend(expired);
         report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
 
-        // Keep the error of a failed prune. Otherwise each backup would clear the alert, and its prune raise it again.
+        // After a failed prune, `backup_failure` holds the prune's error. Keep that error, so that its alert does not
+        // go off and on again with each backup.
         if !upkeep.has_prune_failed {
             report.backup_failure = warning;
         }

@@ -75,7 +75,7 @@ impl Repository {
                 };
 
                 failure = to_failure(&error, &store);
-                // Try the next password after damage too: one damaged key file makes a wrong password look like damage.
+                // One damaged key file makes a wrong password look like damage, so damage also leads to the next try.
                 let may_be_wrong_password =
                     error.is_damage() || matches!(error, holdfast_restic::Error::WrongPassword { .. });
                 if !may_be_wrong_password {

@@ -83,7 +83,7 @@ async fn restore_volume(
     database: &dyn DatabaseSteps,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
-    // The restore sets these two once it has found the backup. They tell which data was damaged if it then fails.
+    // The block below sets `id` and `series` once it has found the backup. After a failure they name the damaged data.
     let mut id = wanted.id.to_owned();
     let mut series = None;
     let restored = async {
@@ -185,7 +185,8 @@ pub(crate) async fn restore_to_image(
             repository.restore(&backup, Path::new(&path), &progress(&owned_volume, activity))
         });
 
-        // The outer error is that of the repository, and the inner one that of the pool.
+        // `created` has the pool's error on the outside. Swap the two results, because `repository.call` expects the
+        // repository's error on the outside.
         match created {
             Ok(restored) => restored.map(Ok),
             Err(pool_error) => Ok(Err(pool_error)),

@@ -106,7 +106,7 @@ impl Planner {
     /// Decides which job to run next, or how long to wait. Jobs that a user has requested come before scheduled ones.
     async fn next(&mut self, volume: &Arc<Volume>, plan: &VolumePlan) -> Next {
         if let Some((number, job)) = next_task(volume, plan) {
-            // The job may find that the backup store has changed, so have it refreshed after the job.
+            // The job may find that the backup store has changed. Clearing this time forces a refresh after the job.
             self.store_refreshed_at = None;
             return Next::Run(job, Some(number));
         }
@@ -122,8 +122,8 @@ impl Planner {
         let now = SystemClock.now();
         let facts = ScheduleInput { policy, report: &record.report, repository: repository.as_deref(), now };
 
-        // After an upgrade of a database, postpone the verification. It would delay the first backup from which the new
-        // WAL can be replayed.
+        // After an upgrade, a database has no WAL archive yet. Verification waits, so that it does not delay the first
+        // backup from which the new WAL can be replayed.
         let awaits_archive = plan.database.is_some() && is_archive_about_to_begin(&record.report, now);
 
         // The schedule returns the next job, and the time until it is due.

@@ -23,6 +23,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
     };
 
     let owned_volume = Arc::clone(volume);
+    // An answer from a server replaces the copy on disk. Without an answer, that copy is used.
     let store = blocking(move || match answer {
         Ok(store) => {
             let copy = store.clone().map(for_offline_use);

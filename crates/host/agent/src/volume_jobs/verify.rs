@@ -100,7 +100,8 @@ fn record_integrity(report: &mut VolumeReport, findings: &Findings, failed: Opti
     let Some(repository) = report.backups.last().map(|newest| newest.repository.clone()) else { return };
 
     for backup in &mut report.backups {
-        // If the verification failed before it chose a backup, its result applies to the whole repository.
+        // The result applies to the backup that was read, or to all backups if the verification failed before it chose
+        // one. Shared damage also applies to every backup that has a proof.
         let was_read = findings.backup.as_ref().is_none_or(|id| *id == backup.id);
         let shares_damage = findings.has_shared_damage && backup.proof.is_some();
         let is_affected = backup.repository == repository && (was_read || shares_damage);
@@ -154,8 +155,8 @@ fn record_verification(
             return;
         }
         Some(Failed::Repository(_)) => {
-            // Forgetting the last backup makes a new one due at once. Do that only the first time, or a store that
-            // damages every backup would get one backup after another.
+            // Clearing `completed` makes a new backup due at once. This is done only for the first damage, so that a
+            // store that damages every backup does not get one backup after another.
             if !upkeep.was_damaged {
                 schedule.backup.completed = None;
             }
@@ -270,6 +271,7 @@ async fn choose_backup(
         {
             return Err(expected.id);
         }
+        // If there is no backup at all, the lost id is empty.
         backups.last().cloned().ok_or_else(String::new)
     });
 
@@ -455,7 +457,7 @@ async fn run_command(
     let reservation = volume.reserve(&one_off.spec, Work::Proof, cancel).await?;
     let Err(error) = context.one_offs.run(one_off, reservation, cancel).await else { return Ok(()) };
 
-    // A command that lacked its secrets may have failed for that reason, so its failure says nothing about the backup.
+    // The command may have failed only because its secrets were missing, so that case is reported as not run.
     match (error, secrets_error) {
         (OneOffError::Failed(why), Some(missing)) => Err(not_run(&format!("{missing}; without them {why}"))),
         (OneOffError::Failed(why), None) => {

@@ -263,7 +263,7 @@ impl Attachment {
                 tracing::warn!(volume = %volume.id, release, error, "the release starts without a snapshot");
             }
 
-            // Only an instance that runs the volume's commands is recorded as its writer.
+            // A shared volume has several writers. The recorded one is the instance that runs the snapshot commands.
             let new_writer = runs_commands(spec, volume.id).then(|| self.writer.clone());
             let stored = volume.update(|record| {
                 if let Some(new_writer) = new_writer {
@@ -314,8 +314,7 @@ impl Attachment {
     /// Marks the instance as ready on each of its volumes. If it took a volume over from another instance, this records
     /// how long the handover lasted.
     pub(crate) fn ready(&self) {
-        // First the shared volumes. Returning `false` to `send_if_modified` changes the state without waking its
-        // watchers.
+        // Mark the shared volumes as ready. The closure returns `false`, so that the volume's watchers are not woken.
         for volume in self.volumes().filter(|volume| runs_commands(&self.writer.spec, volume.id)) {
             volume.state.send_if_modified(|state| {
                 if let Some(Holder::Shared { is_ready, .. }) = &mut state.holder {
@@ -325,7 +324,7 @@ impl Attachment {
             });
         }
 
-        // Then the volumes that this instance has for itself, again without waking the watchers.
+        // Mark the exclusive volumes as ready, again without waking the watchers.
         for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
             let mut handover_start = None;
             volume.state.send_if_modified(|state| {

@@ -128,7 +128,7 @@ fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
             continue;
         }
 
-        // Only the newest snapshot can be the interrupted one, whose purpose is known.
+        // `unfinished` holds the purpose of the interrupted snapshot, and only the newest number can be that snapshot.
         let purpose = if number == bookkeeping.last { unfinished } else { None };
         let mut before_release = None;
         match purpose {

@@ -293,7 +293,7 @@ impl Volume {
             return Some(self.error(Reason::VolumeDamaged, &text));
         }
 
-        // An upgrade holds this volume back for as long as the new volume that is made from it is active.
+        // `held_for` names the new volume that an upgrade makes from this one. Writing stops while that one is active.
         if record.held_for.is_some_and(|new_volume| self.is_active(new_volume)) {
             return Some(self.error(Reason::VolumeUnavailable, "is being upgraded"));
         }

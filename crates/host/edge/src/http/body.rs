@@ -242,6 +242,7 @@ impl Uploading {
                 return Err(Refusal::SlowClient);
             };
             let Some(frame) = next else { break };
+            // A frame without data holds trailers, which are not buffered.
             let Ok(data) = frame?.into_data() else { continue };
 
             match timeout(HTTP_DISK_WAIT.into(), buffer.push(&data, room, holders)).await {
@@ -403,7 +404,7 @@ impl Downloading {
 
         let frame = match frame {
             Some(Ok(frame)) => Some(frame),
-            // Some responses end with a reset, which then counts as the end of the body.
+            // After a refused upload, a response without a length may end with a reset. That counts as a normal end.
             Some(Err(error)) if proxy::is_reset(&error) && self.may_end_with_reset() => None,
             Some(Err(error)) => {
                 self.exchange.cut_off(&error);

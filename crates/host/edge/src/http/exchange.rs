@@ -102,7 +102,7 @@ impl Exchange {
         client.usage.set_env(route.env);
 
         // Take the request's shares of the limits. A request that is over a limit gets none, and `forward` refuses it.
-        // The limit on streams applies only if the request runs beside another on its connection.
+        // The limit on streams applies only while the connection has another request in progress.
         let streams = if request.is_parallel { Some(&client.shared.streams) } else { None };
         let shares = if other_requests < route.options.max_connections {
             Some(request_shares::take(streams, client.address.into(), route, other_requests))

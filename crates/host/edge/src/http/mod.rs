@@ -168,8 +168,8 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
 
 /// Polls an HTTP connection until it ends, and closes it when it has been idle for too long.
 ///
-/// `shut_down` must begin a graceful shutdown, in which running requests finish and new ones are refused. On HTTP/2
-/// that sends GOAWAY, so it is also called as soon as the edge begins to stop.
+/// `shut_down` must begin a graceful shutdown, in which running requests finish and new ones are refused. It is called
+/// when the connection is idle. On HTTP/2 it sends GOAWAY, and is also called as soon as the edge begins to stop.
 async fn drive<C: Future>(
     client: &Client,
     mut connection: Pin<Box<C>>,
@@ -203,7 +203,8 @@ async fn drive<C: Future>(
                     last_activity = client.activity();
                 }
 
-                // A client that should send a request head, or was asked to close, gets less time than an idle one.
+                // Choose how long to wait. It is the client's turn if it owes a request head or was asked to close.
+                // An idle connection gets only `SHORT_IDLE` while the edge is stopping or crowded.
                 let is_busy = client.usage.is_busy();
                 let is_clients_turn = is_closing || client.owes_head();
                 let wait = if is_busy {

@@ -140,7 +140,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     let client = &request.client;
     let path = head.uri.path();
 
-    // A health check skips the validation below. With a `Transfer-Encoding`, it counts as an ordinary request.
+    // A health check is answered before the validation below, unless it has a `Transfer-Encoding` header.
     if path == HEALTH && !head.headers.contains_key(hyper::header::TRANSFER_ENCODING) {
         return health(&client.shared, head);
     }
@@ -167,6 +167,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     let table = client.shared.active.table();
     let routes = match table.by_name(host) {
         Some(Named::Http(routes)) => routes,
+        // A passthrough route's app terminates TLS itself, so the edge serves no HTTPS request for that name.
         Some(Named::Passthrough(_)) if client.scheme != Scheme::Http => return Err(Refusal::Misdirected),
         Some(Named::Passthrough(_)) => return redirect_to_https(client, &origin, host, head),
         None if client.scheme == Scheme::Http && client.shared.console.has_name(host) => {
@@ -187,7 +188,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         return Ok(Admitted::Answered(redirect));
     }
 
-    // An app may decode the path and resolve `..` in it. Refuse a path that would then belong to another route.
+    // An app may decode the path and resolve `..` in it. Refuse the path if its normalized form has another route.
     if routes.has_prefixes() {
         let normalized_route = routes.by_path(&request_validation::normalized(path));
         if normalized_route.map(|route| route.id) != route.map(|route| route.id) {
@@ -414,8 +415,8 @@ async fn send(
         let is_http2 = connection.version() == HttpVersion::Http2;
         let options = if is_http2 { for_http2(exchange.options, request) } else { exchange.options };
 
-        // Sending consumes the request, so keep a copy if it may be repeated. Copy it before the edge adds its own
-        // headers, which is cheaper.
+        // Sending consumes the request, so keep a copy if it may be repeated. Copying is cheaper before
+        // `prepare_request` adds the edge's own headers.
         let copy = if may_repeat { copy_of(request) } else { Request::default() };
         headers::prepare_request(request, origin, &exchange.id, connection.version());
 
@@ -425,6 +426,7 @@ async fn send(
         let result = tokio::select! {
             biased;
             result = connection.send(std::mem::replace(request, copy)) => result,
+            // The instance's host has stopped answering. Only a request that may be repeated goes to another instance.
             _ = target.host.falls_silent(chosen_at) => {
                 if !may_repeat {
                     exchange.report(&"the host of the instance does not answer");
@@ -541,8 +543,8 @@ async fn borrow(
     let client = Arc::clone(&exchange.request.client);
     let affinity = exchange.rewrite.as_ref().and_then(|rewrite| rewrite.affinity);
     loop {
-        // Hold the routing table until the request is counted as open. Otherwise the edge could acknowledge a newer
-        // plan while this request still uses an instance of the old one (`acked_means_unused`).
+        // Hold the routing table until `mark_open` has counted the request. The edge must not acknowledge a newer plan
+        // while an uncounted request uses an instance of the old plan (the invariant `acked_means_unused`).
         let table: Arc<Table> = client.shared.active.table();
         let route = table.by_id(exchange.route());
 

@@ -252,8 +252,8 @@ impl Guest {
 
         let last_sample = Sample { survivors, ..self.sample() };
 
-        // Freeze the volumes to flush them, because QEMU is killed next. This fails for a volume that the host has
-        // frozen, but such a volume is flushed already.
+        // Freeze the volumes to flush them, because QEMU is killed next. Freezing fails if the host has already frozen
+        // the volume, but then the volume is flushed already.
         for disk in started.volumes.values() {
             let _ = disks::freeze(&disk.top);
         }

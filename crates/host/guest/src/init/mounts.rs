@@ -98,7 +98,7 @@ fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
         }
     }
 
-    // Inspect the directory that the mount will hide, before a missing one is created below.
+    // Inspect the directory that the mount will hide. This comes first, because `make_dirs` creates a missing one.
     let hidden_dir = fs::metadata(target).ok();
     match &source {
         Some(source) if !source.is_dir => make_file(target)?,
@@ -111,7 +111,7 @@ fn make(mount: &Mount, source: Option<BindSource>) -> io::Result<()> {
         return Ok(mount_remount(target, MountFlags::BIND | flags, c"")?);
     }
     let kind = mount.r#type.as_str();
-    // `mount_proc` mounts this later, because only a process in the app's PID namespace can.
+    // Only a process in the app's PID namespace can mount `proc`, so `mount_proc` does that later.
     if kind == "proc" {
         return Ok(());
     }

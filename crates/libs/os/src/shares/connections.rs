@@ -270,9 +270,9 @@ fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
     let Some((&largest_holder, _)) = largest else { return Ranking::default() };
     candidates.retain(|candidate| each_holder(candidate.holders).contains(&largest_holder));
 
-    // Candidates with the same address and environment form a group. Within each group, the weights are replaced with
-    // a running total that is highest for the connection that the group would close first. After sorting by that
-    // total, the end of the list therefore always holds the next victim of the group that is then the heaviest.
+    // Candidates with the same address and environment form a group. Sort them so that the first to close comes last.
+    // Then replace each weight with the running total of its group. A candidate's weight is now what its group still
+    // weighs when it is the candidate's turn to close.
     candidates.sort_by_key(|candidate| Reverse(candidate.closing_order()));
     let mut weights = HashMap::<Holders, u64>::new();
     for candidate in &mut candidates {
@@ -280,6 +280,7 @@ fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
         *running_total += candidate.weight;
         candidate.weight = *running_total;
     }
+    // The heaviest candidates are closed first. They are at the end of the sorted list.
     candidates.sort_by_key(|candidate| candidate.weight);
     let next_to_close = candidates.split_off(candidates.len().saturating_sub(count));
 

@@ -173,8 +173,8 @@ impl Failover {
         let retry_request = request.try_clone();
         let servers = self.known.all();
 
-        // The client's first request probes the servers to select one. A server on this machine needs no probe,
-        // because a request to it fails at once if it is down, and can then be retried elsewhere.
+        // The client's first request probes the servers to select one. The probe is skipped if `first` is on this
+        // machine and the request can be retried: if that server is down, the request fails at once.
         let fails_fast = retry_request.is_some() && first.is_loopback();
         let needs_probe = servers.len() > 1 && !fails_fast;
         let is_first_request = !self.is_reachable.initialized();

@@ -317,7 +317,7 @@ impl Wire {
         let response = match request.send().await {
             Ok(response) => response,
             Err(error) => {
-                // A killed server leaves its socket behind, so the check above may pass.
+                // A killed server leaves its socket behind, so the check above passes and only the connection fails.
                 if error.is_connect()
                     && let Some((address, _)) = self.local.as_deref()
                 {

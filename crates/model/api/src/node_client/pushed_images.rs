@@ -26,7 +26,7 @@ impl NodeClient {
 
         for _ in 0..untried.len() {
             let Err(error) = &result else { break };
-            // A "not found" is kept as the result only while every server tried so far has reported it.
+            // `result` is "not found" only if every server tried so far has reported that.
             let is_missing_so_far = error.code() == Some(Code::ImageNotFound);
 
             let last_tried = wire.pinned_url();

@@ -78,8 +78,8 @@ impl Translator<'_> {
             return None;
         }
 
-        // If `path` is part of a larger folder that becomes a volume, send that whole folder. This service may be the
-        // first to start, and must then fill the whole volume.
+        // If `path` is inside a larger folder that becomes a volume, use that whole folder as `root`. This service may
+        // be the first to start, and must then fill the whole volume.
         let volume_root = self.volume_folder(project, &path);
         let root = volume_root.as_deref().unwrap_or(&path);
 

@@ -99,7 +99,7 @@ impl State {
         self.correct_tokens(to);
         self.correct_previews(to);
 
-        // These namespaces have a staged rollout in progress, whose stages are timed too.
+        // `staged` lists the namespaces with a rollout in progress. The stages of a rollout are timed too.
         for id in self.config.staged.clone() {
             let Some(namespace) = self.config.namespaces.get_mut(&id) else { continue };
             if let Some(rollout) = &mut Arc::make_mut(namespace).rollout {

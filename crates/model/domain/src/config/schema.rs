@@ -280,8 +280,8 @@ impl Compiled {
             return Err(SchemaError::new("#", "it is too complex once its references are resolved"));
         }
 
-        // Work out the cost that all keys have in common. Properties are left out, because each applies to one key.
-        // Definitions are left out, because they are counted wherever they are referred to.
+        // `common` is the cost that every key pays: the total without `properties` and `$defs`. A property applies to
+        // only one key. A definition is already counted wherever it is referred to.
         let cost_per_key = walk.costs_under("properties");
         let definition_costs = walk.costs_under("$defs");
         let mut left_out = Cost::default();
@@ -349,6 +349,7 @@ fn check_single_key(
     for (name, value) in fields {
         let child = inside(location, name);
         match name.as_str() {
+            // The list at the root is allowed, because it is checked apart from the validator.
             "required" if location == "#" => {}
             "required" => {
                 let why = "each key is validated separately: list required keys at the root";

@@ -45,9 +45,9 @@ impl State {
             }
         }
 
-        // Back off only if the environment would start another instance of the same deploy.
+        // Back off only if the environment would start another instance of the same deploy. That is its target deploy
+        // or, while the target waits for a task, the deploy that still serves.
         let target_deploy = self.envs.get(&instance.env).and_then(|env| env.target());
-        // While a deploy waits for a task, the deploy that still serves may get new instances too.
         let serving_deploy =
             self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
         let is_wanted = target_deploy == Some(instance.deploy) || serving_deploy == Some(instance.deploy);

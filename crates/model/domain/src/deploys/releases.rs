@@ -183,8 +183,8 @@ impl State {
             _ => (declared, None),
         };
 
-        // Some images may be pulled only with a developer's rights, and not with an operator's. That applies to all
-        // images of a Git push, because no operator has chosen them.
+        // `developer_images` are pulled with a developer's rights only. All images of a Git push are among them,
+        // because no operator has chosen them.
         let is_git_push = self.is_push_under_user_identity(envelope, env);
         let developer_images = if is_git_push {
             images.all().map(|image| image.pinned.clone()).collect()

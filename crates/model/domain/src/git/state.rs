@@ -367,13 +367,14 @@ impl State {
         let mut connection =
             Connection { settings: settings.clone(), since: envelope.id, maker, ..Connection::clone(old) };
 
-        // Deploy the branch's latest commit again if it failed before its deploy started, or if the new settings
-        // would build a different release. Forgetting the commit makes it look new.
-        // Latest commits are stored by pull request number, and that of the branch under `None`.
+        // `heads` holds the latest push of each pull request by its number, and that of the branch under `None`.
         let branch_key = None;
         let has_failed = old
             .head(branch_key)
             .is_some_and(|(_, push)| push.state == PushState::Failed && push.deploy.is_none());
+
+        // Deploy the branch's latest commit again if its push failed before a deploy started, or if the new settings
+        // would build a different release. Removing the head makes the commit look new.
         if has_failed || !old.settings.deploys_like(settings) {
             connection.heads.remove(&branch_key);
             connection.deployed_files = None;

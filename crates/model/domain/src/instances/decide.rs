@@ -152,8 +152,8 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     // So far there is one event for each shared volume that the instance attaches.
     let mounts_shared_volume = !events.is_empty();
 
-    // An instance whose volumes are on this node cannot run anywhere else. It is accepted even if the node is
-    // draining or lacks a required label.
+    // Volumes can tie the instance to this node: a shared volume that it mounts, or the volumes of an environment that
+    // sleeps when idle. The node is then accepted even if it is draining or lacks a required label.
     let is_usable_node = state.is_reachable(node_id) && !state.is_disabled(node_id);
     let has_env_volumes_here = is_usable_node && state.home(env, manifest) == Some(Home::Fixed(node_id));
     let must_run_here = mounts_shared_volume || has_env_volumes_here;
@@ -227,7 +227,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
         return Ok(());
     }
 
-    // Some instances have to stop before their replacement starts, so downtime is expected.
+    // A unique instance, or one under the `recreate` strategy, has to stop before its replacement starts.
     let target = state.placed_for(env);
     let is_unique =
         state.is_unique(instance) || State::declares_unique(state.release_of(target), &instance.process);

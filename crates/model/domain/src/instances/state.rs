@@ -284,8 +284,8 @@ impl State {
         let cap = workload.map(|workload| self.first_cap(id, env, &process, workload)).unwrap_or_default();
         let cpu = workload.map(|workload| workload.cpu).unwrap_or_default();
 
-        // If the environment sleeps when idle, a one-off run shares the memory pool of its sleeping instances. That
-        // holds even if the run's process is set to stay awake.
+        // `StaysAwake` means that other processes of the release sleep. A run beside them is marked `Sleeps`, so that
+        // its memory comes from the same pool.
         let when_idle = match manifest.map(|manifest| manifest.when_idle(&process)) {
             Some(WhenIdle::StaysAwake) if is_run => WhenIdle::Sleeps,
             Some(when_idle) => when_idle,
@@ -370,8 +370,8 @@ impl State {
 
     /// Applies an agent's report that an instance has changed its state.
     fn apply_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) {
-        // Forget an old crash before changing the state. Whether a crash is recent is measured from the last change of
-        // state, so it would otherwise look recent again.
+        // The age of a crash is measured from the last change of state. So forget an old crash before the state
+        // changes, or it would look recent again.
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut)
             && instance.recent_crash(envelope.at).is_none()
         {

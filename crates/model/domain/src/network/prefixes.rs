@@ -105,8 +105,8 @@ pub(crate) fn assign(
         agents.push((id, None));
     }
 
-    // Agents need IPv4 prefixes only once there are several of them. None are assigned if the host's networks are
-    // unknown, because they could overlap.
+    // Agents need IPv4 prefixes only once there are several agents. Assign none while the host's networks are
+    // unknown, because a prefix could overlap one of those networks.
     let knows_host_networks = addressing.host_networks.is_some();
     let needs_ipv4 = agents.len() > 1 && knows_host_networks;
     if needs_ipv4 && ranges.ipv4.is_none() {

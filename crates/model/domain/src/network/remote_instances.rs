@@ -259,8 +259,8 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
         let is_other_in_overlay = state.overlay.announced(instance.node).is_some();
         let is_connected = match (is_in_overlay, is_other_in_overlay) {
             (true, true) => true,
-            // Without the overlay, only nodes on the same machine are connected. Nodes outside the overlay get IPv4
-            // prefixes only if they share a machine, so the prefix shows that they do.
+            // Outside the overlay, only nodes on the same machine are connected. Only those nodes get IPv4 prefixes
+            // there, so `has_ipv4` tells whether the machine is shared.
             (false, false) => has_ipv4,
             _ => false,
         };

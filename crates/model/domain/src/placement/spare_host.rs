@@ -150,8 +150,8 @@ pub(crate) fn shortfalls(
         keep_running(state, &mut fleet, ask);
     }
 
-    // Place the instances that are still missing, and collect the memory sizes of all instances by host. In an ask,
-    // `count` is the number of missing instances, and `kept` lists the node of each instance that has one.
+    // Now `ask.count` is the number of instances without a node, and `ask.kept` lists the nodes of the others. Place
+    // the instances without a node. Then add the memory of every placed instance to its host's list in `sizes`.
     let mut sizes = vec![Vec::new(); fleet.slots.len()];
     for ask in &mut asks {
         let chosen_nodes = fleet.place(state, ask).nodes;

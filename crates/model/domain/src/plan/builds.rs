@@ -70,7 +70,7 @@ pub(super) fn choose_host(
     let earlier_builds = state.runs.of(env).filter(|(_, other)| other.of.build.is_some());
     let cache_node = earlier_builds.rev().find_map(|(_, other)| other.node);
 
-    // The build of a preview must leave room for a pending build of an environment that is not a preview.
+    // A "lasting" build is one for an environment that is not a preview. The build of a preview leaves room for it.
     let must_yield = state.is_preview(env) && has_pending_lasting_build(state);
     let is_deploying = has_deploy_ahead(state, run, now);
 
@@ -118,6 +118,8 @@ pub(super) fn choose_host(
     let Some(host) = best_host else {
         return Err(if has_busy_host { BuildWait::Turn } else { BuildWait::NoHost(why) });
     };
+
+    // The apps of an org take turns, so a build may have to wait although a host is free.
     if next_in_line(state, run) != Some(build) {
         return Err(BuildWait::Turn);
     }
@@ -269,8 +271,8 @@ pub(super) fn displacement(
         }
     }
 
-    // The build of a preview also makes way for the builds of other environments. That helps only on a node that builds
-    // nothing but previews.
+    // The build of a preview also makes way for a "lasting" build, whose environment is not a preview. That helps only
+    // on a node that builds nothing but previews.
     let builds_only_previews = state.envs_building_on(node).all(|env| state.is_preview(env));
     if !builds_only_previews {
         return None;
@@ -283,7 +285,7 @@ pub(super) fn displacement(
         if !is_next || !lacks_room_for_build {
             continue;
         }
-        // The pending build is worth stopping this one only if it waits for a busy host, and not for lack of any host.
+        // Stop this build only if the pending one waits for a busy host. With `NoHost`, it keeps running.
         if let Err(BuildWait::Turn) = choose_host(state, observed, fleet, now, (pending, run)) {
             return Some("the build of an environment that is no preview needed its memory");
         }

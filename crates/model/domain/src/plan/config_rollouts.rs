@@ -122,8 +122,8 @@ fn client_health(
 ) -> Health {
     let Window { since, now } = window;
 
-    // Gather the reports of the namespace and its descendants. Several actors may report under one client id. Each
-    // report then is a claim to that id, the claim that sorts first wins, and only its actor's reports count.
+    // Gather the reports of the namespace and its descendants. Several actors may report under one client id, so
+    // `claims` records which actor owns each id. The lowest claim wins: a node's claim first, and then the oldest.
     let mut reports = Vec::new();
     let mut claims = BTreeMap::new();
     let mut pending = vec![id];
@@ -142,8 +142,8 @@ fn client_health(
         let is_owner = claims.get(client).is_some_and(|claim| claim.actor == report.by);
         let Some(reached_at) = rollout.reached_at(id, client.as_str()) else { continue };
 
-        // The release may have crashed a client before it could report it. So a missing client counts as having the
-        // release, unless its heartbeat was already overdue when the rollout reached it.
+        // The release may crash a client before the client reports that it has the release. So a missing client counts
+        // as having the release, unless its heartbeat was already overdue when the rollout reached it.
         let is_missing = report.is_missing(state, namespace, now);
         let next_heartbeat_due = report.at.plus(CONFIG_HEARTBEAT_DEADLINE);
         let was_alive_when_reached = next_heartbeat_due >= reached_at;
@@ -221,7 +221,7 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
     let bake = stage.bake?;
     let is_baked = now.since(rollout.since) >= bake;
 
-    // This server must also have collected reports for long enough to know how the clients are.
+    // This server must also have collected reports for long enough to judge the health of the clients.
     let listening_time = now.since(clients.since);
     let has_enough_reports = listening_time >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
     if !is_baked || !has_enough_reports {

@@ -285,7 +285,7 @@ impl<'a> Inventory<'a> {
             let max = if env.stopped.contains(name) {
                 0
             } else if is_before_cutover && env.serving.is_some() {
-                // A deploy that scales down may still fail, so the previous number may stay until its cutover.
+                // A deploy that scales down may still fail, so allow the previous count until its cutover.
                 let previous_count = env.scale.get(name).copied().unwrap_or(0);
                 desired.max(previous_count)
             } else {
@@ -365,7 +365,8 @@ impl<'a> Inventory<'a> {
         let declares_volumes = release.is_some_and(|release| !release.manifest.volumes.is_empty());
         let index = if declares_volumes { state.replica_of(id) } else { None };
 
-        // What serves is relied on as soon as it is ready, a deploy's instances only when they have stayed so.
+        // Until its cutover, a deploy counts an instance as stable only after it has been ready for the `settling`
+        // time. Otherwise an instance is stable as soon as it is ready.
         let is_on_trial = self.is_rolling() && !self.is_cut_over();
         let settling = match release {
             Some(release) if is_on_trial => release.settling(process),
@@ -391,6 +392,7 @@ impl<'a> Inventory<'a> {
         };
 
         let is_on_wrong_node = self.is_leaving(instance) || self.misplaced.contains(&id);
+        // Volumes cannot move, so only an instance without them is replaced because of its node.
         if is_on_wrong_node && !self.state.has_volumes(id) {
             return false;
         }
@@ -400,8 +402,8 @@ impl<'a> Inventory<'a> {
             return false;
         }
 
-        // An instance that matches the target stays if it is ready. If it belongs to the serving or the rolling deploy,
-        // it also stays while it is not ready, because it may recover.
+        // An instance that matches the target stays if it is ready. An instance of the serving or the rolling deploy
+        // need not be ready, because it may recover.
         let is_viable = replica.is_ready() || self.is_wanted(instance);
         if is_viable && target.is_some_and(|deploy| self.state.is_as_of(instance, deploy)) {
             return true;
@@ -412,8 +414,8 @@ impl<'a> Inventory<'a> {
             return false;
         }
 
-        // Between deploys, a ready instance that a failed deploy has left may stand in for an instance of the target.
-        // That is ruled out if it has to stop before an instance of the target can start.
+        // No deploy is under way, so this instance is left over from a failed one. It may stand in for an instance of
+        // the target, unless it has to stop before the target's instance can start.
         let group = &self.groups[&instance.process];
         let has_replica_volumes = replica.index.is_some();
         let stops_before_target = self.strategy == Strategy::Recreate || has_replica_volumes;

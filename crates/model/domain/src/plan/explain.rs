@@ -204,8 +204,8 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
         return None;
     }
 
-    // If a deploy of a release failed with the newest secrets, the report on that deploy already says what to do.
-    // Advising a restart here would give those secrets to the old release.
+    // Say nothing if the latest deploy had the newest secrets and failed, unless it only rolled out secrets. The line
+    // about that deploy already says what to do, and a restart would give the new secrets to the old release.
     let latest = inventory.env.latest.and_then(|id| inventory.state.deploys.get(&id));
     let failed_deploy =
         latest.filter(|deploy| deploy.state == DeployState::Failed && deploy.secrets == Some(newest));
@@ -277,7 +277,7 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
             continue;
         }
 
-        // An instance that a deploy had no need to replace keeps its older release, but counts for the serving one.
+        // An instance that a deploy left unchanged still names an older release. Count it for the serving release.
         let matches_serving = env.serving.is_some_and(|id| state.is_as_of(instance, id));
         let number = match serving_number {
             Some(number) if matches_serving => number,

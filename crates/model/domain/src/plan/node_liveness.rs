@@ -130,8 +130,8 @@ pub(super) fn why_not_replaced(
         return Some(format!("it is being upgraded, and gets {UPGRADE_GRACE} to return"));
     }
 
-    // When most nodes were silent at once (a "suspicion"), they come back one by one. The last ones get a whole lease
-    // to do so.
+    // A suspicion means that most nodes were silent at once. They come back one by one, so wait for one more lease
+    // after the suspicion has ended.
     let has_suspicion_alert = scheduler.alerts.contains_key(&Alert::Suspicion);
     let suspicion_just_ended =
         scheduler.suspicion_ended.is_some_and(|ended| ended <= now && now < ended.plus(observed.lease()));

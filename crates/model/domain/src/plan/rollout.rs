@@ -144,8 +144,8 @@ impl Pass<'_, '_> {
             let id = replica.id;
             let instance = replica.instance;
 
-            // Edges route to an instance that has been ready until they acknowledge a plan without it. The same goes
-            // for the agents of services that call it directly.
+            // Once an instance has been ready, edges may route to it until they acknowledge a plan without it.
+            // `callers_behind` lists the agents that call it directly and have not acknowledged the change either.
             let edges_may_route = instance.was_ready && !inventory.edges.have_acknowledged(instance.routed);
             let may_get_traffic = edges_may_route || !inventory.callers_behind(instance).is_empty();
             let is_in_use = may_get_traffic || inventory.is_connected(id);
@@ -155,8 +155,8 @@ impl Pass<'_, '_> {
                 continue;
             }
 
-            // If most edges seem dead at once, they may only be cut off from this server, and still be routing to the
-            // instance. So it is not forced to stop.
+            // If most edges seem dead at once, they may only be cut off from this server. They could still be routing
+            // to the instance, so do not force it to stop.
             if edges_may_route && inventory.edges.is_suspicious() {
                 continue;
             }
@@ -322,14 +322,14 @@ impl Pass<'_, '_> {
         let manifest = &release.manifest;
         let wanted = state.replicas(Some(inventory.env.as_ref()), manifest)[name];
 
-        // Instances on offline nodes are given up only if enough others are available for both releases: `wanted` is
-        // the count of the serving release, and `group.desired` that of the new one.
+        // `wanted` is the replica count of the serving release, and `group.desired` is that of the new release. Give up
+        // an instance on an offline node only if enough others are available for the larger count.
         let mut available = group.available();
         available.minimum = wanted.max(group.desired);
         self.give_up_stranded(group, &mut available);
 
-        // With `recreate`, two releases must not run side by side. So look for an instance that may still be running
-        // although it no longer serves, among the processes that wait for the task.
+        // With `recreate`, two releases must not run side by side. Look among the processes that wait for the task for
+        // an instance that may still run, but is not a live instance of the serving deploy.
         let would_overlap = state.replicas_of(env).any(|(_, instance)| {
             let may_run = instance.holds_memory() && state.is_reachable(instance.node);
             let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
@@ -420,8 +420,8 @@ impl Pass<'_, '_> {
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let inventory = self.inventory;
 
-        // Missing instances can always be placed. Any further instance replaces an old one. That counts as a move if
-        // the old one is on a draining node, and such a node allows only a few moves at a time.
+        // Any instance beyond the `missing` ones replaces an old one. Replacing an instance on a draining node is a
+        // "move", and a node allows only a few moves at a time. At that limit, place only the missing instances.
         let mut count = inventory.placeable_count(group);
         let missing = group.desired.saturating_sub(group.live());
         if count > missing && self.round.moves.node_at_move_limit(inventory, group).is_some() {
@@ -487,8 +487,8 @@ impl Pass<'_, '_> {
         let needs_no_new = group.desired == 0;
         let new_one_serves = has_stable_new && (needs_no_new || group.staying.iter().any(Replica::is_ready));
 
-        // Too many old instances leave no room to start the first new one, so that excess has to go. Once a new
-        // instance exists there is no excess: the old ones stay, because the new one may fail.
+        // Old instances above `group.max` leave no room for the first new one, so that `excess` is drained. Once a new
+        // instance exists, the excess may stay, because the new instance may fail.
         let has_new = !group.staying.is_empty();
         let mut excess = if has_new { 0 } else { group.live().saturating_sub(group.max) };
 
@@ -622,7 +622,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         times.extend(inventory.callers().iter().map(|caller| caller.expiry));
     }
 
-    // Any of these waits may be for an edge, and then it ends when the lease of that edge expires.
+    // Any of the waits above may be for an edge. A wait for an edge ends when the edge's lease expires.
     if !times.is_empty() {
         times.extend(edge_nodes(state, observed).map(|(_, _, expiry)| expiry));
     }

@@ -234,8 +234,8 @@ impl Pass<'_, '_> {
 
     /// Hands a volume that has just become shared over to its new instances, once all of them are prepared.
     ///
-    /// Returns whether a step was added. If so, the caller must plan nothing else in this pass, because the step makes
-    /// the state outdated.
+    /// Returns whether a step was added: the hand-over, or the drain of a new instance that waits for an offline node.
+    /// The caller must then plan nothing else in this pass, because the step makes the state outdated.
     pub(super) fn hand_over_to_sharers(&mut self) -> bool {
         let Inventory { state, env, env_id, .. } = *self.inventory;
         let target = state.placed_for(env);

@@ -219,7 +219,7 @@ impl Network {
             lines.push(inventory.info_line(Degraded, EnvFault::LinkDown { nodes }));
         }
 
-        // If the environment spans several nodes, also say when some of them have not reported on their links yet.
+        // If traffic may cross between nodes, also report that the links of a listening node are not known yet.
         let needs_links = callers.len() > 1 || (!routed.is_empty() && self.edges.len() > 1);
         let has_unreported_listener = listeners.iter().any(|node| self.unreported.contains(node));
         if needs_links && has_unreported_listener {

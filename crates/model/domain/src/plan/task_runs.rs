@@ -177,7 +177,7 @@ impl<'a> Inventory<'a> {
             return Some(why.to_owned());
         };
 
-        // A run of an earlier release would wait for its volume forever, because no process will stop to hand it over.
+        // No process stops to hand a volume over to a run of an earlier release, so that run would wait forever.
         let is_outdated = self.state.instances.get(&id).is_some_and(|instance| instance.release != release);
         if self.state.is_queued(id) && is_outdated {
             return Some(

@@ -126,7 +126,7 @@ impl Pass<'_, '_> {
             }
         }
 
-        // The previous number of instances may stay until enough new ones are available and one is stable.
+        // Up to `group.max` instances may stay until enough new ones are available and one of those is stable.
         let serving =
             group.staying.iter().filter(|replica| replica.available && !is_surplus(replica, group.desired));
         let is_replaced = serving.count() as u32 >= group.desired && group.has_stable_instance(now);
@@ -201,8 +201,8 @@ impl Pass<'_, '_> {
                 format!("replica {replica} of {name} is wanted"),
             );
 
-            // An old instance without volumes may become the predecessor of the new replica. Stop here, so that the
-            // next pass can see which old instances are left for the other replicas.
+            // The new replica may claim an old instance without volumes as its predecessor. End this pass here, so that
+            // the next pass sees which old instances are still unclaimed.
             let has_unclaimed_old = group.old.iter().any(|old| {
                 let has_volumes = old.index.is_some();
                 !has_volumes && !state.is_awaited(old.id)

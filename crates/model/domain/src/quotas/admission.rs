@@ -75,8 +75,8 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
 
             let cost = usage::cost_of(resource, instance.memory);
             let total = usage::total(after, owner.org, app, resource).counted;
-            // The total comes from the manifests and the open runs. It already includes this instance if it is a
-            // one-off run other than a build. Any other instance comes on top.
+            // `total` comes from the manifests and the open runs, but leaves out builds. So it already includes this
+            // instance if that is a run other than a build. Otherwise `cost` is added.
             let is_in_total = instance.is_run && after.build(id).is_none();
             let needed = if is_in_total { total } else { total.saturating_add(cost) };
             if needed > limit {

@@ -117,8 +117,7 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     // the maximum instead of the sum.
     let declared = replicas.max(runs.of_deploys).max(largest_task);
 
-    // The quota also counts memory that hosts have not given back yet. If failed deploys have left even more running,
-    // that amount counts instead.
+    // Add the memory that hosts have not given back yet. Count at least what failed deploys have left running.
     let counted = (declared + above_new_caps).max(left_by_failures);
     Usage { declared: declared + runs.others, counted: counted + runs.others, held }
 }
@@ -207,7 +206,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
             continue;
         }
 
-        // A deploy may be about to grow the volume. Whatever remains in `planned` afterwards does not exist yet.
+        // Use the planned size if it is larger, because a deploy may be about to grow the volume.
         let key = (&volume.name, volume.replica);
         let mut size = volume.size.bytes();
         if volume.is_current() {
@@ -223,7 +222,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
         snapshot_bytes = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshot_bytes);
     }
 
-    // Add the volumes that are declared but do not exist yet.
+    // The loop has removed the existing volumes from `planned`. Add the rest, which are declared but do not exist yet.
     for (key, size) in planned {
         copies.entry(key).or_default().push(size);
     }

@@ -185,8 +185,8 @@ pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> 
             continue;
         }
 
-        // The failed deploy added this route. Remove it, unless its requests would then bypass its restrictions by
-        // reaching the same process through a wider route.
+        // The failed deploy added this route, so remove it. But keep a restricted route if a wider route leads to the
+        // same process. Its requests would otherwise take the wider route and bypass the restrictions.
         let has_wider_route = serving_routes
             .iter()
             .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches));

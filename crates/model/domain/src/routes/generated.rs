@@ -158,7 +158,8 @@ impl<'a> Names<'a> {
             return None;
         }
 
-        // Collect the generated routes of this environment, leaving out those that the manifest names explicitly.
+        // Collect the environment's current routes, and those of releases that have served earlier. Leave out those
+        // that the manifest names explicitly.
         let mut current = self.current_routes();
         let mut earlier = self.earlier_routes();
         current.retain(|route| !route.is_written_in(manifest));

@@ -228,8 +228,8 @@ fn start(
 
     // The run may be able to borrow the volumes of a process.
     if let Some(loan) = Loan::of(&new, &state.releases[&new.release].manifest) {
-        // For a custom command, the user must say whether to mount them. Mounting them stops the process, and without
-        // them anything that the command writes is lost.
+        // For a custom command, the user must choose whether to mount the volumes. With them, the process has to stop.
+        // Without them, anything that the command writes is lost.
         if has_command && volumes.is_none() {
             let process = loan.lender.process.clone();
             let record = &state.envs[&env];
@@ -338,6 +338,7 @@ fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result
         let (new, task) = first_attempt(state, env, name, Cause::Schedule(instant))?;
         match state.check_open_runs(env, name, task) {
             Ok(()) => {
+                // `start_within` counts from the scheduled time, so the run gets only what is left of it.
                 let time_left = instant.plus(new.start_within).since(context.now);
                 events.extend(create(state, NewRun { start_within: time_left, ..new }, context));
             }

@@ -73,8 +73,8 @@ fn next_version(
     let SecretsUpdate { base, key, set, unset, details } = update;
     check_env_exists(state, env)?;
 
-    // The caller encrypted the values for the version after `base`. It sent a new key only if the environment had
-    // none yet. If either assumption is no longer true, another update has come first.
+    // The caller encrypted the values for the version after `base`, and sent a key only if the environment had none.
+    // A different newest version, or a key that exists by now, means that another update has come first.
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
     let needs_new_key = bundle.is_none();

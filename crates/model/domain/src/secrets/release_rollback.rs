@@ -70,6 +70,8 @@ impl Undo {
         let newest = bundle.newest();
         let names: BTreeSet<&SecretKey> =
             bundle.versions.values().flat_map(|version| version.values.keys()).collect();
+
+        // Database logins are never rolled back, because the database no longer accepts the earlier login.
         for name in names.into_iter().filter(|name| !state.is_database_login(env, name)) {
             // Take the value from the restored version, if there is one. Otherwise undo only the changes that came
             // with deploys that have not succeeded.

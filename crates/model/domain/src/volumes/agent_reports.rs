@@ -41,8 +41,8 @@ pub(super) fn decide(
         report.replayed = None;
     }
 
-    // Reports with an old sequence number are normally ignored. But an agent that has lost its data also restarts its
-    // numbering. So accept a report of data loss regardless, if the volume was ready or is meant to be deleted.
+    // A report with an old sequence number is ignored, with one exception. An agent that has lost its data restarts
+    // its numbering, so a report of data loss is accepted if the volume was ready or is meant to be deleted.
     let reports_loss = matches!(report.condition, Condition::Damaged(_) | Condition::Deleted);
     let is_loss_plausible =
         volume.report.condition == Condition::Ready || volume.desired == DesiredVolume::Deleted;
@@ -306,8 +306,8 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
                 withdrawn.push(backup.id.clone());
             }
         } else {
-            // An agent that may have lost its records is believed only about unverified backups, and only if it
-            // still lists some backup.
+            // The backup is no longer reported. Without `agent_has_record`, remove it only if it was never verified and
+            // the agent still lists another backup.
             let is_removal_credible = agent_has_record || (!was_proven && !reported.is_empty());
             if is_removal_credible {
                 removed.push(backup.id.clone());

@@ -91,8 +91,8 @@ impl State {
         let mut expired: BTreeSet<&str> =
             expired_by_policy.into_iter().map(|backup| backup.id.as_str()).collect();
 
-        // Manual backups normally expire only when newer manual ones replace them. Let those of deleted predecessors
-        // expire once this volume has a full set of backups.
+        // A manual backup normally expires only when newer manual backups replace it. The manual backups of deleted
+        // predecessors also expire once this volume has a full set of backups.
         if has_full_history(volume) {
             for (_, predecessor) in &predecessors {
                 if predecessor.desired == DesiredVolume::Deleted {

@@ -479,8 +479,8 @@ impl<'a> Branch<'a> {
         let base = &self.backups[index];
         let start = base.wal?;
 
-        // Nothing can be replayed if the volume has pruned the WAL that follows this backup. That does not apply to a
-        // backup of another volume from which this one was restored, and which is therefore not in its report.
+        // Nothing can be replayed if the volume has pruned the WAL that follows `base`. This applies only to the
+        // volume's own backups. `base` may instead be the backup of another volume from which this one was restored.
         let report = &self.volume.report;
         let is_made_by_volume = report.backups.get(index).is_some_and(|reported| reported.id == base.id);
         let is_wal_pruned = report.archive.kept_from.is_some_and(|kept_from| base.at < kept_from);

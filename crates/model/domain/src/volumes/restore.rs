@@ -143,8 +143,8 @@ impl Restore {
         content.add("new node", state.node_name(node));
         content.add("source", self.source_text(state, &resolved)?);
 
-        // Work out the time after which data is lost. While the old node is online, the newest recovery point keeps
-        // advancing, and the text that the user confirms would keep changing. So use its time only for an offline node.
+        // Data written after `kept_until` is lost. Use the time of the recovery point only if the old node is offline.
+        // While the node is online, the newest point keeps advancing, which would change the text that the user sees.
         let as_of = resolved.as_of();
         let kept_until = if must_declare_off { resolved.point.map(|point| point.at) } else { as_of };
 

@@ -497,8 +497,8 @@ impl State {
     /// Adds the record of a new volume. `is_declared_off` is set if an operator has confirmed that the replaced
     /// volume's node is off.
     fn add_volume(&mut self, envelope: &Envelope, id: VolumeId, new: Restored, is_declared_off: bool) {
-        // A microVM guest can write anything to its disk. `guest_since` is the time from which a guest has had the
-        // volume. A volume that is made from such data counts as having had a guest from the start.
+        // `guest_since` is the time from which a microVM guest has had the volume, and could write anything to it.
+        // A volume that is made from a guest's data counts as having had a guest from the start.
         let guest_since = if self.is_guest_written(&new) { Some(Timestamp::ZERO) } else { None };
         let Restored { env, name, replica, node, size, origin, as_of, source, replaces, database } = new;
         let Some(org) = self.org_of(env) else { return };

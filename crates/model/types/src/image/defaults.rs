@@ -38,7 +38,7 @@ impl Manifest {
             let Some(process) = manifest.processes.get_mut(name) else { continue };
             let name_or_number = match &route.port {
                 Some(port) => port.clone(),
-                // Look at the original process, because this loop may already have added ports to the copy.
+                // `self.processes` has the ports as the user wrote them. This loop may have added more to `manifest`.
                 None => only_port(name, &self.processes[name], &images.get(Some(name)).defaults)
                     .map_err(|problem| ValidationError { path: format!("routes[{index}].port"), problem })?,
             };

@@ -51,8 +51,8 @@ impl Manifest {
                 continue;
             }
 
-            // If a folder is declared at the volume's path, its files are not mounted. They are copied into the volume
-            // while it is empty, so they are allowed there.
+            // A file may be inside the volume if it belongs to a folder that is declared at the volume's path and has
+            // no `source`. The files of that folder are not mounted, but copied into the empty volume.
             let folder = process.folders.iter().find(|folder| folder.path == mount_path);
             let is_copied = folder.is_some_and(|folder| {
                 let contains_file = folder.below(&file.path).is_some();

@@ -165,8 +165,8 @@ fn problem_item(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
 
     let FaultText { status, subject, reason, next: next_command, .. } = row.fault.text();
 
-    // The next step usually links to the page of a host or a server. Users who may not see those pages get another
-    // link.
+    // The next step usually links to the page of a host or a server. A user who may not see hosts gets a link to an
+    // affected app instead. A user who may not see servers gets a link to the start page.
     let is_hidden_host_fault =
         forbidden.contains(&Check::Nodes) && matches!(row.fault, Fault::Infrastructure { .. });
     let is_hidden_server_fault = forbidden.contains(&Check::Members) && row.fault.check() == Check::Ready;

@@ -68,6 +68,7 @@ pub(super) fn memory(
     });
     shown.truncate(limit);
 
+    // The shared block gets the memory that the shown instances do not account for.
     let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();
     let used = node.used.memory.bytes();
     let instance_count = node.instances.values().sum::<u32>() as usize;
@@ -198,7 +199,7 @@ pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
         return html! {};
     }
 
-    // `links` has the worst links first. Drawing them in reverse puts those on top of the others.
+    // `links` has the worst links first. They are drawn in reverse, so that the worst end up on top.
     let mut lines = Vec::new();
     for (node, link) in links.iter().rev() {
         if let Some(from) = ring_position(nodes, node.name.as_str())

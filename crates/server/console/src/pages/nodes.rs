@@ -281,8 +281,7 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     let (tone, state_label) = state(node);
     let forms = Forms::default().hidden("node", name);
 
-    // The states "offline" and "suspected" are in neither list below. They hide whether a host is active or draining,
-    // so such a host gets both buttons.
+    // A host that is shown as offline or suspected may be either active or draining, so it gets both buttons.
     let can_drain = !matches!(
         node.state,
         NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked

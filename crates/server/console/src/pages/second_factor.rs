@@ -42,7 +42,7 @@ pub(crate) static ACTIONS: &[Action] = &[
 /// Renders the card about two-factor login. It shows whether the user has a second factor and whether the org requires
 /// one, and has the forms to change both.
 pub(super) async fn render(page: &PageContext) -> ApiResult<Markup> {
-    // Only a user can have a second factor. A viewer who logged in with a token may not be one.
+    // Only a user can have a second factor. A login with a token may belong to no user.
     let mut own_factor = None;
     if page.user.member.is_some() {
         own_factor = Some(page.get(&routes::OWN_SECOND_FACTOR, &[], "").await?);

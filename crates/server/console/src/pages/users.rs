@@ -115,7 +115,7 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         services = Some(tokens);
     }
 
-    // A viewer who logged in with a token may not be a user, and then has no personal tokens.
+    // Only a user has personal tokens. A login with a token may belong to no user.
     let mut own_tokens = None;
     let mut forms = Forms::default().choices("role", page.grantable_roles());
     if let Some(name) = &page.user.member {

@@ -108,6 +108,8 @@ impl Start {
     async fn run(self, started: &Started, stopped: oneshot::Receiver<()>) {
         let node = self.log.node();
         let mut storage = RaftStorage::new(Arc::clone(&self.log));
+        // With failover by an operator, a leader sends only entries that are durable on its own disk. After a crash
+        // its log is then not shorter than the others, so it can win its election again.
         storage.durable_first = self.options.failover == Failover::Operator;
 
         // A fenced node neither stands for election nor sends heartbeats.
@@ -195,7 +197,7 @@ impl Start {
         let mut metrics = raft.server_metrics();
         let mut epochs = self.epochs.clone();
         let mut fence = self.fence.clone();
-        // The leadership for which this process has proposed an epoch. An epoch from before a restart does not count.
+        // The leadership for which this process has proposed an epoch. It is `None` after every restart.
         let mut attempted_for = None;
         // The leadership whose epoch entry is proposed, but not committed yet.
         let mut pending_for = None;
@@ -234,7 +236,8 @@ impl Start {
 
             match leadership {
                 None => self.set_authority(None),
-                // Another node may lead already, so nothing new is accepted until a majority answers again.
+                // This leader has lost its quorum, and another node may lead already. It has no authority until a
+                // majority answers again.
                 Some(leader) if attempted_for == Some(leader) && has_lost_quorum => self.set_authority(None),
                 // The epoch that this process has proposed is committed, so the node has the authority.
                 Some(leader)
@@ -252,6 +255,7 @@ impl Start {
                     self.set_authority(None);
                     attempted_for = Some(leader);
                     match self.open_epoch(&raft, leader, last_epoch).await {
+                        // The next round sees the new epoch, and sets the authority.
                         Opening::Committed => {}
                         Opening::Pending => pending_for = attempted_for,
                         Opening::Refused => {
@@ -274,8 +278,7 @@ impl Start {
                 changed = fence.changed() => if changed.is_err() { return self.set_authority(None) },
                 // A leader checks periodically whether it still has a quorum.
                 () = tokio::time::sleep(election_timeout_min), if leadership.is_some() => {}
-                // Retry an election that was not won: the other voters may have been
-                // unreachable, or the chosen successor did not take over.
+                // With failover by an operator, wake up to retry an election that was not won.
                 () = tokio::time::sleep(election_pause), if has_no_leader && self.options.failover == Failover::Operator => {}
             }
         }
@@ -417,8 +420,8 @@ impl Start {
         let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
         let data = Data { code: Kind::Epoch.code(), payload };
 
-        // The reply is `Err(true)` if the entry was refused before it reached any log, and `Err(false)` for other
-        // errors.
+        // The callback sends the result of the write to `reply`. An error is reduced to `is_refused`, which is true
+        // if the entry has reached no log.
         let (sender, reply) = oneshot::channel();
         let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             let is_refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
@@ -427,10 +430,10 @@ impl Start {
         let written = raft.write(data).responder(callback).with_leader(leader).await;
 
         // The wait has a timeout, because the callback may never be called once this node has lost its leadership.
-        // A write that could not even be submitted gets the reply of a refused entry.
         let (_, election_timeout_max) = self.options.election;
         let reply = match written {
             Ok(()) => tokio::time::timeout(election_timeout_max * 3, reply).await,
+            // The write could not be submitted. This is the same as a reply with `is_refused` set.
             Err(_) => Ok(Ok(Err(true))),
         };
 
@@ -537,8 +540,8 @@ impl FitnessMonitor {
 
             let is_leader = self.metrics.borrow_watched().state == ServerState::Leader;
             if !is_leader && self.log.hangs() {
-                // The new leader decides the outcome of the pending writes. This node cannot learn it while its disk
-                // hangs, so it tells their callers that the outcome is unknown.
+                // This node no longer leads and its disk hangs, so it cannot learn the outcome of its pending writes.
+                // Tell their callers that the outcome is unknown.
                 let unanswered = lock(&self.gate).answer_unknown();
                 unanswered.send();
             }

@@ -165,8 +165,8 @@ impl Monitor {
         } else if let Some(time) = clocks.time {
             self.last_time = Some((time, steady));
         } else {
-            // Too few voters have reported their clocks, as happens when a voter is new. Extrapolate from the last
-            // cluster time, because the leader would otherwise fall back to its own clock.
+            // Too few voters have reported their clocks, as happens when a voter is new. Use the last cluster time
+            // plus the monotonic time that has passed since.
             clocks.time = self.last_time.map(|(time, steady_then)| time.plus(steady.since(steady_then)));
         }
         clocks
@@ -315,7 +315,8 @@ pub(super) async fn check_others<M: Send + Sync>(
     let mut in_flight = BTreeSet::new();
     let mut answers = FuturesUnordered::new();
     loop {
-        // Wait for the next round. Meanwhile `collect_answers`, which never ends, drives the pending checks.
+        // The next round begins when the leader changes or the interval ends. Until then `collect_answers` drives the
+        // pending checks. It never ends.
         let leader_changed = async {
             while leader_of(&metrics.borrow_watched()) == leader {
                 if metrics.changed().await.is_err() {

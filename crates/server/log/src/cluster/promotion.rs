@@ -271,7 +271,7 @@ impl ClusterLog {
             Err(_timed_out) => self.outcome_after_timeout(why),
         };
         if promotion == Promotion::Unknown {
-            // Disarm the guard, which would clear the reason. This node may still win, and its epoch then needs it.
+            // This node may still win, and its epoch then needs the reason. Disarm the guard, which would clear it.
             guard.0 = None;
         }
         promotion

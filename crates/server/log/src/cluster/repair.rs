@@ -252,8 +252,8 @@ impl RepairRun<'_> {
                 return work.finish(&end, Some(leader)).map_err(failed);
             }
 
-            // Otherwise any member can supply the entries, up to the end that the undamaged records show. For damage
-            // at the end of the log this is only a fallback, so a leader gets some time to appear first.
+            // Otherwise any member can supply the entries up to `work.target()`, which the undamaged records show.
+            // If the end of the log is damaged, first wait some time for a leader to appear.
             let is_within_leader_wait = started_at.elapsed() < self.waits.leader;
             let awaits_leader = work.is_end() && is_within_leader_wait;
             if let Some(end) = work.target().filter(|_| !awaits_leader)
@@ -363,6 +363,7 @@ impl RepairRun<'_> {
             let head = work.head();
             let has_fetched_entries = work.has_begun();
             if head.index >= target.index {
+                // Enough entries are there. If they end at another head than `target`, any fetched ones are dropped.
                 let is_at_target = head == *target;
                 return match (is_at_target, has_fetched_entries) {
                     (true, _) => Ok(Fetched::All),
@@ -393,7 +394,8 @@ impl RepairRun<'_> {
                         Err(error) => return Err(error),
                     }
                 }
-                // The entries from an earlier attempt may have been truncated in the cluster since, so drop them.
+                // The member's log does not have the entries that were fetched so far. The cluster may have
+                // truncated them since, so drop them and ask again.
                 Ok(RepairResponse::Differs) if has_fetched_entries => work.start_over()?,
                 Ok(RepairResponse::Differs) => return Ok(Fetched::Differs),
                 Ok(RepairResponse::Short) => return Ok(Fetched::Failed("its log is too short".into())),

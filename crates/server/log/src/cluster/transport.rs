@@ -176,8 +176,12 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
         return refused("truncated message header".into());
     };
 
-    // The header holds the version (at byte 0), the kind (1), the sender (2), the sender's start count (18) and start
-    // nonce (26), and the term (42) and last index (50) that the sender had when it started.
+    // The fields of the header begin at these bytes:
+    // 0: the version
+    // 1: the kind
+    // 2: the sender
+    // 18, 26: the count and the nonce of the sender's start
+    // 42, 50: the term and the last index that the sender had when it started
     let sender = Message::sender(header).expect("it has a header");
     let number_at = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
     let nonce = u128::from_le_bytes(header[26..42].try_into().expect("a range of sixteen bytes"));

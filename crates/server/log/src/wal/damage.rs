@@ -75,7 +75,8 @@ pub(super) fn first_damaged_range(
             let damaged_count = checked[start..].iter().position(|file| file.problem.is_none());
             start..damaged_count.map_or(checked.len(), |count| start + count)
         }
-        // All files are intact, but the end of the log is missing. The range is the last file, unless that is archived.
+        // All files are intact, but the end of the log is missing. If the last file is a live segment, the range is
+        // that file. Otherwise it is the empty range after the last file.
         None if is_short => {
             let is_last_live = checked.last().is_some_and(|file| !file.log_file.archived);
             checked.len() - usize::from(is_last_live)..checked.len()
@@ -127,7 +128,8 @@ fn describe_range(
         return None;
     }
 
-    // Plan where each restored file begins. In the middle of the log, the boundaries of the damaged files are kept.
+    // Plan the restored files, unless the range is at the end of the log. The first file begins right after `base`.
+    // The others begin where the damaged files began.
     let mut planned_files = Vec::new();
     if let Some(next) = next {
         let is_archived = files.first().map_or(next.log_file.archived, |file| file.archived);

@@ -230,7 +230,8 @@ impl Incarnations {
             None => other.admitted = incarnation,
         }
 
-        // `others` is a copy. The shared state is updated only after the write, and a refusal holds even if that fails.
+        // `others` is a copy, and the shared state is updated only after the write. A refusal takes effect even if
+        // the write fails, but an admission does not.
         let stored = file.store(&*self.disk, &encode(&self.own, &others));
         if let Some(refusal) = refusal {
             if let Err(error) = stored {

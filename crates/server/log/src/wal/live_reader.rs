@@ -176,9 +176,9 @@ impl Entries {
         }
 
         if until > self.committed_until {
-            // More entries are committed than at the last call. The buffer may hold uncommitted entries that have been
-            // replaced since, so it is filled again. The open file is still the right one, because a segment with
-            // committed entries is never removed.
+            // More entries are committed than at the last call. The buffer may hold entries that were uncommitted
+            // then and have been replaced since, so it is filled again. The file can stay open, because a segment
+            // with committed entries is never removed.
             self.committed_until = until;
             if let Some(open) = &mut self.open {
                 open.reread_from(open.reader.offset());
@@ -264,6 +264,7 @@ impl Entries {
     /// The log cannot be read.
     pub fn find_committed(&self) -> Result<Head, EntriesError> {
         if self.identity.mode == Mode::Replicated {
+            // The stored commit position and the end of the archive are both committed. Use the later one.
             let inventory = Inventory::take(&*self.disk, &self.dir)?;
             let noted_head = CommittedNote::load(&*self.disk, &self.dir)?.map(|note| note.head);
             let sealed = self.last_sealed(&inventory)?;

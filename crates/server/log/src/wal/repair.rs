@@ -147,9 +147,8 @@ impl Repair {
             return Ok(None);
         };
 
-        // A member that has lost its vote, or its record of the other members' starts, must not rejoin the cluster.
-        // So the repair is refused unless both files can be loaded. The vote is loaded only for that check, and its
-        // file may be missing only if the member was never started.
+        // A member that has lost its record of the other members' starts, or its vote, must not rejoin the cluster.
+        // So both files are loaded here as a check. Only a member that was never started may lack the vote's file.
         let incarnations = Incarnations::load(Arc::clone(disk), dir)?;
         let was_started = incarnations.own().count > 0;
         let vote_check =
@@ -349,7 +348,7 @@ impl Repair {
             return self.start_over();
         };
 
-        // The interrupted repair may have extended the range backwards, so this one extends it as far.
+        // The interrupted repair may have begun before the damaged range. Extend the range back to `earlier_base`.
         while self.damaged.base != earlier_base && self.damaged.base.index > earlier_base.index {
             if self.step_back_to(earlier_base).is_none() {
                 return self.start_over();
@@ -383,6 +382,7 @@ impl Repair {
             if file.size()? != used && !is_last {
                 return self.start_over();
             }
+            // Cut off the incomplete write, if there is one.
             file.set_len(used)?;
             if is_last {
                 // Write the content again to force it to disk. After a failed sync, the kernel may treat pages as

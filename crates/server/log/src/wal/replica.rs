@@ -243,7 +243,8 @@ impl LogDirectory {
 
         self.check_noted_head(&commit_note.head)?;
 
-        // Entries that are archived or covered by a snapshot are committed too, even if the note is older.
+        // Walk the entries after the note. Those that are archived or covered by a snapshot are committed too. The
+        // others still wait for their commit.
         let sealed = self.view().archived.last().map_or(NOTHING, |archived| archived.end);
         let snapshot_event = snapshot::newest_after(self, commit_note.head.event).map_err(ReadError::Disk)?;
         self.walk(commit_note.head.index.next(), |head, frame| {

@@ -83,7 +83,8 @@ impl Reader {
                 Decoded::Nothing => return Ok(Step::End(self.offset)),
                 Decoded::Bad(why) => return Ok(Step::Bad(self.offset, why)),
                 Decoded::Needs(size) => {
-                    // If this many bytes were already requested, the file ends in the middle of the record.
+                    // The buffer was already filled for `wanted` bytes. If that did not supply the record's `size`, the
+                    // file ends in the middle of the record.
                     if wanted >= size {
                         return Ok(Step::Bad(self.offset, "it is truncated"));
                     }

@@ -101,8 +101,8 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     keeping.explain(state, &label, &mut preview);
     let preview_or_refusal = checks.map(|()| preview);
 
-    // A refusal from the checks above is reported only if the action asks for a confirmation. So a purge asks for one
-    // even if the environment is idle, because otherwise its checks would have no effect.
+    // `preview_or_refusal` is used only if the action asks for a confirmation. A purge of an idle environment therefore
+    // asks for one too, so that its checks take effect.
     let is_harmless = state.is_preview(id) || (state.is_idle(id) && !keeping.purges());
     let confirm = if is_harmless { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, format!("envs delete {label}"), preview_or_refusal, move |confirmed| {

@@ -37,8 +37,8 @@ pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Resu
         return Err(refused(Code::BuildFailed, NO_BUILDER));
     }
 
-    // The remaining steps contact the repository and its forge (such as GitHub). Such requests are limited per app and
-    // org, so wait for a permit.
+    // The remaining steps contact the repository and its forge, for example GitHub. These requests are limited per app
+    // and org, so wait for a turn.
     let _turn = http.git.turn(org, &label.app).await;
     let url = keys::parse_url(&settings.source.url)?;
     if let Some(token) = &body.token {

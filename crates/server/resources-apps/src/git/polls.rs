@@ -128,7 +128,7 @@ async fn poll_pull_requests(
         }
     }
 
-    // Ask the forge about a few of them. They are shuffled, so that every one is checked sooner or later.
+    // Ask the forge about a few of the unlisted pull requests. They are shuffled, so that each is checked eventually.
     unlisted.sort_by_cached_key(|_| followed.http.core.random().u128());
     for pull in unlisted.into_iter().take(CLOSED_CHECKS_MAX) {
         if !client.is_open(pull, &source.branch).await? {
@@ -140,7 +140,8 @@ async fn poll_pull_requests(
     // returned.
     let mut result = Ok(());
     for open in &open_pulls {
-        // The forge's list lags behind the repository, so the commit is taken from the branch where there is one.
+        // The forge's list lags behind the repository, so the commit is taken from the branch. A pull request from a
+        // fork has no branch in this repository, and uses the commit from the list.
         let commit = match &open.own_branch {
             Some(name) => branches.get(name),
             None => Some(&open.commit),

@@ -212,8 +212,8 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         _ => Caller::deploying_as(&state, actor)?,
     };
 
-    // Find the privileges that the manifest needs. A push from a fork can never be granted any, so that is skipped for
-    // it, and its plan fails below instead.
+    // Find the privileges that the manifest needs and the caller lacks. A push from a fork can never be granted any, so
+    // its review stays empty, and a missing privilege fails its plan below.
     let mut review = Review::default();
     if !push.is_of_fork() {
         review = review::of_manifest(followed, &caller, env, &request.manifest).await;
@@ -228,7 +228,8 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         review.privileges.extend(review::closed_images(followed, &caller, &request.manifest).await);
     }
 
-    // A failed plan fails the push, unless privileges are missing. Then the push waits for their approval.
+    // If the plan failed and privileges are missing, the push waits for their approval. Otherwise a failed plan fails
+    // the push.
     let plan = match planned {
         Ok(plan) => plan,
         Err(error) if review.privileges.is_empty() => return Err(error),

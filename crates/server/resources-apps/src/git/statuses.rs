@@ -70,6 +70,7 @@ pub(super) async fn run(followed: &Followed) {
             failures += 1;
             tokio::time::sleep(RETRY_INTERVAL).await;
         } else {
+            // The status was posted, or the last attempt has failed. In both cases it is not tried again.
             failures = 0;
             posted.insert(*number, state_for_forge(push));
         }

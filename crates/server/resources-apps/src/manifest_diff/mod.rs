@@ -343,7 +343,7 @@ pub(crate) fn warnings(
     }
     warnings.extend(env.and_then(|env| stop_warning(state, env, manifest)));
 
-    // The next warnings are left out if they already apply to the current release.
+    // The warnings about address ranges, copies and sleep are left out if they already apply to the current release.
     let current = env.and_then(|env| target(state, env));
     let current_manifest = current.map(|release| &*release.manifest);
     if current_manifest.is_none_or(|old| old.routes != manifest.routes) {

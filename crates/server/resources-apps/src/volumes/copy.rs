@@ -70,6 +70,7 @@ pub(crate) async fn into(
     let (parts, body) = request.into_parts();
     let mut body = Draining(Some(body.into_data_stream()));
     let copy = Copy::new(&http, &caller, &path, query, Direction::In)?;
+    // If the request was forwarded, the client is connected to the server `by`. This server only notifies the agent.
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
@@ -141,8 +142,8 @@ impl Copy {
         let (volume, source) = find_source(&state, named.id, &query, direction)?;
         let record = &state.volumes.all[&volume];
 
-        // A deleted volume stays on its node for a while, so that it can be brought back. Until then it must not be
-        // read or written.
+        // A deleted volume is kept on its node for a while, so that it can be brought back. While it is kept, it must
+        // not be read or written.
         if record.is_kept() {
             let detail = format!("volume {} is deleted; bring it back first", record.label);
             return Err(refused(Code::Conflict, detail).with_hint("holdfast undelete"));

@@ -175,8 +175,8 @@ fn cache_password(key: [u8; 32], password: String) {
 
 /// Lists the ways in which one node could read or destroy the backups that other nodes have made for an org.
 pub(super) fn problems(state: &State, org: OrgId, store: &StoreSettings) -> Vec<VolumeProblem> {
-    // A volume's repository gets a new password whenever another node was given the old one for a restore. Find the
-    // volumes that have no backup under their current password yet.
+    // Another node that restores a backup is lent the password of the volume's repository, and the volume then gets a
+    // new password. Find the volumes whose newest backup still has a former password.
     let loan_counts = password_loan_counts(state, org);
     let mut with_former_password = Vec::new();
     let mut nodes = BTreeSet::<NodeId>::new();

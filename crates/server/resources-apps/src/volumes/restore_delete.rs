@@ -107,8 +107,8 @@ fn describe_origin(planned: &Restoration) -> String {
             let time = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
             format!("snapshot {number}{time} of {volume}")
         }
-        // The base backup is not named, because a newer one may appear before the user confirms. The result is the
-        // same.
+        // The base backup is not named, because a newer one may appear before the user confirms. Either one restores
+        // the same data.
         (Origin::Backup { replay: Some(replay), .. }, Some(_)) => match new.as_of {
             Some(at) if !replay.is_open_ended() => format!("a backup and the archived WAL, up to {at}"),
             _ => "a backup and the archived WAL, up to its end".to_owned(),
@@ -163,7 +163,7 @@ fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) ->
         ..ActionPreview::default()
     };
 
-    // Show the repository so that the user can check it. Its name was reported by a node, which could have named any.
+    // Show the repository so that the user can check it. Its name comes from a node's report, which may be false.
     if let Some(backup) = &new.source {
         shown.will.push(format!("{node} reads the backup from {}.", backup.repository));
     }

@@ -75,6 +75,7 @@ pub(super) async fn run(
             "the store forbids deleting: old backups stay there, and it grows without limit".to_owned(),
         );
     }
+    // A test of one node's key ends here. The remaining checks are about the store as a whole.
     if node.is_some() {
         return Ok(warnings);
     }
@@ -117,8 +118,8 @@ pub(super) async fn run(
         ));
     }
 
-    // Remember the backups that were found, from oldest to newest, so that the newest of each name wins. Backups of
-    // volumes that exist now are left out. That lets a user dismiss the warning about them by setting the store again.
+    // Remember the backups that were found, from oldest to newest, so that the newest of each label wins. Backups of
+    // volumes that exist now are left out, so setting the store again dismisses the warning about them.
     new.found.clear();
     for ForeignRepository { label, url, size } in foreign.opened.into_iter().rev() {
         let volume_exists = volume_with_label(&state, &label).is_some();

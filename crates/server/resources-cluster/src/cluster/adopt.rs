@@ -92,7 +92,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Plans the adoption of the nodes in `apart` by the log with the name `identity`.
+    /// Plans the adoption of the nodes in `foreign` by this log, whose name is `identity`.
     pub fn of(state: &State, identity: String, mut foreign: ForeignNodes) -> Self {
         // The preview lists only the first nodes in detail, so the nodes that may stop instances are sorted first.
         foreign.rows.sort_by_key(|row| {
@@ -117,7 +117,8 @@ impl Plan {
             }
         }
 
-        // `starts` lists the instances that an agent should run but does not. Find those that this log considers ready.
+        // `starts` lists the instances that an agent should run but does not. Those that this log considers ready are
+        // absent.
         let mut absent_instances = Vec::new();
         for id in foreign.rows.iter().flat_map(|row| &row.starts) {
             if let Some(instance) = state.instances.get(id)

@@ -42,7 +42,7 @@ pub(crate) async fn restore_tail(
             Err(error) => {
                 let (code, hint) = match error {
                     CopyError::Refused(_) => (Code::Conflict, DIVERGED),
-                    // The hint tells the user what to run next.
+                    // After any other error, some of the entries may already be in the database.
                     _ => (Code::UnknownOutcome, "the same command: it continues where it stopped"),
                 };
                 let why = error.to_string();

@@ -32,8 +32,8 @@ pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times this process became the leader.", begun);
 
-    // There is a quorum if this member was recently in contact with one, or if its data is recent. The second test
-    // alone is not enough: while the leader's disk hangs, the data gets old although a majority still answers.
+    // There is a quorum if this member was recently in contact with a majority, or if its data is recent. Both tests
+    // are needed, because while the leader's disk hangs, the data gets old although a majority still answers.
     let contact_age = status.as_ref().and_then(|status| status.last_contact);
     let has_recent_contact = contact_age.is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL));
     let has_quorum = match &http.cluster {

@@ -27,6 +27,7 @@ pub struct ForeignNodes {
     pub unknown_volumes: Vec<String>,
 }
 
+/// Lists the agents and edges that follow a plan from another log, and what is still unknown about the nodes.
 pub fn list(core: &Core) -> ForeignNodes {
     let state = core.state();
     let identity = core.cluster_id();

@@ -238,7 +238,8 @@ pub(crate) async fn enrol(
         None => None,
     };
 
-    // The node may be repeating a request whose answer was lost. Recognise that by its credential or its request id.
+    // The node may be repeating a request whose answer was lost. A repeat is recognised first by the node's own
+    // credential, and then by the request id.
     if let Some(credential) = &own_credential
         && let Some(earlier_answer) = earlier_enrolment(&http, credential)
     {

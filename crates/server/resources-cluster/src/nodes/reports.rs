@@ -28,7 +28,7 @@ pub(crate) async fn lease(
     let node = caller.node()?;
     let lease: Lease = request.json()?;
 
-    // A lease that does not name the node's plan in full still gives its generation.
+    // A lease without `held` identifies the node's plan only by its generation.
     let held_plan = lease.held.clone().unwrap_or(lease.generation.into());
     plans::validate_plan_id(held_plan)?;
     let state = http.core.state();

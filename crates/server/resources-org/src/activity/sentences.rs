@@ -104,7 +104,7 @@ pub(super) fn row(
         Event::DeployFailed { failure, .. } => Some(failure.description()),
         Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
         // The sentence of a publication names only the keys, so the detail names the namespace. An emergency
-        // publication ("break glass") falls to the next arm instead.
+        // publication ("break glass") takes its detail from its fields, in the next arm.
         Event::Config(ConfigEvent::Published { break_glass: None, .. }) => Some(name),
         _ => DETAIL_FIELDS.iter().find_map(|field_name| find_field(&data, field_name)),
     };
@@ -303,7 +303,7 @@ fn publication_sentence(
     let Some(namespace) = catalog.configs.namespaces.get(&event.namespace()) else {
         return Ok(format!("{verb} release {release}"));
     };
-    // Releases are numbered from 1, so the number of the previous one is the index of this one.
+    // Releases are numbered from 1, so this release is at the index `release - 1`.
     let Some(publication) = namespace.releases.get(previous_release as usize) else {
         return Ok(format!("{verb} release {release}"));
     };

@@ -258,8 +258,8 @@ pub async fn join(
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let log_dir = data_dir.join("log");
 
-    // The directory may have a log already. If it has joined this same cluster, the repeated join succeeds. Any other
-    // log is left untouched.
+    // If the directory has a log from an earlier join of this same cluster, the repeated join succeeds. Any other
+    // log is an error, and is left untouched.
     if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log_dir)? {
         let has_joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
         let identity = Identity::load(data_dir, &cluster, node)?;

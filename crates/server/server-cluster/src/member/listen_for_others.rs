@@ -153,7 +153,7 @@ impl Cluster {
             tracing::info!(api = %after.api, peer = %after.peer, "listening for other machines");
         }
 
-        // Wait until the log has this address. A server that joined before then would never learn where this one is.
+        // Wait until the log has the peer address, because a joining server learns it from there.
         let deadline = tokio::time::Instant::now() + Duration::from(RECORD_TIMEOUT);
         while !self.is_peer_address_recorded(core, &after.peer) {
             if tokio::time::Instant::now() > deadline {
@@ -275,8 +275,8 @@ fn reachable_settings(
     let local_ip = own.local_address_for(ip).ok_or(OpenToOthersError::ForeignAddress(ip))?;
 
     if advertise.is_some() || !has_peer_address {
-        // By default the peer listener binds the wildcard address. With a specific address, the server could not start
-        // after that address has changed.
+        // By default the peer listener binds the wildcard address, so that the server can still start after the
+        // machine's IP address has changed.
         let wildcard =
             if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
         let peer_listener = before.listen.unwrap_or(SocketAddr::new(wildcard, peer_port(listen)));

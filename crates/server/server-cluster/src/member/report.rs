@@ -64,8 +64,8 @@ impl Cluster {
             installation = self.versions().installer.installation.borrow().clone();
         }
 
-        // A standby is a learner that is meant to stay without a vote. A cluster on PostgreSQL has no standbys,
-        // because more voters do not reduce its availability.
+        // A standby is a learner that gets a vote only when that makes the number of voters odd. A cluster on
+        // PostgreSQL has no standbys, because more voters do not reduce its availability.
         let is_standby = status.state == MemberRole::Learner
             && self.settings().standby
             && self.settings().postgres.is_none();

@@ -420,7 +420,8 @@ impl PeerServer {
             why = self.answer(peer, received, &outbox) => Err(why),
         };
 
-        // `Ok` holds the error that has ended the reading, and `Err` the reason why this member refuses the peer.
+        // If `ended` is `Ok`, it holds the error that has ended the reading. If it is `Err`, it holds the reason why
+        // this member refuses the peer.
         let has_timed_out = matches!(ended, Ok(FrameError::Timeout));
         let why = match ended {
             Ok(FrameError::Broken(error)) => {

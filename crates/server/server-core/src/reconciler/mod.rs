@@ -188,12 +188,13 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_new
             continue;
         }
 
-        // A watchdog catches a planner that hangs or panics. It is kept only for as long as its planner is failing.
+        // A watchdog catches a planner that hangs or panics. `failing` keeps the watchdogs of the environments whose
+        // planner has failed.
         let mut watchdog = failing.remove(&env_id).unwrap_or_default();
         let observed = heartbeats.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
 
-        // The planner runs on another thread, so it owns its inputs and returns `round` with its result. If it fails,
-        // the next environment starts with an empty round.
+        // The planner runs on another thread, so it owns its inputs. It takes `round` and returns it with the plan.
+        // If the planner fails, `round` stays empty for the next environment.
         let planner = {
             let state = Arc::clone(state);
             let observed = Arc::clone(observed);
@@ -374,8 +375,8 @@ async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
         // `steps` is `None` if the planner has failed.
         let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
 
-        // With nothing to publish, sleep until the next scheduled change. Otherwise check again soon, because the
-        // planner has failed or the log may reject the steps.
+        // With nothing to publish, sleep until the next scheduled change. If there are steps, the log may reject
+        // them, so check again soon. Do the same if the planner has failed.
         let delay = match &steps {
             Some(steps) if steps.is_empty() => delay_until_next_change(&state, now),
             _ => Some(RETRY),

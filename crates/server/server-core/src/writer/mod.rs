@@ -552,7 +552,8 @@ impl Driver {
         let mut in_flight = FuturesOrdered::new();
         let mut drain_deadline = std::pin::pin!(drain_timeout(shutdown));
         let mut group_commit = GroupCommit::new();
-        // When a batch fails or the authority changes, we finish the batches in flight and start no new ones.
+        // `is_stopping` is set when a batch fails or the authority changes. The batches in flight are then
+        // finished, and no new ones are started.
         let mut is_stopping = false;
         let mut has_failed = false;
         let mut is_authority_final = false;

@@ -222,8 +222,8 @@ async fn read(
     let mut freshness = freshness(&mut request)?;
     let is_forwarded = request.extensions().get::<Forwarded>().is_some();
 
-    // A read of recent data is answered here if this server is up to date. Otherwise it continues below with a
-    // stricter level: a follower asks the leader, and the leader first confirms that it still leads.
+    // A read of recent data is answered here if this server is up to date. Otherwise `freshness` is raised to a
+    // stricter level, which the `match` below handles.
     if freshness == Freshness::Recent {
         freshness = match read_source(http, cluster).await {
             Some(ReadSource::Here) => return handle_here(request),
@@ -322,8 +322,8 @@ pub async fn to_leader(
         return handle_here(request);
     }
 
-    // A node that renews its lease must have time left to try another server before the lease expires. So its wait is
-    // shortened by the time for which this server has already been out of touch with the leader.
+    // A node that renews its lease needs time to try another server before the lease expires. So the wait is
+    // shortened by `age`, the time for which this server has been out of touch with the leader.
     let mut leader_wait = Duration::from(LEADER_WAIT);
     if operation.path == at::LEASE.path()
         && let Some(age) = cluster.age(&http.core)

@@ -243,8 +243,8 @@ struct Authenticated {
 /// Authenticates a request by its session cookie, and stores the user in the request. Does nothing if the request has
 /// a bearer token, which takes precedence.
 pub(crate) fn authenticate(auth: &Authenticator, operation: &Declared, request: &mut Request) -> Result<()> {
-    // When another server forwards a request, it names the user in this header. A client could forge the header, so it
-    // is always removed, and trusted only if the request really was forwarded.
+    // A server that forwards a request names the user in the header `FORWARDED_SESSION`. A client could forge that
+    // header, so it is always removed. Its value is used only if the request really was forwarded.
     let forwarded_session = request.headers_mut().remove(FORWARDED_SESSION);
     if request.extensions().get::<Forwarded>().is_some() {
         if let Some(authenticated) = forwarded_session.as_ref().and_then(read_forwarded) {
@@ -271,7 +271,7 @@ pub(crate) fn authenticate(auth: &Authenticator, operation: &Declared, request: 
     if operation.needs_reauthentication && !session.is_reauthenticated {
         Attempt::set_actor(request.extensions(), session.owner());
 
-        // If the user's role does not allow the operation, report that instead, since a new login would not help.
+        // A new login does not help a user whose role forbids the operation. So the role is checked first.
         let state = auth.core.state();
         let mut user = caller(&state, session.by, auth.core.now())?;
         user.permission = permission;

@@ -227,6 +227,7 @@ impl FeedState {
             *topics = Topics::default();
             return None;
         }
+        // The history's view is quarantined, so no newer changes can be known. End all topics.
         if history.is_broken() {
             for subscribers in topics.subscribers.values() {
                 subscribers.topic.end();

@@ -211,6 +211,7 @@ fn draft_message(history: &History, topic: &TopicKey, part: Part) -> Draft {
 
     match draft.part.kind {
         ChangeKind::Deleted => {}
+        // Send every value under the prefix, continuing after the last key that was sent.
         ChangeKind::Whole => {
             let last_sent_key = draft.part.last_sent_key.clone();
             for version in view_after.versions(&topic.prefix, last_sent_key.as_ref()) {
@@ -221,6 +222,7 @@ fn draft_message(history: &History, topic: &TopicKey, part: Part) -> Draft {
                 draft.add(version);
             }
         }
+        // Send only the keys whose version differs before and after the event.
         ChangeKind::Values => {
             let previous_event = EventId::new(event.get() - 1);
             let view_before = history.for_client(topic.namespace, previous_event, &topic.stages);

@@ -234,7 +234,8 @@ impl Backups {
 
     /// Starts a backup worker, and runs it until this future is dropped.
     ///
-    /// If the worker fails, the failure is recorded, and the function returns after a pause so that it can be retried.
+    /// If the worker fails, the failure is recorded. The function then returns after a pause, so that the caller can
+    /// start a new worker.
     async fn work(&self, core: &Core, log: &Arc<dyn Log>, dir: &Path, images: &ImageStore) {
         let worker = match Worker::new(self.clone(), core.clone(), log.clone(), dir, images.clone()).await {
             Ok(Some(worker)) => worker,

@@ -155,7 +155,7 @@ impl Worker {
             )));
         }
 
-        // The keys are written unless they equal `saved_keys`. Starting with none makes every backup write them.
+        // `save_master_keys` skips keys that equal `saved_keys`. It is empty here, so every backup writes the keys.
         let mut saved_keys = String::new();
         self.save_master_keys(&mut saved_keys).await?;
         let source = Arc::clone(&self.source);

@@ -288,8 +288,8 @@ impl FrameStore {
         for id in index.values().filter(|id| id.tier == fine) {
             let interval_number = id.start_ms / interval_ms;
             let has_ended = interval_number < now.as_ms() / interval_ms;
-            // An expired fine frame that is older than all coarse frames had its coarse frame deleted to free space.
-            // That frame must not be created again.
+            // The oldest coarse frames may have been deleted to free space. They must not be created again from
+            // expired fine frames.
             let is_obsolete = !id.is_kept(now) && id.start_ms < oldest_coarse_ms;
             if has_ended && !is_obsolete {
                 frames_by_start.entry(interval_number * interval_ms).or_default().push(*id);

@@ -26,7 +26,7 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
         rows_by_variable.entry(variable(row.key.as_str())).or_default().push(row);
     }
 
-    // A key that matches any variable of the source may be present in it, so `--delete` must not remove that key.
+    // Record each key that a variable of the source may stand for, so that `--delete` does not remove that key.
     let mut mapped = Source { rejected: source.rejected, notes: source.notes, ..Source::default() };
     for name in source.possibly_present.iter().chain(source.values.keys()) {
         let candidates = rows_with_variable(&rows_by_variable, name);
@@ -164,8 +164,9 @@ impl<'r> Reading<'r> {
 /// Converts strings inside `value` back to the numbers and booleans that they were in the source file, and returns the
 /// entries of `respellings` that were used.
 ///
-/// If the key has a previous value `before`, a string is converted only to the type that it had there. In a list, the
-/// type of another item takes precedence. If `before` is `None`, every string in `respellings` is converted.
+/// `before` is the previous value of the key. If it is `None`, every string in `respellings` is converted. Otherwise a
+/// string is converted only to the type that `before` has at the same place. There is one exception: if a list already
+/// has a number or a boolean, its strings are converted only to that type.
 fn restore_types<'r>(
     value: &mut Json,
     before: Option<&Json>,

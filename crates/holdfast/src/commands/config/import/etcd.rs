@@ -197,7 +197,7 @@ impl Etcd {
                 .map_err(|error| CallError::Other(format!("unexpected answer: {error}")));
         }
 
-        // Keep only the start of the error text. It also shows whether etcd has hit its own size limit.
+        // Keep only the start of the error text. "larger than max" means that etcd has hit its own size limit.
         let text = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
         if text.contains("larger than max") {
             Err(CallError::TooLarge)

@@ -188,7 +188,7 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     let changed = steps.iter().filter(|step| is_set(&step.edit)).count();
     let unchanged = source.values.len() - changed;
 
-    // Edits that the server would refuse are rejected now, so that they cannot fail a later write.
+    // Reject the edits that break the schema or are too large now, before anything is written.
     if let Some(rules) = rules {
         source.rejected.extend(rules.remove_invalid(&mut steps));
     }
@@ -227,7 +227,7 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // A dry run makes these checks too, so that it fails where the import would.
+    // These checks come before the end of a dry run, so that a dry run reports their errors too.
     let batches = batches(&steps, max_bytes);
     check_request_id(context, batches.len() + drafts.len())?;
     if !is_reviewed && batches.len() > 1 {
@@ -291,7 +291,7 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
             continue;
         }
 
-        // The write must fail if the key has changed since it was read.
+        // `expect` is the version that was read. The server refuses the edit if the key has changed since then.
         let expect = match &row {
             Some(row) if row.from == *namespace => Some(row.version),
             // The value is inherited, so its version belongs to another namespace.
@@ -340,7 +340,7 @@ async fn skip_proposed(
     for change in open_changes {
         let is_proposed = match change.stage {
             ChangeStage::Rejected => false,
-            // With `--submit`, a draft of another user does not count: it may be incomplete, so it is not submitted.
+            // With `--submit`, ignore the drafts of other users. They may be incomplete, and are never submitted here.
             ChangeStage::Draft => !args.submit || is_author(&change.author, &user),
             _ => true,
         };

@@ -70,6 +70,7 @@ impl Program<'_> {
             // A failed write is ignored, because the program's exit code explains why it stopped reading.
             let _ = input_writer.write_all(input.as_bytes()).await;
             drop(input_writer);
+            // This future never finishes, so the `select!` below always ends with the program's result.
             pending().await
         };
         // The program's result is wrapped in `Ok`, so that its failure does not stop `read` before the output ends.

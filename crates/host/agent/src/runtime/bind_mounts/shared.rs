@@ -75,7 +75,7 @@ pub(crate) fn prepare(
             ..volume_root(&bind, root, spec, user)?
         };
 
-        // `volume_root` has validated the settings. Stop there while another instance may still write to the volume.
+        // While another instance may still write to the volume, only the validation in `volume_root` runs.
         if access == Access::Waiting {
             continue;
         }

@@ -282,8 +282,8 @@ impl Machine {
             );
         }
         for Disk { name, file, options } in self.disks() {
-            // Only the scratch disk may punch holes. In a volume they would need unreserved space, because the pool
-            // frees only whole extents.
+            // Only the scratch disk may punch holes. A hole in a volume needs space that is not reserved, because the
+            // pool frees only whole extents.
             let holes = if name == "scratch" { "on" } else { "off" };
 
             // `werror=report` passes a full disk on to the guest as an error. By default QEMU would pause the guest.

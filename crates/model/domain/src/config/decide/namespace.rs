@@ -45,8 +45,8 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
         return Err(ConfigRefusal::PathTaken(path.clone()).into());
     }
 
-    // By default a namespace inherits from the path in front of its last segment, so `a/b` inherits from `a`. That
-    // namespace must exist even if another parent is named.
+    // By default a namespace inherits from the path in front of its last segment, so `a/b` inherits from `a`.
+    // The namespace `a` must exist even if another parent is named.
     let default_parent = default_parent(state, org, path)?;
     let parent = match inherits {
         Inherits::Front => default_parent,

@@ -48,8 +48,8 @@ pub(super) fn write(
         return Ok(done(Vec::new(), "nothing to change"));
     }
 
-    // Check that the edits can be released. Changes under review that touch the same keys are reopened, which takes
-    // away their approvals.
+    // `prepare_release` checks the edits. It returns events that reopen the changes under review that touch the same
+    // keys. Those changes lose their approvals.
     let borrowed_edits: Vec<&VersionedEdit> = edits.iter().collect();
     let proposing_change = None;
     let reopened_events = prepare_release(state, namespace, &borrowed_edits, proposing_change)?;

@@ -63,8 +63,8 @@ pub(super) fn step(
         return Err(stage_mismatch(record, rollout, format!("release {release}")));
     }
 
-    // Controlling a rollout normally takes a reviewer. Operators may also stop one, because a rollout blocks every
-    // other publication, and stopping it gives no client new values.
+    // Controlling a rollout takes a reviewer, unless the caller is the system or may write directly. An operator may
+    // also stop a rollout: it blocks every other publication, and stopping it gives no client new values.
     let policy = state.config.policy(namespace);
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
     let is_stop_by_operator = is_stop && caller_is_operator(state, &policy, context.actor);
@@ -155,7 +155,7 @@ fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, n
     let proposing_change = None;
     events.extend(reopen_changes(state, namespace, release, &restored_keys, proposing_change));
 
-    // The other changes that were waiting for the end of this rollout are suspended until a user looks at them.
+    // Suspend the changes that were waiting for the end of this rollout, unless they were reopened above.
     let aborted = rollout.release;
     let reason: Arc<str> = format!(
         "release {aborted}, which it waited for, was aborted: publish the change or schedule it again"

@@ -217,7 +217,7 @@ fn check_new_schema(state: &State, after: &Config, namespace: NamespaceId) -> Re
 
 /// Checks edits against the schemas of a namespace and of its descendants.
 ///
-/// Only the values that the edits make visible are validated. The edits must also leave every required key a value.
+/// Only the values that the edits make visible are validated. No required key may lose its value.
 pub(super) fn check(
     state: &State,
     namespace: NamespaceId,

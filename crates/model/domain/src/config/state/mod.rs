@@ -589,7 +589,7 @@ impl Change {
                     self.suspended = Some(format!("release {release} moved what it was based on").into());
                 }
                 self.set_stage(Stage::Draft);
-                // Remember which release has overtaken the change, by writing some of the same keys.
+                // Remember the release that wrote some of the keys of this change.
                 self.moved = Some(*release);
             }
             ConfigEvent::Commented { .. } => self.comments += 1,

@@ -94,8 +94,8 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
 
-    // Deleting an environment needs the same role as deleting a volume. Previews, which are the environments that
-    // expire, are exempt from that.
+    // A preview is an environment that expires. Deleting any other environment needs the same role as deleting a
+    // volume.
     let is_preview = app.status.expires.is_some();
     let may_delete = is_preview || page.may(&routes::VOLUME_DELETE);
     let delete_form =

@@ -96,6 +96,7 @@ pub(crate) async fn open(
         }
     };
 
+    // The terminal needs its own styles and a WebSocket, so `allow_terminal` relaxes the content security policy.
     match grant_terminal(&app, browser, &rows) {
         Ok(terminal) => allow_terminal(render_above_instances(&app, &terminal, &rows), &headers),
         Err(problem) => {

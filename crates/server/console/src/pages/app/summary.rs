@@ -39,8 +39,8 @@ pub(crate) async fn show(app: AppPage) -> Response {
         Err(_) => &[],
     };
 
-    // The diagram sums up the memory of the instances. It gets them only if the list is complete, since one page of a
-    // longer list would give wrong sums.
+    // The diagram sums up the memory of the instances. One page of a longer list would give wrong sums, so the diagram
+    // gets the instances only if the list is complete.
     let is_whole_list = cursor.is_empty() && instances.as_ref().is_ok_and(|list| list.next.is_none());
     let diagram_instances = if is_whole_list { listed_instances } else { &[] };
 

@@ -224,7 +224,8 @@ fn rules_table(data: &PageData) -> Markup {
     let size_limit = components::size(rules.bytes.unwrap_or_default());
     let size_used = components::size(ByteSize::from_bytes(namespace.bytes));
 
-    // To find the origin of a rule, its `is_set` is called with the settings of this namespace and of its ancestors.
+    // Each row has a function `is_set`, which tells whether the given settings set the rule. `origin_of` calls it with
+    // the settings of this namespace and of its ancestors.
     let rows = [
         Rule {
             name: "Values are written",

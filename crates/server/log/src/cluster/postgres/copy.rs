@@ -269,8 +269,8 @@ pub async fn copy_to(
     let uncopied_voters =
         member_names(&|id| voters.contains(id) && *id != node && !contents.copied.contains(id));
 
-    // This server may have events that it does not know to be committed, and that the database lacks. If they are
-    // committed, another voter has them too, so the other voters must be copied first.
+    // The end of the local log may have events that are neither known to be committed nor in the database. If they
+    // are committed, another voter has them too. So the other voters must be copied first.
     let has_uncertain_events = tail.event > head.event.max(contents.end().event);
     if has_uncertain_events && !uncopied_voters.is_empty() && !contents.is_open {
         return Err(CopyError::Refused(format!(
@@ -281,8 +281,8 @@ pub async fn copy_to(
         )));
     }
 
-    // The database may belong to another cluster id, as it does after a recovery. It can be taken over only if its log
-    // is closed, and the local log continues it.
+    // The database may have another cluster id, as it does after a recovery. It gets this cluster's id only if its
+    // log is closed and the local log continues that log.
     if contents.cluster != *cluster {
         let continues_stored_log = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
         if contents.is_open || !continues_stored_log {
@@ -295,14 +295,15 @@ pub async fn copy_to(
     // Copy the committed entries, unless the database already contains this member's head.
     if !contents.has_requested_entry {
         if from.is_some() && contents.is_open {
-            // An open log that lacks entries of a member which has used a database has lost them, so this fails.
+            // This member has used a database before, so an open log must have all of its entries. This log lacks
+            // some, and `check_history` returns the error for that.
             contents.check_history(head)?;
         }
         push(log, &session, Guard { cluster, is_open: contents.is_open }, contents.end(), head).await?;
     }
 
-    // The entries after `head` are uncommitted here. If the database has them and its log is not open yet, another
-    // voter has copied them, so they are committed and kept. Otherwise they are cut.
+    // The local entries after `head` are not known to be committed. A log that is not open yet has them only if
+    // another voter has copied them as committed entries. In that case they are kept, and otherwise they are cut.
     if tail != head && session.inspect(tail.into()).await?.has_requested_entry && !contents.is_open {
         log.commit(tail.index);
     }

@@ -459,8 +459,8 @@ impl Sequencer<'_> {
                 self.copy_up_to(session, mark).await?;
             }
 
-            // An operator's request to lead expires together with its reason. By then the operator has been told that
-            // the request failed.
+            // A request to lead counts only while its reason has not expired. After that, the operator has been
+            // told that the request failed.
             let is_requested =
                 wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::is_unexpired);
             if is_requested || check_at <= Instant::now() {
@@ -521,13 +521,13 @@ impl Sequencer<'_> {
         let options = &self.start.options;
         let was_last_leader = self.led_last(&contents);
 
-        // Each member waits for a different time, so that members do not collide. The election pause is the maximum
-        // timeout plus this member's offset; here the offset is added to the minimum. An unfit member waits longer.
+        // Each member pauses for a different time, so that members do not collide. `election_pause` is the maximum
+        // timeout plus an offset for this member. `base_pause` is the minimum timeout plus the same offset.
         let (election_timeout_min, election_timeout_max) = options.election;
         let base_pause = self.start.election_pause() - election_timeout_max + election_timeout_min;
         let pause = if member.unfit().is_none() { base_pause } else { base_pause * 4 };
 
-        // The last leader need not wait, unless another process was seen to write since, which sets `progress_at`.
+        // The last leader may resume without a pause. `progress_at` is set if another process has written since.
         let may_resume = was_last_leader && self.progress_at.is_none();
         let is_due = self.quiet_since.elapsed() >= pause || may_resume;
         let may_stand = options.failover == Failover::Automatic || was_last_leader;
@@ -643,6 +643,7 @@ impl Sequencer<'_> {
             return Ok(());
         }
 
+        // The default reason is used if no reason was given for this epoch.
         let opened_last_epoch = self.start.epochs.borrow().is_none_or(|epoch| epoch.node == node);
         let is_elected = opened_last_epoch || self.start.options.failover == Failover::Automatic;
         let default_reason = if is_elected { REASON_ELECTED } else { REASON_PROMOTION_INTERRUPTED };
@@ -728,6 +729,7 @@ impl Sequencer<'_> {
             if let Some((proposal, answers)) = next_proposal {
                 self.append(session, proposal.payload, answers).await?;
             } else if let Some((change, reply)) = change {
+                // If the change is valid, write the new members as one entry. Then reply with its index or the error.
                 let members =
                     members_after_change(&self.members, change).map(|members| encode_members(&members));
                 let entry = members.map(|members| [self.entry(Kind::Membership, members)]);
@@ -779,8 +781,8 @@ impl Sequencer<'_> {
         assert!(head.event > before.event, "the queue proposes on the last entry");
         let mut written = session.append(self.postgres.guard(), before.into(), &entry).await;
 
-        // A `Mistake` is a deliberate bug, which only tests turn on. This one reconnects after a failed write, and
-        // treats the write as successful if the database then has its row.
+        // A `Mistake` is a deliberate bug, which only tests turn on. With this one, the member reconnects after a
+        // failed write. If the database then has the entry, the write counts as successful.
         if written.is_err() && self.start.options.wal.mistake == Some(Mistake::RowLookedFor) {
             self.tail = head;
             written =

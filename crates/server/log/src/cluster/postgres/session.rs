@@ -280,7 +280,8 @@ impl Session {
 
         let has_schema: bool = column(&row, 2)?;
         if has_schema {
-            // Earlier, unreleased builds also wrote version 1. Their table lacks the column `created`.
+            // Earlier, unreleased builds also wrote schema version 1. They are recognized by the missing column
+            // `created`.
             let sql = "SELECT version, (to_jsonb(c) -> 'created') IS NULL FROM holdfast_cluster c";
             let cluster = session.query_one(sql, &[]).await?;
             let is_prerelease: bool = column(&cluster, 1)?;
@@ -399,9 +400,16 @@ impl Session {
             }
         }
 
-        // The columns are, from 0: the cluster id, whether the log is open, the members that were copied, the heartbeat
-        // count, the index and the hash of the last proven entry, the header of the last entry, whether `own` is in
-        // the log, the synchronous standbys, and the server's address.
+        // The columns are:
+        // 0: the cluster id
+        // 1: whether the log is open
+        // 2: the members that were copied
+        // 3: the heartbeat count
+        // 4, 5: the index and the hash of the last proven entry
+        // 6: the header of the last entry
+        // 7: whether `own` is in the log
+        // 8: the synchronous standbys
+        // 9: the server's address
         let sql = "SELECT id, is_open, copied, beats, proven, (SELECT chain FROM holdfast_log WHERE index = proven), \
             (SELECT substring(entry FOR $4) FROM holdfast_log ORDER BY index DESC LIMIT 1), \
             $1 = 0 OR EXISTS (SELECT FROM holdfast_log WHERE index = $1 AND chain = $2), \

@@ -275,6 +275,7 @@ impl Target {
             "allow" | "prefer" | "require" | "verify-ca" if uses_system_roots => "verify-full",
             "allow" | "prefer" | "require" if has_root_certificate => "verify-ca",
             "allow" | "prefer" => "prefer",
+            // Without a root certificate the system's are used, so the host name is verified here too.
             "verify-ca" if !has_root_certificate => "verify-full",
             mode @ ("require" | "verify-ca" | "verify-full") => mode,
             _ => return Err(TargetError::SslMode),

@@ -241,6 +241,7 @@ pub fn of_log(
             scanned += 1;
             let id = envelope.id;
             let row = match (envelope.request, &envelope.event) {
+                // This event ends a request, whose collected events now become one row.
                 (_, Event::RequestDecided { .. }) => {
                     request_row(std::mem::take(&mut request_events), &envelope)
                 }

@@ -464,7 +464,8 @@ impl Recorder {
                 state.clear_error();
             }
             Err(error) => {
-                // Earlier losses stay pending. The note about them is not counted as a further loss.
+                // The note about `earlier_losses` was not written, so they are pending again. The attempts of the
+                // other lines are then counted as lost too.
                 state.lost_attempts = match (earlier_losses, state.lost_attempts.take()) {
                     (Some(earlier), Some(later)) => Some(merge(earlier, later)),
                     (earlier, later) => earlier.or(later),

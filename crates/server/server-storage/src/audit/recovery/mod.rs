@@ -72,7 +72,8 @@ impl Journal {
             self.rescue(end)
         };
 
-        // Move any other file with the segment's name out of the way. Each new file is written as `NEXT` and renamed.
+        // Move any other file with the segment's name out of the way. Then write each rescued segment under the
+        // temporary name `NEXT`, from which it is renamed.
         let set_aside = self.set_aside(&path, &rescued.content, end.entries)?;
         if let Some((start, content)) = &rescued.sealed {
             self.write_next_file(content)?;
@@ -142,12 +143,12 @@ impl Journal {
         }
 
         // Otherwise there is a gap. The intact lines become a sealed segment, and the cached lines begin a new segment.
-        // Without intact lines, the gap joins any gap that preceded this segment.
         let mut sealed = None;
         let mut first_lost = last_intact + 1;
         if !content.is_empty() {
             sealed = Some((end.start, content));
         } else if let Some(earlier_loss) = end.start.first_lost {
+            // No line is intact, so this gap continues the gap before the segment.
             first_lost = earlier_loss;
         }
         Rescued {
@@ -293,7 +294,8 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
         skip_lost(disk, dir, &mut end, last_on_disk)?;
     }
 
-    // A loss is recorded in the segment that follows it. If that segment is empty, the record is still missing.
+    // A loss of lines must be noted in the segment that follows the gap. If the current segment follows a gap and
+    // is empty, that note has not been written yet.
     if end.length == 0
         && let Some(first_lost) = end.start.first_lost
     {

@@ -411,7 +411,8 @@ impl Reader<'_> {
                 }
             }
 
-            // While the poll runs, keep sending the lines that arrive from the followed logs.
+            // `poll` reads the polled logs and waits out the round. It also lists the instances again if that is due.
+            // Meanwhile, keep sending the lines that arrive from the followed logs.
             let mut poll = std::pin::pin!(self.poll(polled, round, is_changed));
             let relisted_instances = loop {
                 tokio::select! {
