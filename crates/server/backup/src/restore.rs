@@ -381,7 +381,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         let mut inside_batch_to = None;
         let Self { log, to, time_of, fingerprint, .. } = self;
         let walked = part.walk(log.head(), |entry, head| {
-            let records = entry.records().expect("the walk has seen that they add up");
+            let records = entry.records().expect("the walk has checked the records of this entry");
             let is_past_target = match *to {
                 To::Last => false,
                 To::Event(target) => !records.is_empty() && head.event > target,

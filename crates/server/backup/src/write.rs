@@ -110,8 +110,8 @@ pub async fn backup(
     let identity = entries.identity().clone();
     store.claim(key, &identity.cluster).await?;
 
-    // The head that the source has reported may lag behind the previous backup, so the log is read on up to that
-    // backup's head. A log that really is shorter is refused.
+    // The reported head may be older than the previous backup. In that case, advance it to the end of that backup.
+    // A log that really is shorter than its backup is refused.
     let previous = previous_manifest(store, key, &identity.cluster).await?;
     if let Some(previous) = &previous {
         let reported_index = head.index;

@@ -48,8 +48,8 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
     // A guarded action takes two submits. The first only asks the API to explain what the action would do.
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
 
-    // The kind of the edited value is filled in even if the org is wrong, because the page that shows a refusal needs
-    // it. So all three steps run first, and then the first error among them is reported.
+    // The next three calls all run, even if one fails, and the first error is reported. The page that shows a refusal
+    // needs the field that `fill_in_current_kind` adds to the form.
     let org_check = check_org(&page, &form);
     let kind_lookup = fill_in_current_kind(&page, action, &mut form).await;
     let base_check = new_app::check_base(&page, &form).await;

@@ -80,8 +80,11 @@ pub(crate) async fn list(
 
     // Earlier values come from the history, which must first catch up with the state.
     let is_past = query.release.is_some() || query.event.is_some();
-    let at_least =
-        if is_past { head_or_later(&http, query.at_least.max(query.event)) } else { query.at_least };
+    let mut at_least = query.at_least;
+    if is_past {
+        let latest_named_event = query.at_least.max(query.event);
+        at_least = head_or_later(&http, latest_named_event);
+    }
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     if let Some(past) = PastValues::of(&http, &namespace_ref, &query)? {
@@ -253,8 +256,11 @@ pub(crate) async fn show(
 
     // An earlier value comes from the history, which must first catch up with the state.
     let is_past = query.version.is_some() || query.event.is_some();
-    let at_least =
-        if is_past { head_or_later(&http, query.at_least.max(query.event)) } else { query.at_least };
+    let mut at_least = query.at_least;
+    if is_past {
+        let latest_named_event = query.at_least.max(query.event);
+        at_least = head_or_later(&http, latest_named_event);
+    }
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     let key = key(&name)?;

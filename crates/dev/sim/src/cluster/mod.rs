@@ -167,10 +167,11 @@ where
         cluster.record_violation(Violation::new("terminates", "a task never waits"));
     }
 
-    let ms = runtime.block_on(async { begun.elapsed().as_millis() as u64 });
+    // The simulated clock can be read only inside its runtime.
+    let simulated_ms = runtime.block_on(async { begun.elapsed().as_millis() as u64 });
     cluster.count(|tally| {
         tally.polls = tasks.polls();
-        tally.ms = ms;
+        tally.ms = simulated_ms;
         tally.disk_faults = cluster.disk_faults();
     });
     let round = Round {

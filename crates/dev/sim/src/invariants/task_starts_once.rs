@@ -84,13 +84,14 @@ impl Starts {
         self.check_migrations_succeeded(machines, id)?;
         let Some(run) = self.runs.get(&id) else { return Ok(()) };
 
-        // A run on a host that was confirmed as lost may start late, after its replacement. That is no repetition.
-        let is_late = self.confirmed_outcomes.contains_key(&id) && self.on_lost_hosts.contains(&id);
+        // A user may confirm the outcome of a run on a lost host. If that run still starts after its replacement, it does
+        // not count as a repetition.
+        let is_written_off = self.confirmed_outcomes.contains_key(&id) && self.on_lost_hosts.contains(&id);
 
         // An instance starts only once. Another run for the same cause may start only as a permitted retry.
         for earlier in &self.started {
             let is_same_instance = *earlier == id;
-            let is_retry = !is_late && is_same_cause(&self.runs[earlier], run);
+            let is_retry = !is_written_off && is_same_cause(&self.runs[earlier], run);
             let is_forbidden_retry = is_retry && !self.may_retry(machines, *earlier);
             if is_same_instance || is_forbidden_retry {
                 return broken(format!(

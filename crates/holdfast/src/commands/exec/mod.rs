@@ -97,7 +97,8 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // The run has started, so an interrupt must no longer report the outcome of the request as unknown.
+    // Until now, Ctrl-C would have reported that the outcome of the request is unknown. The run has started, so that
+    // prepared failure is removed.
     interrupt::clear_failure();
     let target = ShellArgs { process: None, instance: Some(IdArg::Whole(run)), no_tty };
     let result = tokio::select! {

@@ -110,11 +110,11 @@ struct Join<'a> {
 /// With `--foreground`, this process then runs the machine's roles until it is stopped. Otherwise a systemd service is
 /// started to run them.
 pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result<(), Failure> {
-    let given = command_line.subcommand_matches("join").expect("it is this command").clone();
+    let join_matches = command_line.subcommand_matches("join").expect("it is this command").clone();
     let data_dir = if args.foreground {
         args.common.data_dir.clone()
     } else {
-        service::prepare(&given, &args.common.data_dir)?
+        service::prepare(&join_matches, &args.common.data_dir)?
     };
     let data_dir = process::data_dir(&data_dir)?;
     let stored_identity = Identity::load(&data_dir.join(IDENTITY_FILE))?;
@@ -140,8 +140,13 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
         require_root()?;
     }
 
-    let machine =
-        Machine { data_dir, roles, routing: args.routing.clone(), agent_metrics: args.agent_metrics, given };
+    let machine = Machine {
+        data_dir,
+        roles,
+        routing: args.routing.clone(),
+        agent_metrics: args.agent_metrics,
+        given: join_matches,
+    };
     let join = Join { token, server_token, has_server, args, global, machine, stored_identity };
     if join.args.foreground {
         join.machine.supervise("join", async |children| join.in_foreground(children).await)

@@ -404,7 +404,8 @@ fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
         }
         holder.pids = limit;
 
-        // An even share is the total, divided among the apps and then among this app's environments.
+        // An even share is `total_used / share_count`: the total, divided among the apps and then among this app's
+        // environments. The comparison multiplies instead, so that nothing is rounded.
         let envs = &apps[holder.tenant.app()];
         let share_count = (apps.len() * envs.len()) as u64;
         let uses_even_share = envs[&holder.tenant].used * share_count >= total_used;

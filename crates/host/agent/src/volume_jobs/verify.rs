@@ -320,8 +320,8 @@ async fn check(
     let microvm = if needs_microvm { Some(volume.microvm()) } else { None };
     let owned_volume = Arc::clone(volume);
     if needs_microvm {
-        let given = background(move || Ok(owned_volume.context.pool.give_to_guest(aside))).await?;
-        given.map_err(|error| pool_failure(name, error))?;
+        let handover = background(move || Ok(owned_volume.context.pool.give_to_guest(aside))).await?;
+        handover.map_err(|error| pool_failure(name, error))?;
         let checked = check_in_guest(volume, cancel).await;
         checked.map_err(|error| command_failure(name, "its check", error))?;
     } else {
@@ -338,14 +338,15 @@ async fn check(
 
     volume.set_activity(Some("verifying, running the app's command".into()));
     let owned_volume = Arc::clone(volume);
-    let data = match microvm {
+    // A microVM gets the image as a disk, and a container gets a mount of it.
+    let data_path = match microvm {
         Some(_) => context.pool.image_path(aside),
         None => {
             let mounted = background(move || Ok(owned_volume.context.pool.mount(aside))).await?;
             mounted.map_err(|error| pool_failure(name, error))?
         }
     };
-    let ended = run_command(volume, command, data, microvm, cancel).await;
+    let ended = run_command(volume, command, data_path, microvm, cancel).await;
     ended.map_err(|error| command_failure(name, "`backup.verify`", error))?;
     findings.proof = Some(Proof { at: SystemClock.now(), restored_in, with_command: true });
     Ok(())

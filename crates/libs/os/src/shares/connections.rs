@@ -124,8 +124,8 @@ impl ConnectionPool {
 
     /// Takes a slot for a new connection. If the pool is full, another connection is evicted to make room.
     ///
-    /// Returns `None` if the new connection is refused, because its client would then be the heaviest user of the pool.
-    /// Such a connection may still evict one that has sent nothing yet, if `may_replace_silent` returns true.
+    /// Returns `None` if the pool is full and the new connection would make its client the heaviest user. As an
+    /// exception, it may replace a connection that has sent nothing yet, if `may_replace_silent` returns true.
     pub fn admit(
         &self,
         address: ClientAddress,
@@ -139,8 +139,8 @@ impl ConnectionPool {
 
             // The new connection would add 1 to the weight of its client's connections.
             let weight_after = open.ranking.weight_of((address, env)).map(|weight| weight + 1);
-            let would_close_first = weight_after.is_some_and(|weight| weight >= victim.weight);
-            if would_close_first {
+            let would_be_heaviest = weight_after.is_some_and(|weight| weight >= victim.weight);
+            if would_be_heaviest {
                 let replaces_silent = victim.stage == Stage::Silent && may_replace_silent();
                 if !replaces_silent {
                     return None;

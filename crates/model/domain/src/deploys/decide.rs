@@ -240,8 +240,8 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         spare_host::check(state, id, Demand { manifest, counts: env.stopped.limit(counts) })?;
     }
 
-    // The count is stored twice: for the serving release, and for a deploy in progress. Skip the event only if both
-    // already have the requested value.
+    // The count is stored twice: for the serving release, and for a deploy in progress. No event is needed if both have
+    // the requested value. The serving release has no count for a process that only the deploy brings.
     let matches_serving = env.scale.get(process).is_none_or(|count| *count == replicas);
     let matches_target = state.scale_of(env).get(process) == Some(&replicas);
     let decision = if matches_serving && matches_target {

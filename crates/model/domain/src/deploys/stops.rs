@@ -200,22 +200,22 @@ pub(super) fn start(
     let manifest = manifest_of(state, id, env, "start")?;
     check_processes(manifest, processes)?;
 
-    let mut still_stopped = env.stopped.clone();
-    still_stopped.start(processes);
+    let mut stopped_after = env.stopped.clone();
+    stopped_after.start(processes);
 
-    // If no process remains stopped, start the whole environment, so that its scheduled tasks run again. The event
-    // expresses that with an empty list of processes.
+    // If the environment was stopped as a whole and no process remains stopped, the whole environment starts, so that
+    // its scheduled tasks run again. The event expresses that with an empty list of processes.
     let mut names_in_event = processes.clone();
-    let are_all_started = manifest.processes.keys().all(|name| !still_stopped.contains(name));
+    let are_all_started = manifest.processes.keys().all(|name| !stopped_after.contains(name));
     if are_all_started {
-        still_stopped = Stopped::default();
+        stopped_after = Stopped::default();
         if matches!(env.stopped, Stopped::Environment { .. }) {
             names_in_event.clear();
         }
     }
 
     let mut events = Vec::new();
-    if still_stopped != env.stopped {
+    if stopped_after != env.stopped {
         events.push(Event::Stop(StopEvent::Started { env: id, processes: names_in_event }));
     }
 
@@ -237,8 +237,8 @@ pub(super) fn start(
 
     // The instances that start must leave enough room for the processes that ask for a spare host.
     let new_state = applied(state, &events, context);
-    if let Some(Demand { counts, .. }) = new_state.newest_demand(id) {
-        spare_host::check(state, id, Demand { manifest, counts })?;
+    if let Some(new_demand) = new_state.newest_demand(id) {
+        spare_host::check(state, id, Demand { manifest, counts: new_demand.counts })?;
     }
     Ok(done(events, format!("started {subject}")).with_env(env.app, id))
 }

@@ -177,7 +177,8 @@ impl State {
         manifest: &Manifest,
         ports: &Ports,
     ) -> BTreeSet<Privilege> {
-        // The actor must be able to read the config namespaces that are already in use, and those of the manifest.
+        // A namespace that the actor may not read is a missing privilege. That applies to the namespaces that the
+        // environment already uses, and to those of the manifest.
         let mut missing: BTreeSet<Privilege> =
             self.closed_namespaces(actor, env).into_iter().map(Privilege::Namespace).collect();
         let Some(org) = self.org_of(env) else { return missing };

@@ -99,8 +99,8 @@ pub fn changes(
 ) -> Vec<(NodeId, Option<Host>)> {
     let recorded = &state.network.hosts;
 
-    // List nodes before servers, because changes are recorded in this order. If a server shares its machine with an
-    // edge and were recorded first, instances would be blocked from the edge's ports until the edge is recorded too.
+    // Nodes come before servers, because the changes are recorded in this order. A server may share its machine with an
+    // edge. The ports of that edge stay open to instances only if the edge is recorded first.
     let mut hosts = Vec::new();
     for (id, node) in &state.nodes {
         let earlier = recorded.get(id).cloned().unwrap_or_default();

@@ -231,15 +231,17 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
 pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
-    let serves = serves(state, deploy.env);
+    let serving_text = serves(state, deploy.env);
 
     let mut hint = match deploy.state {
-        DeployState::Failed if env.serving.is_none() => format!("{serves}; fix the cause and apply again"),
+        DeployState::Failed if env.serving.is_none() => {
+            format!("{serving_text}; fix the cause and apply again")
+        }
         DeployState::Failed if deploy.kind == DeployKind::Secrets => format!(
-            "{serves}; undo the change of variables or secrets with holdfast secrets rollback, or set the correct values"
+            "{serving_text}; undo the change of variables or secrets with holdfast secrets rollback, or set the correct values"
         ),
         DeployState::Failed => {
-            format!("{serves}; go back with holdfast rollback, or fix the cause and apply again")
+            format!("{serving_text}; go back with holdfast rollback, or fix the cause and apply again")
         }
         DeployState::Succeeded if deploy.crashes > 0 && env.serving == Some(id) => {
             if let Some(version) = state.secrets_before_last_change(deploy.env) {

@@ -204,8 +204,8 @@ pub(crate) fn check(
                 }
             }
 
-            // `held` also includes old instances that are still stopping. It may reach a multiple of the limit, or of
-            // the earlier usage if that was already above the limit.
+            // `held` also includes old instances that are still stopping. It is allowed to reach `HELD_FACTOR` times the
+            // limit. If the earlier usage was already above the limit, that usage counts in place of the limit.
             let held_limit = limit.max(old.declared).saturating_mul(HELD_FACTOR);
             if (grows || adds_instances) && new.held > held_limit {
                 return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: new.held }.into());

@@ -123,7 +123,8 @@ impl ClusterLog {
 
         // Only a leader knows how far each member has replicated the log, and when a quorum last answered.
         let replicated_log_ids = metrics.replication.iter().flatten();
-        let quorum_silent = metrics.last_quorum_acked.map(|acked_at| openraft::Instant::elapsed(&*acked_at));
+        let since_quorum_ack =
+            metrics.last_quorum_acked.map(|acked_at| openraft::Instant::elapsed(&*acked_at));
         let log = &self.0.log;
         let head = log.head();
         let is_leader = metrics.state == ServerState::Leader;
@@ -138,8 +139,8 @@ impl ClusterLog {
             matched: replicated_log_ids
                 .filter_map(|(id, log_id)| Some((*id, from_raft_index((*log_id)?.index))))
                 .collect(),
-            quorum_silent,
-            last_contact: if is_leader { quorum_silent } else { self.since_leader_contact() },
+            quorum_silent: since_quorum_ack,
+            last_contact: if is_leader { since_quorum_ack } else { self.since_leader_contact() },
             epoch: head.epoch,
             committed: head.index,
             event: head.event,

@@ -300,7 +300,11 @@ impl Producer for PlanStream {
                 }
             };
             tokio::select! {
-                changed = self.changes.changed() => changed.ok()?,
+                changed = self.changes.changed() => {
+                    if changed.is_err() {
+                        return None;
+                    }
+                }
                 () = Self::wait_for_drain_report(self.adopt_deadline, &mut self.heartbeat_changes) => {}
                 log_request = log_request => {
                     // The requests end when a newer stream of the same node replaces this one.

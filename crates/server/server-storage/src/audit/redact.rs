@@ -36,7 +36,7 @@ pub fn request(
     is_body_complete: bool,
 ) -> (AuditRequest, Vec<String>) {
     let mut secrets = Vec::new();
-    let path = query(path, &mut secrets);
+    let path = redact_query(path, &mut secrets);
     let mut request = AuditRequest { id, method: method.to_owned(), path, ..AuditRequest::default() };
 
     let is_blank = body.iter().all(u8::is_ascii_whitespace);
@@ -142,7 +142,7 @@ fn has_userinfo(text: &str) -> bool {
     })
 }
 
-fn query(path: &str, secrets: &mut Vec<String>) -> String {
+fn redact_query(path: &str, secrets: &mut Vec<String>) -> String {
     let Some((path, query)) = path.split_once('?') else { return path.to_owned() };
     let pairs = query.split('&').map(|pair| match pair.split_once('=') {
         Some((key, value)) if is_secret_key(key) || is_secret_text(value) => {

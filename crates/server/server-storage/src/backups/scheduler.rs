@@ -81,7 +81,7 @@ impl Worker {
                 () = tokio::time::sleep(wait.into()) => false,
             };
 
-            // A request, or a backup that is due, leads to the backup below. A drill that is due first runs instead.
+            // If the wait has ended for a drill, only the drill runs. A request or a due backup goes on to the backup below.
             if has_new_request {
                 is_requested = true;
             } else if earlier_drill_at.is_some() {
