@@ -25,7 +25,7 @@ pub use shapes::{Shapes, shapes};
 pub use tree::{Source, root, sources};
 
 /// The most lines in a file.
-pub const FILE_LINES: usize = 1200;
+pub const FILE_LINES: usize = 1000;
 /// The most lines in a function, signature and closing brace included.
 pub const FUNCTION_LINES: usize = 150;
 /// Names that say nothing: a crate or module called so has no reason to exist.
