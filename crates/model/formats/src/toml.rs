@@ -62,7 +62,7 @@ impl Reader<'_> {
     }
 }
 
-/// Parses a float that is spelled as [`write`] would spell it.
+/// Parses a float that is spelled as [`write()`] would spell it.
 fn float_from_writer(spelled: &str) -> Option<serde_json::Number> {
     let number = crate::number::parsed(spelled)?;
     let written = toml::Value::from(number.as_f64()?).to_string();

@@ -108,7 +108,7 @@ pub struct Wal {
     reserved: u64,
     buffer: Vec<u8>,
     stopped: bool,
-    /// Whether the reserve could not be allocated, see [`Self::is_short`].
+    /// Whether the reserve could not be allocated, see [`Self::lacks_reserve`].
     short: bool,
     _lock: Box<dyn DiskLock>,
 }
