@@ -32,6 +32,7 @@ mod explain;
 mod git;
 pub mod help;
 mod images;
+mod incidents;
 mod init_from_compose;
 mod join_token;
 mod login;
@@ -224,6 +225,10 @@ pub enum Daily {
     #[command(add = Uses::READ | GlobalFlag::App | GlobalFlag::Env)]
     #[command(add = Listing::new(Group::Look, 60))]
     Events(events::EventsArgs),
+    /// Show what was broken, from when to when, and what changed just before
+    #[command(add = Uses::READ | Uses::ORG | GlobalFlag::App | GlobalFlag::Env)]
+    #[command(add = Listing::new(Group::Look, 55))]
+    Incidents(incidents::IncidentsArgs),
     /// Show the audit log
     #[command(add = Uses::READ)]
     #[command(add = Listing::new(Group::Operate, 110))]
@@ -572,6 +577,9 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
 
         Daily::Events(args) => events::run(context, args).await,
+        Daily::Incidents(args) => {
+            incidents::run(context, global.typed.app.as_ref(), global.typed.env.as_ref(), args).await
+        }
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,
         Daily::Undelete(args) => undelete::run(context, global, args).await,

@@ -37,6 +37,7 @@ pub mod exec;
 pub mod git;
 pub mod graphs;
 mod images;
+mod incidents;
 mod instances;
 pub mod join_token_lifetimes;
 pub mod local_socket;
@@ -135,6 +136,7 @@ pub use dns::{DnsEdge, DnsName, DnsQuery, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
+pub use incidents::{IncidentDetail, IncidentRow, IncidentState, IncidentsQuery, SilenceRequest, incident_figures};
 pub use instances::{ImagePull, InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
 pub use log_merge::{MergedLines, OpenLog, merge_logs};
 pub use logs::{

@@ -1,6 +1,6 @@
-//! The kinds of alerts, and the names that channels subscribe to.
+//! Conditions that planners record in the log, so that every server knows them.
 
-use holdfast_types::Timestamp;
+use holdfast_types::{AlertKind, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A condition of the cluster that notification channels report. Stored: a new one is added at the end.
@@ -44,23 +44,28 @@ pub enum Alert {
 impl Alert {
     /// The name that channels subscribe to.
     pub const fn name(self) -> &'static str {
+        self.kind().as_str()
+    }
+
+    /// The kind of alert that reports the condition.
+    pub const fn kind(self) -> AlertKind {
         match self {
-            Self::Suspicion => "scheduler.suspicion",
-            Self::MoveLimit => "scheduler.move_limit",
-            Self::Restarted => "scheduler.restarted",
-            Self::EdgeDown => "edge.down",
-            Self::Partition => "overlay.partition",
-            Self::DrainStuck => "drain.stuck",
-            Self::DiskPressure => "disk.pressure",
-            Self::VolumeBackupFailed => "volume.backup_failed",
-            Self::VolumeUnproven => "volume.unproven",
-            Self::VolumeFull => "volume.nearly_full",
-            Self::VolumeDamaged => "volume.damaged",
-            Self::VolumeNodeLost => "volume.node_lost",
-            Self::TaskFailed => "task.failed",
-            Self::TaskMissed => "task.missed",
-            Self::TaskUnknown => "task.unknown",
-            Self::DatabaseArchive => "volume.wal_gap",
+            Self::Suspicion => AlertKind::SchedulerSuspicion,
+            Self::MoveLimit => AlertKind::SchedulerMoveLimit,
+            Self::Restarted => AlertKind::SchedulerRestarted,
+            Self::EdgeDown => AlertKind::EdgeDown,
+            Self::Partition => AlertKind::OverlayPartition,
+            Self::DrainStuck => AlertKind::DrainStuck,
+            Self::DiskPressure => AlertKind::DiskPressure,
+            Self::VolumeBackupFailed => AlertKind::VolumeBackupFailed,
+            Self::VolumeUnproven => AlertKind::VolumeUnproven,
+            Self::VolumeFull => AlertKind::VolumeNearlyFull,
+            Self::VolumeDamaged => AlertKind::VolumeDamaged,
+            Self::VolumeNodeLost => AlertKind::VolumeNodeLost,
+            Self::TaskFailed => AlertKind::TaskFailed,
+            Self::TaskMissed => AlertKind::TaskMissed,
+            Self::TaskUnknown => AlertKind::TaskUnknown,
+            Self::DatabaseArchive => AlertKind::VolumeWalGap,
         }
     }
 }

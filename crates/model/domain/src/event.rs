@@ -582,6 +582,8 @@ pub enum Event {
     Undelete(crate::undelete::UndeleteEvent),
     /// A user's second factor was set up, used or removed, or an org's requirement of one has changed.
     SecondFactor(SecondFactorEvent),
+    /// An incident has begun, changed or ended.
+    Incident(crate::incidents::IncidentEvent),
 }
 
 impl Event {
@@ -683,6 +685,7 @@ impl Event {
             Self::Git(event) => event.describe(),
             Self::Undelete(event) => event.describe(),
             Self::SecondFactor(event) => event.describe(),
+            Self::Incident(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),

@@ -9,6 +9,7 @@ use crate::{
     event::{DeployKind, Event},
     git::{GitChange, GitEvent},
     images::ImageEvent,
+    incidents::IncidentChange,
     log_backups::BackupNote,
     network::overlay::OverlayEvent,
     node_loss::SchedulerEvent,
@@ -239,6 +240,7 @@ impl Event {
             Self::Certificate(event) => class_of_certificate(event),
             Self::Config(event) => class_of_config(event),
             Self::Git(event) => class_of_git(event),
+            Self::Incident(event) => class_of_incident(&event.change),
             Self::Run(event) => class_of_run(event),
             Self::SecondFactor(event) => class_of_second_factor(event),
             Self::Secrets(event) => class_of_secrets(event),
@@ -343,6 +345,14 @@ const fn class_of_git(GitEvent { env, change }: &GitEvent) -> Class<'static> {
         | GitChange::Granted { .. }
         | GitChange::GrantRevoked { .. }
         | GitChange::SubmodulesSet { .. } => MAJOR,
+    }
+}
+
+const fn class_of_incident(change: &IncidentChange) -> Class<'static> {
+    match change {
+        IncidentChange::Opened(_) | IncidentChange::Reopened(_) | IncidentChange::Closed { .. } => NOTABLE,
+        IncidentChange::Silenced { .. } | IncidentChange::SilenceEnded { .. } => MAJOR,
+        IncidentChange::Updated { .. } => STEP,
     }
 }
 

@@ -16,6 +16,7 @@
 //! - `Event::Undelete`: [`Event::feature`]. Until then [`State::would_keep`] is false, so a deletion keeps nothing.
 //! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
 //! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
+//! - `Event::Incident`: [`Event::feature`]. Until then `alert_routing.rs` sends the alerts that version 1.0 sends.
 //! - `GitChange::Identified`: [`Event::feature`]. Until then pushes act as the maker of their connection.
 //! - `GitChange::Requested`: [`Event::feature`]. Only a connection with tokens needs grants.
 //! - `GitChange::Granted`: [`Event::feature`].
@@ -54,6 +55,7 @@ impl Event {
             Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
             Self::SecondFactor(_) => Some(Feature::V1_1),
+            Self::Incident(_) => Some(Feature::V1_1),
             Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),
             Self::ReleaseCreated { manifest, .. }

@@ -12,8 +12,8 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `access`, `apps`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `log_backups`, `memory_caps`,
-//! `microvms`, `node_loss`, `nodes`, `previews`, `quotas`, `registries`, `requests`, `routes`, `runs`, `secrets`,
+//! `access`, `apps`, `certificates`, `cluster`, `config`, `deploys`, `incidents`, `instances`, `log_backups`,
+//! `memory_caps`, `microvms`, `node_loss`, `nodes`, `previews`, `quotas`, `registries`, `requests`, `routes`, `runs`, `secrets`,
 //! `tokens`, `undelete`, `upgrades`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
@@ -27,6 +27,7 @@
 //! upgrade is finalised.
 
 mod alert_kinds;
+mod alert_routing;
 pub mod allowances;
 mod apps;
 mod bytes;
@@ -47,6 +48,7 @@ mod event_scopes;
 mod feature_gates;
 pub mod git;
 pub mod images;
+pub mod incidents;
 mod instances;
 #[doc(hidden)]
 pub mod internals;

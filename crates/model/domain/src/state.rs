@@ -125,6 +125,7 @@ pub struct State {
     pub upgrades: crate::upgrades::Upgrades,
     pub config: Config,
     pub webhooks: Webhooks,
+    pub incidents: crate::incidents::Incidents,
     pub secrets: Secrets,
     /// The logins at image registries.
     pub logins: RegistryLogins,
@@ -164,6 +165,7 @@ impl State {
         self.queue_alert(envelope);
         self.apply_scheduler(envelope);
         self.record_recent_change(envelope);
+        self.follow_exits(envelope);
 
         match &envelope.event {
             Event::Node(event) => self.apply_node_access(envelope, event),
@@ -179,6 +181,10 @@ impl State {
             Event::Git(event) => self.apply_git(envelope, event),
             Event::Undelete(event) => self.apply_undelete(envelope, event),
             Event::SecondFactor(event) => self.apply_second_factor(envelope, event),
+            Event::Incident(event) => {
+                self.apply_incident(envelope, event);
+                self.queue_incident(envelope, event);
+            }
             event => self.apply_to(event.subject(), envelope),
         }
 

@@ -306,7 +306,7 @@ impl Webhook {
         }
     }
 
-    fn enqueue(&mut self, event: EventId) {
+    pub(crate) fn enqueue(&mut self, event: EventId) {
         self.waiting.insert(event);
         if self.waiting.len() > WEBHOOK_QUEUE_MAX {
             self.waiting.remove_min();
@@ -421,61 +421,6 @@ impl Webhooks {
         self.name_index(&webhook).insert((webhook.org, webhook.name.clone()), id);
         self.owners.insert(id, webhook.org);
         self.all.insert(id, Arc::new(webhook));
-    }
-}
-
-impl State {
-    /// If the event is an alert, queues it for the notification channels that subscribe to that kind of alert.
-    ///
-    /// This must run before the event is applied to the rest of the state.
-    pub(crate) fn queue_alert(&mut self, envelope: &Envelope) {
-        // An alert without an org goes to the channels of all orgs.
-        let (alert, org) = match &envelope.event {
-            Event::DeployFailed {
-                deploy,
-                failure:
-                    DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. } | DeployFailure::Task { .. },
-            } => ("deploy.failed", self.deploys.get(deploy).and_then(|deploy| self.org_of(deploy.env))),
-            // An old certificate matters only while it serves a host.
-            Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })
-                if *age != Age::Valid =>
-            {
-                let is_of_console = *org == NO_ORG;
-                ("certificate.expiring", if is_of_console { None } else { Some(*org) })
-            }
-            Event::Volume(VolumeEvent::AlertRaised { volume, alert, .. }) => {
-                (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
-            }
-            Event::Run(RunEvent::AlertRaised { env, alert, .. }) => (alert.name(), self.org_of(*env)),
-            // A Git push ends with this event only if it was skipped or could not be deployed.
-            Event::Git(GitEvent { env, change: GitChange::Ended { state, .. } })
-                if *state != PushState::Skipped =>
-            {
-                ("deploy.failed", self.org_of(*env))
-            }
-            Event::CapSet { env, cap: Some(cap), .. } => {
-                let Some(alert) = cap.alert() else { return };
-                (alert, self.org_of(*env))
-            }
-            // Alerts about nodes and about backups of the log concern all orgs.
-            Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
-            Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
-            Event::BackupStepRecorded { note: BackupNote::Failed { .. } } => ("backup.failed", None),
-            _ => return,
-        };
-
-        let mut recipients = Vec::new();
-        for (id, webhook) in self.webhooks.all.iter().filter(|(_, webhook)| webhook.channel.is_some()) {
-            let is_in_org = org.is_none_or(|org| org == webhook.org);
-            if is_in_org && webhook.kinds.iter().any(|kind| kind.as_ref() == alert) {
-                recipients.push(*id);
-            }
-        }
-        for id in recipients {
-            if let Some(webhook) = self.webhooks.all.get_mut(&id) {
-                Arc::make_mut(webhook).enqueue(envelope.id);
-            }
-        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub mod access_log;
 pub mod advice;
+mod alert_kind;
 mod backoff;
 pub mod backup_retention;
 mod backup_step;
@@ -59,6 +60,7 @@ mod usage;
 pub mod volume;
 pub mod wait;
 
+pub use alert_kind::AlertKind;
 pub use backoff::Backoff;
 pub use backup_step::BackupStep;
 pub use change_step::ChangeStepKind;

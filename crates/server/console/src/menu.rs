@@ -45,6 +45,7 @@ pub(crate) static MENU: [(&str, &[MenuPage]); 6] = [
         "Activity",
         &[
             page("/activity", "Activity", routes::EVENTS.declared()),
+            page("/incidents", "Incidents", routes::INCIDENTS.declared()),
             page("/events", "Events", routes::EVENTS.declared()),
             page("/audit", "Audit log", routes::AUDIT.declared()),
             page("/requests", "Requests", routes::REQUEST.declared()),

@@ -9,7 +9,7 @@ use holdfast_api::{
     Code, NodeCertificates, NodeCertificatesQuery, Page, PageQuery, Problem,
 };
 use holdfast_domain::{
-    Command, State,
+    Actor,    Command, State,
     certificates::{ACME_OFF, Age, Certificate, CertificateCommand, NO_ORG, Stored},
     state::NodeState,
 };
@@ -86,8 +86,9 @@ fn visible_names<Q>(read: &Read<Q>, org: OrgId) -> BTreeMap<&HostPattern, OrgId>
     }
 
     // The console belongs to no org, so operators of the cluster see it in the list of every org.
+    let sees_console = state.operates_cluster(read.caller.actor()) || read.caller.actor() == Actor::System;
     if read.http.acme.is_on()
-        && state.operates_cluster(read.caller.actor())
+        && sees_console
         && let Some(console) = &state.certificates.console
     {
         owners.insert(console, NO_ORG);

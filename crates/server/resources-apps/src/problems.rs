@@ -22,7 +22,14 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 /// Adds the problems of an org to a list, which may already hold the problems of the cluster.
 pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> {
-    let status = org_status::cached(read, org, Freshness::Current).await?;
+    add_apps(read, org, Freshness::Current, list).await?;
+    add_backup_store(read, org, list).await;
+    Ok(())
+}
+
+/// Adds the problems of the environments, routes and certificates of an org. All of these are known from memory.
+pub async fn add_apps(read: &Read, org: OrgId, freshness: Freshness, list: &mut ProblemList) -> Result<()> {
+    let status = org_status::cached(read, org, freshness).await?;
     let mut entries = org_status::visible(read, org, &status);
     entries.sort_by_key(|entry| Reverse(entry.summary.health));
 
@@ -48,7 +55,6 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
 
     list.passed.push(Passed::Certificates);
     add_routes(read, org, list);
-    add_backup_store(read, org, list).await;
     Ok(())
 }
 
@@ -66,7 +72,8 @@ fn add_routes(read: &Read, org: OrgId, list: &mut ProblemList) {
     list.passed.push(Passed::Routes { count: routes.len() as u32 });
 }
 
-async fn add_backup_store(read: &Read, org: OrgId, list: &mut ProblemList) {
+/// Adds the problems of the backup store of an org.
+pub async fn add_backup_store(read: &Read, org: OrgId, list: &mut ProblemList) {
     if !read.caller.reaches(&read.state, read.state.org_scope(org)) {
         list.forbidden.push(Check::Volumes);
     } else if let Some(store) = backup_store::row(read, org).await {

@@ -2,6 +2,7 @@
 
 mod backups;
 pub mod cluster;
+pub mod incidents;
 mod join_tokens;
 mod metrics;
 pub mod nodes;

@@ -5,6 +5,7 @@ pub mod audit;
 mod channels;
 mod events;
 mod grants;
+mod incidents;
 mod orgs;
 mod quotas;
 mod requests;
@@ -28,6 +29,9 @@ handlers! {
     TOKEN_GRANT: write(tokens::grant),
     EVENTS: custom(events::events),
     ACTIVITY: read(activity::list),
+    INCIDENTS: read(incidents::list),
+    INCIDENT: read(incidents::show),
+    INCIDENT_SILENCE: write(incidents::silence),
     SEARCH: read(search::find),
     AUDIT: custom(audit::show),
     AUDIT_VERIFY: custom(audit::verify),

@@ -229,7 +229,7 @@ pub(crate) async fn whoami(read: Read, org: OrgId) -> Result<Whoami> {
     let state = &read.state;
     let role = match caller.who {
         Principal::Person { role, .. } => permissions::to_api(role),
-        Principal::Node(_) => None,
+        Principal::Node(_) | Principal::Platform => None,
     };
     let token = match caller.by {
         Credential::Token(token) => Some(token),

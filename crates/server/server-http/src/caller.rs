@@ -81,6 +81,8 @@ pub enum Principal {
     },
     /// A node, which may act for itself only.
     Node(NodeId),
+    /// The server itself, which may read everything and do nothing. No credential authenticates it.
+    Platform,
 }
 
 impl Caller {
@@ -95,6 +97,12 @@ impl Caller {
             exposure: Exposure::Command,
             delegation: None,
         }
+    }
+
+    /// The server as a reader of its own lists, such as the problems that it makes incidents from.
+    pub const fn platform(state: &State) -> Self {
+        let no_token = Credential::Token(TokenId::from_u128(0));
+        Self { permission: Permission::Read, ..Self::new(no_token, Principal::Platform, state) }
     }
 
     /// A user or a token for whom the server deploys without a request. The log checks that it is still valid.
@@ -159,7 +167,7 @@ impl Caller {
     pub fn own_org(&self) -> Result<OrgId> {
         match self.who {
             Principal::Person { org, .. } => Ok(org),
-            Principal::Node(_) => Err(refused(Code::Forbidden, "a node belongs to no org")),
+            Principal::Node(_) | Principal::Platform => Err(refused(Code::Forbidden, "a node belongs to no org")),
         }
     }
 
@@ -167,7 +175,7 @@ impl Caller {
     pub fn node(&self) -> Result<NodeId> {
         match self.who {
             Principal::Node(node) => Ok(node),
-            Principal::Person { .. } => Err(refused(Code::Forbidden, "node credential required")),
+            Principal::Person { .. } | Principal::Platform => Err(refused(Code::Forbidden, "node credential required")),
         }
     }
 
@@ -240,6 +248,7 @@ impl Caller {
         match self.who {
             Principal::Node(node) => Actor::Node(node),
             Principal::Person { .. } => self.by.owner(),
+            Principal::Platform => Actor::System,
         }
     }
 

@@ -282,6 +282,7 @@ impl<'a> Targets<'a> {
             | Command::Domain(_)
             | Command::Grant(_)
             | Command::Image(_)
+            | Command::Incident(_)
             | Command::Instance(_)
             | Command::Microvm(_)
             | Command::Node(_)

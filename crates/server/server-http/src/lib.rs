@@ -18,6 +18,7 @@ mod caller;
 pub mod confirmation;
 mod cookies;
 mod extract;
+pub mod failed_requests;
 pub mod git_polls;
 pub mod guarded_action;
 mod image_access;

@@ -80,6 +80,9 @@ impl Caller {
 
     /// Whether it has a permission on a scope.
     pub fn may(&self, state: &State, permission: Permission, scope: &RoleScope) -> bool {
+        if self.who == Principal::Platform {
+            return matches!(permission, Permission::Read | Permission::ReadServer);
+        }
         self.roles_with(state, permission, scope).next().is_some()
     }
 

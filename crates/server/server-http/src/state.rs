@@ -3,6 +3,7 @@
 use crate::{
     agent_relay::LogRelay,
     confirmation,
+    failed_requests::FailedRequests,
     git_polls::GitPolls,
     image_resolver::{self, Images, ResolvedImages},
     inflight_requests,
@@ -116,6 +117,7 @@ pub struct ApiState {
     pub registries: Registries,
     pushed_images: Option<PushedImages>,
     pub graphs: Graphs,
+    pub failed_requests: FailedRequests,
     pub(crate) resolved_images: ResolvedImages,
     pub log_relay: LogRelay,
     pub git: GitPolls,
@@ -215,6 +217,7 @@ pub fn shared(core: Core, options: Options) -> Http {
         cluster: options.cluster,
         images: options.images.unwrap_or_else(|| image_resolver::from_registries(options.registries.clone())),
         registries: options.registries,
+        failed_requests: FailedRequests::default(),
         resolved_images: ResolvedImages::default(),
 
         log_relay: LogRelay::default(),

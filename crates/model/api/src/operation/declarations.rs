@@ -395,6 +395,14 @@ operations! {
     /// List what users and Holdfast did, in words, newest first
     ACTIVITY: List<crate::ActivityRow> =
         list("/v1/orgs/{org}/activity", Read).query(&["cursor", "limit", "app", "env", "at_least"]).filtered() => Nothing;
+    /// List incidents, newest first
+    INCIDENTS: List<crate::IncidentRow> =
+        list("/v1/orgs/{org}/incidents", Read).query(&["cursor", "limit", "app", "env", "since", "at_least"]).filtered() => Nothing;
+    /// Get an incident with the changes around it
+    INCIDENT: One<crate::IncidentDetail> = one("/v1/orgs/{org}/incidents/{incident}").filtered() => Nothing;
+    /// Send no message about an incident for a time
+    INCIDENT_SILENCE: Write<crate::SilenceRequest> =
+        write("/v1/orgs/{org}/incidents/{incident}/silence", Deploy).filtered() => Nothing;
     /// Search resources by name, address or id
     SEARCH: One<crate::SearchResults> = one("/v1/orgs/{org}/search").query(&["q", "type", "limit", "at_least"]).filtered() => Nothing;
     /// List or stream the audit log

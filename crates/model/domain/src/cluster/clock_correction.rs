@@ -107,6 +107,7 @@ impl State {
             }
         }
         self.backups.correct(to);
+        self.incidents.correct(to);
     }
 
     /// A token keeps its lifetime, counted from now.

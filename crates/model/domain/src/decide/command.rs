@@ -30,6 +30,7 @@ pub enum Command {
     Git(crate::git::GitCommand),
     Grant(crate::routes::owners::GrantCommand),
     Image(crate::images::ImageCommand),
+    Incident(crate::incidents::IncidentCommand),
     Instance(InstanceCommand),
     Microvm(crate::microvms::MicrovmCommand),
     Node(NodeCommand),

@@ -266,6 +266,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Git(command) => crate::git::decide::decide(state, command, context),
         Command::Grant(command) => crate::routes::owners::decide(state, command),
         Command::Image(command) => crate::images::decide(state, command, context),
+        Command::Incident(command) => crate::incidents::decide::decide(state, command, context),
         Command::Instance(command) => instances::decide(state, command, context),
         Command::Microvm(command) => crate::microvms::decide(state, command, context),
         Command::Node(command) => nodes::decide(state, command, context),

@@ -151,7 +151,7 @@ fn server_host(reported: &Host, recorded: Option<&Host>, nodes: &[(NodeId, Host)
 }
 
 /// Whether a node is on the machine of a server, by their recorded addresses.
-pub(crate) fn is_beside(state: &State, node: NodeId, server: NodeId) -> bool {
+pub fn is_beside(state: &State, node: NodeId, server: NodeId) -> bool {
     let hosts = &state.network.hosts;
     hosts.get(&node).zip(hosts.get(&server)).is_some_and(|(node, server)| {
         !node.own.is_empty() && (node.own == server.own || !node.own.is_disjoint(&server.public))

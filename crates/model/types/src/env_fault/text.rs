@@ -307,6 +307,12 @@ impl HostFault {
 }
 
 impl Reason {
+    /// Whether the agent's detail for this reason can quote the app: the answer to a health check, or a guest's console.
+    /// Such a detail is for users who have logged in, and is left out of incidents and of messages to channels.
+    pub const fn may_quote_app(self) -> bool {
+        matches!(self, Self::HealthTimeout | Self::HealthLost | Self::GuestPanicked | Self::GuestHung)
+    }
+
     /// What follows the name of an instance in a sentence, with the agent's `detail` if there is one: `exited (exit status 3)`.
     pub fn predicate(self, detail: &str) -> String {
         let text = match self {

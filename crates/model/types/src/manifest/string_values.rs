@@ -15,6 +15,18 @@ pub struct EnvLabel {
     pub env: Name,
 }
 
+impl EnvLabel {
+    /// The environment that a scope is, if it is a single one.
+    pub fn of_scope(scope: &crate::RoleScope) -> Option<Self> {
+        match scope {
+            crate::RoleScope::Env(_, app, env) | crate::RoleScope::Preview(_, app, env) => {
+                Some(Self { app: app.clone(), env: env.clone() })
+            }
+            _ => None,
+        }
+    }
+}
+
 impl FromStr for EnvLabel {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {

@@ -55,6 +55,12 @@ async fn feed(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Markup> {
     })
 }
 
+/// An entry for a page that is not about one environment.
+pub(super) fn entry_with_location(page: &PageContext, row: &ActivityRow) -> Markup {
+    let is_on_app_page = false;
+    entry(page, row, is_on_app_page)
+}
+
 fn entry(page: &PageContext, row: &ActivityRow, is_on_app_page: bool) -> Markup {
     let subject = &row.subject;
     let is_certificate = row.kind.starts_with("certificate.");

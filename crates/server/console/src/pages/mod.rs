@@ -14,6 +14,7 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod events;
 pub(crate) mod graphs;
+pub(crate) mod incidents;
 mod live_verdicts;
 pub(crate) mod new_app;
 mod node_diagram;
@@ -49,6 +50,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/config", config::rules::ACTIONS),
     ("/config", config::values::ACTIONS),
     ("/changes", config::changes::ACTIONS),
+    ("/incidents", incidents::ACTIONS),
     ("/volumes", volumes::ACTIONS),
     ("/nodes", nodes::ACTIONS),
     ("/cluster", cluster::ACTIONS),
@@ -69,9 +71,12 @@ pub(crate) fn router() -> Router<Console> {
         .route("/new", get(new_app::show).post(new_app::plan))
         .route("/search", get(search::show))
         .route("/activity", get(activity::show))
+        .route("/incidents", get(incidents::all))
+        .route("/incidents/{incident}", get(incidents::show))
         // The pages of one environment.
         .route("/apps/{app}/{env}", get(app::summary::show))
         .route("/apps/{app}/{env}/activity", get(activity::of_app))
+        .route("/apps/{app}/{env}/incidents", get(incidents::of_app))
         .route("/apps/{app}/{env}/deploys", get(app::deploys::list))
         .route("/apps/{app}/{env}/deploys/{deploy}", get(app::deploys::show))
         .route("/apps/{app}/{env}/rollback", get(app::deploys::rollback))

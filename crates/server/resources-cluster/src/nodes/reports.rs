@@ -51,6 +51,11 @@ pub(crate) async fn lease(
         http.core.heartbeats().record_machine_memory(node, ByteSize::from_mib(memory_mib));
     }
     http.graphs.record(&http.core, &state, node, &lease, &measurements);
+    if lease.role == NodeRole::Edge
+        && let Some(traffic) = &measurements.traffic
+    {
+        http.failed_requests.record(&state, traffic);
+    }
 
     let process = Process::Node(node, lease.role);
     let version: VersionReport = serde_json::from_slice(&request.body).unwrap_or_default();

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 const REFUSED_CONNECTIONS_MAX: usize = 32;
 
 /// Runs the health checks of all hosts, and adds both the faults and the passed checks to `list`.
-pub(super) fn add(read: &Read, list: &mut ProblemList) {
+pub(crate) fn add(read: &Read, list: &mut ProblemList) {
     let state = &read.state;
     let core = &read.http.core;
     let (observed, now) = nodes::observed(core);

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the list shows a caller only what the operations for servers, hosts, backups and apps would show.
 
-mod hosts;
+pub(crate) mod hosts;
 pub mod servers;
 
 use crate::{cluster, recovery, upgrades};
@@ -35,16 +35,7 @@ async fn cluster_problems(read: &Read) -> ProblemList {
     let mut list = ProblemList::default();
 
     if may_read {
-        // These two run concurrently, because each waits for answers from the other servers.
-        let (status, versions) = tokio::join!(cluster::status_of(&read.http), version_faults(read));
-        if may_read_server {
-            list.problems.extend(versions.into_iter().map(Into::into));
-        }
-        match status {
-            Ok(status) => servers::add(&status, &mut list),
-            Err(error) => list.problems.push(Fault::unchecked(Check::Members, &error.problem).into()),
-        }
-        add_views(read, &mut list);
+        add_servers(read, &mut list).await;
     } else {
         list.forbidden.extend([Check::Members, Check::Views]);
     }
@@ -56,6 +47,21 @@ async fn cluster_problems(read: &Read) -> ProblemList {
         list.forbidden.extend([Check::Recovery, Check::Nodes]);
     }
     list
+}
+
+/// Checks the servers, their versions and their views.
+pub(crate) async fn add_servers(read: &Read, list: &mut ProblemList) {
+    // These two run concurrently, because each waits for answers from the other servers.
+    let (status, versions) = tokio::join!(cluster::status_of(&read.http), version_faults(read));
+    if read.caller.may(&read.state, Permission::ReadServer, &RoleScope::Cluster) {
+        list.problems.extend(versions.into_iter().map(Into::into));
+    }
+
+    match status {
+        Ok(status) => servers::add(&status, list),
+        Err(error) => list.problems.push(Fault::unchecked(Check::Members, &error.problem).into()),
+    }
+    add_views(read, list);
 }
 
 /// Only the leader knows the versions of nodes.
@@ -86,7 +92,8 @@ fn add_views(read: &Read, list: &mut ProblemList) {
     });
 }
 
-async fn add_recovery(read: &Read, list: &mut ProblemList) {
+/// Checks what the loss of a machine would cost.
+pub(crate) async fn add_recovery(read: &Read, list: &mut ProblemList) {
     // Only the leader knows how far backups are. Another server lists that it does not lead.
     if !read.http.core.leads() {
         return;

@@ -92,13 +92,14 @@ fn selection(form: &FormData) -> Value {
 }
 
 /// The tabs: path below the environment, title, and the operation that the page reads.
-static TABS: [(&str, &str, Declared); 8] = [
+static TABS: [(&str, &str, Declared); 9] = [
     ("", "Summary", routes::ENV.declared()),
     ("/deploys", "Deploys", routes::DEPLOYS.declared()),
     ("/git", "Git", routes::GIT.declared()),
     ("/logs", "Logs", routes::ENV_LOGS.declared()),
     ("/graphs", "Graphs", routes::ENV.declared()),
     ("/tasks", "Tasks", routes::TASKS.declared()),
+    ("/incidents", "Incidents", routes::INCIDENTS.declared()),
     ("/activity", "Activity", routes::EVENTS.declared()),
     ("/settings", "Settings", routes::ENV.declared()),
 ];

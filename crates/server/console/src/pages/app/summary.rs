@@ -4,7 +4,7 @@ use super::{AppPage, deploys, diagram, shell, timeline};
 use crate::{
     components::{self, Tone, event_link, list, table, time},
     page_context::{ApiResult, query},
-    pages::{host_link, next_page, routes::routes_table, volumes::volumes_table},
+    pages::{host_link, incidents, next_page, routes::routes_table, volumes::volumes_table},
 };
 use axum::response::Response;
 use holdfast_api::{
@@ -24,6 +24,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let cursor = page.url.param("cursor");
     let instances = page.get(&routes::INSTANCES, &names, &query(&[("cursor", &cursor)])).await;
     let tasks = page.get(&routes::TASKS, &names, "").await;
+    let recent_incidents = incidents::recent(page, names).await;
 
     // The latest deploy is shown while it runs, and for a while after it has ended.
     let mut rollout_card = Markup::default();
@@ -46,6 +47,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
 
     let content = html! {
         div #state data-renewed { (health_explanation(&app, listed_instances)) }
+        div #recent-incidents data-renewed { (recent_incidents) }
         div #rollout data-renewed { (rollout_card) }
         (components::card("picture", "Structure", &structure(&app, &tasks, diagram_instances)))
         div #instances data-renewed {
