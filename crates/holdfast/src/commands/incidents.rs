@@ -2,7 +2,7 @@
 
 use super::write_progress;
 use crate::{
-    args::{GlobalFlag, declarations::Uses, time_spec::When},
+    args::{declarations::{GlobalFlag, Uses}, time_spec::When},
     context::Context,
     failure::Failure,
     output,

@@ -174,7 +174,7 @@ async fn changes_until(
     };
     let http = read.http.clone();
     let state = Arc::clone(&read.state);
-    let activity = activity::list(Read { http, caller: read.caller, state, path: read.path.clone(), query }, org);
+    let activity = activity::list(Read { http, caller: read.caller, state, path: PathParams::default(), query }, org);
 
     // Holdfast itself starts the deploy of a Git push, and that is a change too.
     let mut changes = activity.await?.rows;

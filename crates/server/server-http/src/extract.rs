@@ -97,13 +97,14 @@ pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     holdfast_api::exact_json::read(bytes).map_err(|error| Problem::of_body(&error).into())
 }
 
-/// The parameters of a path by their names, decoded.
-pub struct PathParams(RawPathParams);
+/// The parameters of a path by their names, decoded. The default has none, for a read that the server makes itself.
+#[derive(Default)]
+pub struct PathParams(Option<RawPathParams>);
 
 impl PathParams {
     /// The parameter that the operation declares as `{name}`, if it declares one.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
+        self.0.as_ref()?.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 }
 
@@ -120,7 +121,8 @@ impl<S: Send + Sync> FromRequestParts<S> for PathParams {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self> {
         let params = RawPathParams::from_request_parts(parts, state).await;
-        params.map(Self).map_err(|error| refused(Code::InvalidRequest, error.body_text()))
+        let params = params.map_err(|error| refused(Code::InvalidRequest, error.body_text()))?;
+        Ok(Self(Some(params)))
     }
 }
 

@@ -525,6 +525,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::upgrades::events());
     events.extend(crate::undelete::events());
     events.extend(of_second_factors());
+    events.extend(crate::incidents::events());
     events.extend(crate::git::events_of_grants());
     events
 }

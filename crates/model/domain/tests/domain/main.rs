@@ -36,6 +36,7 @@ mod git;
 mod host_addresses;
 mod host_owners;
 mod http_routes;
+mod incidents;
 mod images;
 mod internals;
 mod members;

@@ -345,31 +345,27 @@ fn sentence(state: &State, cause: &Cause, fault: &Fault, text: &FaultText) -> St
 /// The sentence of a fault. That of a process can quote what the app has answered to a health check, or what its
 /// microVM has printed, so it is made again from the reasons of the instances.
 fn without_output(state: &State, env: EnvId, fault: &EnvFault) -> String {
-    let mut fault = fault.clone();
-    let mut quotes = Vec::new();
+    let is_about_all = matches!(fault, EnvFault::Deploy { .. });
+    let mut quoting_reason = None;
     for (_, instance) in state.replicas_of(env) {
-        let last_crash = instance.crash.as_ref().map(|crash| (crash.reason, &crash.detail));
-        let present_reason = instance.reason.as_ref().map(|(reason, detail)| (*reason, detail));
-        for (reason, detail) in last_crash.into_iter().chain(present_reason) {
-            if reason.may_quote_app() && !detail.is_empty() {
-                quotes.push((&instance.process, reason));
+        if !is_about_all && !fault.is_of_process(&instance.process) {
+            continue;
+        }
+
+        let last_crash = instance.crash.as_ref().map(|crash| crash.reason);
+        let present_reason = instance.reason.as_ref().map(|(reason, _)| *reason);
+        for reason in [last_crash, present_reason] {
+            if reason.is_some_and(Reason::may_quote_app) {
+                quoting_reason = reason;
             }
         }
     }
 
-    if let Some((process, reason)) = quotes.last()
-        && matches!(fault, EnvFault::Process { .. } | EnvFault::Deploy { .. })
+    let mut fault = fault.clone();
+    if let Some(reason) = quoting_reason
+        && let Some(detail) = fault.detail_mut()
     {
-        let own = quotes.iter().rfind(|(process, _)| fault.is_of_process(process));
-        let is_deploy = matches!(fault, EnvFault::Deploy { .. });
-        let replacement = match own {
-            Some((_, reason)) => Some(format!("an instance {}", reason.predicate(""))),
-            None if is_deploy => Some(format!("an instance of {process} {}", reason.predicate(""))),
-            None => None,
-        };
-        if let (Some(replacement), Some(detail)) = (replacement, fault.detail_mut()) {
-            *detail = replacement;
-        }
+        *detail = format!("an instance {}", reason.predicate(""));
     }
     fault.to_string()
 }
