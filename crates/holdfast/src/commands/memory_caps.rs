@@ -73,6 +73,11 @@ pub async fn run(context: &Context, verb: Option<MemoryVerb>) -> Result<(), Fail
         return fit(context, rows, yes).await;
     }
     context.form.print(&rows, || print_table(&rows));
+    if context.form.is_text() {
+        for warning in rows.iter().filter_map(low_cap_warning) {
+            context.form.note(&warning);
+        }
+    }
     if rows.iter().any(|row| row.proposal.is_some()) {
         context.form.note(&format!("To free {}, run: holdfast memory fit", freed(&rows)));
     }
@@ -258,6 +263,9 @@ fn remark(row: &ProcessMemory) -> Option<String> {
         return Some(format!(
             "{name} has outgrown a lowered cap, and gets no new proposal for a week after that."
         ));
+    }
+    if let Some(warning) = low_cap_warning(row) {
+        return Some(warning);
     }
 
     let is_default = !row.is_declared && row.state != Some(CapState::Manual);

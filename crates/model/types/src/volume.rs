@@ -395,12 +395,20 @@ pub struct Usage {
     /// Why that work has no memory, if it has waited long or cannot expect any. A clause with the way on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_wait: Option<String>,
+    /// Whether it cannot grow to its planned size until no instance has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grows_when_idle: bool,
     /// Present if it holds a database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<DatabaseUsage>,
 }
 
 impl Usage {
+    /// The most that its files can take. The rest of its size is for the file system, and for the WAL of a database.
+    pub fn capacity(&self) -> ByteSize {
+        capacity(self.used, self.free)
+    }
+
     /// The share of its bytes that is used.
     pub fn percent(&self) -> u64 {
         percent(self.used.bytes(), self.free.bytes())
@@ -412,8 +420,17 @@ impl Usage {
     }
 }
 
-/// `used` as a share of both, rounded down; 0 of nothing.
+/// The whole that every figure about the fullness of a volume refers to.
+pub fn capacity(used: ByteSize, free: ByteSize) -> ByteSize {
+    ByteSize::from_bytes(used.bytes().saturating_add(free.bytes()))
+}
+
+/// `used` as a share of both, rounded down; 0 of nothing. Less than a thousandth does not count as free, because a full
+/// file system gains and loses a few blocks all the time.
 pub fn percent(used: u64, free: u64) -> u64 {
+    if free < used / 1000 {
+        return 100;
+    }
     (u128::from(used) * 100).checked_div(u128::from(used) + u128::from(free)).unwrap_or(0) as u64
 }
 

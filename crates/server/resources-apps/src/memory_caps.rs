@@ -142,12 +142,14 @@ pub(crate) fn unused(http: &Http, caller: &Caller, org: OrgId) -> Vec<UnusedMemo
         for (id, instance) in state.replicas_of(env_id).filter(|(_, instance)| instance.is_live()) {
             let Some(usage) = http.core.heartbeats().usage(instance.node, id) else { continue };
             let total = totals.entry(&instance.process).or_default();
+            total.has_reached_cap |=
+                instance.kill_at_cap().is_some() || is_near(usage.memory_peak_bytes, instance.cap.bytes());
             total.reserved_bytes += instance.memory.bytes();
             total.used_bytes += usage.memory_needed_bytes.min(instance.memory.bytes());
         }
 
         for (process, total) in totals {
-            if total.used_bytes < total.reserved_bytes / 2 {
+            if !total.has_reached_cap && total.used_bytes < total.reserved_bytes / 2 {
                 let reserved = ByteSize::from_bytes(total.reserved_bytes);
                 let used = ByteSize::from_bytes(total.used_bytes);
                 wasteful.push(UnusedMemory { env: env.clone(), process: process.clone(), reserved, used });
@@ -165,6 +167,8 @@ pub(crate) fn unused(http: &Http, caller: &Caller, org: OrgId) -> Vec<UnusedMemo
 struct MemoryTotal {
     reserved_bytes: u64,
     used_bytes: u64,
+    /// Whether an instance has needed all of its cap, however little it uses now.
+    has_reached_cap: bool,
 }
 
 /// The environments of an org that a caller may read.
@@ -203,12 +207,11 @@ fn rows(
         let cap = env.cap_of(name, process);
         let resize = release.resize(name, process.microvm(state.required_microvm(env_id)));
 
-        // If an instance was killed at its cap, the samples miss its last moments. That cap therefore counts as a peak
-        // too.
+        // A cap that was reached counts as a peak too.
         let samples = needs.get(&Key { owner: env_id.as_u128(), series: Series::Need(name.clone()) });
         let measured_peak = samples.map(|row| ByteSize::from_bytes(row.peaks[0]));
         let reached_cap = own_cap.filter(|own| own.state == CapState::Reached).map(|own| own.size);
-        let peak = measured_peak.max(reached_cap);
+        let peak = measured_peak.max(reached_cap).max(cap_of_last_kill(read, env_id, name));
         let observed_for =
             DurationMs::from_ms(samples.map_or(0, |row| row.samples) * GraphRange::Hour.step_ms());
 
@@ -260,6 +263,23 @@ fn rows(
         });
     }
     rows
+}
+
+/// The highest cap at which the log shows a present instance of a process killed within the time of the graphs.
+///
+/// The graphs get each kill too, but only with their next frame, which a leader that dies does not store.
+fn cap_of_last_kill(read: &Read, env: EnvId, process: &Name) -> Option<ByteSize> {
+    let week = DurationMs::from_ms(GraphRange::Week.step_ms() * GraphRange::Week.points());
+    let now = read.http.core.now();
+
+    let mut highest = None;
+    for (_, instance) in read.state.replicas_of(env) {
+        let was_killed = instance.kill_at_cap().is_some_and(|kill| now.since(kill.at) < week);
+        if instance.process == *process && was_killed {
+            highest = highest.max(Some(instance.cap));
+        }
+    }
+    highest
 }
 
 fn was_hit_lately(read: &Read, cap: &Cap) -> bool {

@@ -29,6 +29,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) oom_kills: u64,
     /// Until when the last of them is recent. After a restart of the agent, all count as new.
     oom_recent_until: Option<Instant>,
+    /// Whether one of them was killed since the last measurement.
+    has_new_oom_kill: bool,
     /// Notes about how it was started.
     pub(crate) notes: Vec<String>,
     /// Routes that cannot work with the protocol of the app.
@@ -42,10 +44,22 @@ pub(crate) struct InstanceStatus {
     /// What it uses, and when that was measured.
     pub(crate) usage: Option<(InstanceUsage, Instant)>,
     /// The high-water mark of its memory at the last look.
-    pub(crate) high_water_mark: ByteSize,
+    high_water_mark: ByteSize,
 }
 
 impl InstanceStatus {
+    /// Takes over the counters of an instance that an earlier agent has started.
+    pub(crate) fn adopt(&mut self, usage: &Usage) {
+        self.update_oom_kills(usage.oom_kills);
+        if usage.oom_kills == 0 {
+            self.high_water_mark = usage.need.high_water_mark;
+        } else if usage.need.high_water_mark > ByteSize::default() {
+            // No agent may have seen the kills, and the cap may have been raised since. The first measurement takes the
+            // kernel's mark as a spike. A microVM has no such mark, and its cap never changes.
+            self.has_new_oom_kill = false;
+        }
+    }
+
     /// Records a measurement. The first one has no rate of CPU.
     pub(crate) fn update_usage(&mut self, usage: Usage, memory_limit: ByteSize, now: Instant) {
         let cpu_ms = usage.cpu_time.as_millis() as u64;
@@ -60,7 +74,7 @@ impl InstanceStatus {
         let usage = InstanceUsage {
             memory_bytes: usage.memory.bytes(),
             memory_needed_bytes: usage.need.needed.bytes(),
-            memory_peak_bytes: self.update_peak(usage.need),
+            memory_peak_bytes: self.update_peak(usage.need, memory_limit),
             memory_limit_bytes: memory_limit.bytes(),
             cpu_millicores,
             cpu_ms,
@@ -73,11 +87,19 @@ impl InstanceStatus {
 
     /// Returns the most that the instance has needed so far, in bytes. The kernel's mark shows a spike between two measurements,
     /// but includes caches. So it counts only when it has just risen, and the caches are still about those of that moment.
-    fn update_peak(&mut self, MemoryNeed { needed, cached, high_water_mark }: MemoryNeed) -> u64 {
+    /// A process is killed for memory only when the instance needs its whole limit.
+    fn update_peak(&mut self, need: MemoryNeed, limit: ByteSize) -> u64 {
+        let MemoryNeed { needed, cached, high_water_mark } = need;
         let has_risen = high_water_mark > self.high_water_mark;
         self.high_water_mark = high_water_mark;
 
-        let spike = if has_risen { high_water_mark.bytes().saturating_sub(cached.bytes()) } else { 0 };
+        let spike = if std::mem::take(&mut self.has_new_oom_kill) {
+            limit.bytes()
+        } else if has_risen {
+            high_water_mark.bytes().saturating_sub(cached.bytes())
+        } else {
+            0
+        };
         self.usage.map_or(0, |(last, _)| last.memory_peak_bytes).max(needed.bytes()).max(spike)
     }
 
@@ -97,6 +119,7 @@ impl InstanceStatus {
         let new = count.saturating_sub(self.oom_kills);
         self.oom_kills += new;
         if new > 0 {
+            self.has_new_oom_kill = true;
             self.oom_recent_until = Some(Instant::now() + OOM_KILL_RECENT);
         }
         new
@@ -186,6 +209,38 @@ mod tests {
         assert_eq!(peak_mib([10, 20, 110]), 10, "the kernel has dropped caches");
         assert_eq!(peak_mib([10, 20, 180]), 160);
         assert_eq!(peak_mib([10, 20, 180]), 160);
+    }
+
+    /// The peak after a measurement of 4 MiB without caches, under a cap. Sizes are in MiB.
+    fn peak_after_measurement(status: &mut InstanceStatus, high_water_mark: u64, cap: u64) -> u64 {
+        let [needed, high_water_mark] = [4, high_water_mark].map(ByteSize::from_mib);
+        let need = MemoryNeed { needed, high_water_mark, ..MemoryNeed::default() };
+        status.update_usage(Usage { need, ..Usage::default() }, ByteSize::from_mib(cap), Instant::now());
+        status.usage.expect("it is measured").0.memory_peak_bytes >> 20
+    }
+
+    #[test]
+    fn killed_worker_makes_the_cap_the_peak() {
+        // A microVM has no high-water mark.
+        let mut status = InstanceStatus::default();
+        assert_eq!(peak_after_measurement(&mut status, 0, 512), 4);
+        status.update_oom_kills(1);
+        assert_eq!(peak_after_measurement(&mut status, 0, 512), 512);
+        assert_eq!(peak_after_measurement(&mut status, 0, 2048), 512, "a higher cap was not reached");
+    }
+
+    #[test]
+    fn peak_of_a_killed_worker_survives_a_restart_of_the_agent() {
+        for (oom_kills, mark, cap, peak) in [(1, 512, 2048, 512), (1, 0, 512, 512), (0, 512, 512, 4)] {
+            let need = MemoryNeed { high_water_mark: ByteSize::from_mib(mark), ..MemoryNeed::default() };
+            let mut status = InstanceStatus::default();
+            status.adopt(&Usage { need, oom_kills, ..Usage::default() });
+            assert_eq!(
+                peak_after_measurement(&mut status, mark, cap),
+                peak,
+                "{oom_kills} kills, mark {mark}"
+            );
+        }
     }
 
     #[test]

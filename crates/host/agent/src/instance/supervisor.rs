@@ -314,8 +314,7 @@ impl Supervisor {
 
                     // Start from the current counters, so that earlier out-of-memory kills are not reported again.
                     let usage = self.shared.runtime.usage(self.id);
-                    self.status.lock().update_oom_kills(usage.oom_kills);
-                    self.status.lock().high_water_mark = usage.need.high_water_mark;
+                    self.status.lock().adopt(&usage);
                     self.mark_running(Vec::new());
 
                     // The previous agent may have died before it reported the start.

@@ -325,6 +325,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         growth_per_day: record.samples.per_day(now, used),
         activity,
         memory_wait,
+        grows_when_idle: record.grows_when_idle.is_some(),
         database: archive_state::database_usage(volume),
     })
 }

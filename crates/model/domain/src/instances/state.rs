@@ -186,6 +186,33 @@ impl Instance {
         if has_recovered { None } else { Some(crash) }
     }
 
+    /// What its health check finds while its program starts, and still has time for that.
+    ///
+    /// Agents report this wait with [`Reason::HealthTimeout`], which is also the reason of a start that has run out of time.
+    pub fn start_wait(&self) -> Option<&str> {
+        let (reason, detail) = self.reason.as_ref()?;
+        let is_waiting = *reason == Reason::HealthTimeout && self.state != Failed && self.crash.is_none();
+        if is_waiting { Some(detail) } else { None }
+    }
+
+    /// Why it is not ready, unless it is only starting. While it starts again after a crash, that crash is the reason.
+    pub fn obstacle(&self) -> Option<(Reason, &str)> {
+        if self.state == Ready || self.start_wait().is_some() {
+            return None;
+        }
+        match (self.reason.as_ref()?, &self.crash) {
+            ((Reason::HealthTimeout, _), Some(crash)) => Some((crash.reason, &crash.detail)),
+            ((reason, detail), _) => Some((*reason, detail)),
+        }
+    }
+
+    /// Its last crash, if the kernel killed it then at the cap that it still has.
+    pub fn kill_at_cap(&self) -> Option<&Crash> {
+        let crash = self.crash.as_ref()?;
+        let has_first_cap = self.cap_planned == Generation::ZERO;
+        if crash.reason == Reason::OomKilled && has_first_cap { Some(crash) } else { None }
+    }
+
     /// Must be called before the instance leaves the state in which it crashed.
     fn record_crash(&mut self, now: Timestamp, reason: Reason, detail: &str) {
         let lasted = if self.state == Ready {

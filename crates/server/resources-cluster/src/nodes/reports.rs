@@ -112,6 +112,7 @@ pub(crate) async fn report(
 
     transitions.iter_mut().for_each(shorten);
     let accepted = highest(&transitions);
+    http.graphs.record_kills(&http.core, &http.core.state(), node, &transitions);
     let command = Command::Instance(InstanceCommand::Report { node, transitions });
     let event = submission::decide(&http, caller.actor(), None, command).await?;
     Ok(Versioned::new(event, ReportAnswer { accepted }))

@@ -31,7 +31,7 @@ pub enum Series {
     Need(Name),
     /// Sums, in thousandths per second: requests, errors, then each bucket of latency.
     Route(RouteId),
-    /// Peaks: used bytes and size.
+    /// Peaks: used bytes, and the most that files can take.
     Volume(VolumeId),
     /// Peaks: memory and its cap. Sums: millicores.
     Instance(InstanceId),

@@ -24,7 +24,10 @@ use futures_util::future::BoxFuture;
 use holdfast_api::graphs::{GraphRange, Measurements};
 use holdfast_domain::State;
 use holdfast_server_core::Core;
-use holdfast_types::{NodeId, Timestamp, plan::Lease};
+use holdfast_types::{
+    NodeId, Timestamp,
+    plan::{Lease, Transition},
+};
 use parking_lot::Mutex;
 use recorder::{Recorder, Samples};
 use serde::{Deserialize, Serialize};
@@ -121,6 +124,12 @@ impl Graphs {
         let samples = Samples::of(state, node, lease, measurements);
         let now = core.steady();
         self.0.recorder.lock().record(node, samples, now);
+    }
+
+    /// Takes the kills for memory from an agent's report as peaks. `state` is from before that report.
+    pub fn record_kills(&self, core: &Core, state: &State, node: NodeId, transitions: &[Transition]) {
+        let samples = Samples::of_kills(state, node, transitions);
+        self.0.recorder.lock().record(node, samples, core.steady());
     }
 
     /// Why new samples are not stored.

@@ -8,7 +8,7 @@ use holdfast_domain::State;
 use holdfast_os::metrics::BUCKETS;
 use holdfast_types::{
     NodeId, Timestamp,
-    plan::{Lease, NodeRole},
+    plan::{Change, Lease, NodeRole, Reason, Transition},
 };
 use std::collections::BTreeMap;
 
@@ -41,6 +41,32 @@ impl Samples {
             }
             (NodeRole::Edge, _) => Self::default(),
         }
+    }
+
+    /// The peaks that a report shows and leases miss: an instance that was killed for memory has needed its whole cap.
+    /// `state` must be from before the report, so that a report which is sent again adds nothing.
+    pub(super) fn of_kills(state: &State, node: NodeId, transitions: &[Transition]) -> Self {
+        let mut rows = Frame::new();
+        for transition in transitions {
+            let Change::Crashed { reason: Reason::OomKilled, .. } = transition.change else { continue };
+            let Some(instance) = state.instances.get(&transition.instance) else { continue };
+            if instance.node != node || instance.is_run || transition.sequence <= instance.report {
+                continue;
+            }
+
+            // The row counts as no sample, so that it leaves the averages of its step alone.
+            let cap = instance.cap.bytes();
+            let kill = Row { samples: 0, peaks: [cap, cap], sums: Vec::new() };
+            let process = &instance.process;
+            for series in [
+                Series::Need(process.clone()),
+                Series::Process(process.clone()),
+                Series::Instance(transition.instance),
+            ] {
+                rows.entry(Key { owner: instance.env.as_u128(), series }).or_default().merge(&kill);
+            }
+        }
+        Self { rows, traffic_ms: 0 }
     }
 }
 
@@ -101,7 +127,7 @@ fn usage(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements
 
     for (id, volume) in state.volumes.on_node(node) {
         let Some(usage) = lease.volumes.as_ref().and_then(|volumes| volumes.usage.get(&id)) else { continue };
-        let row = Row::new([usage.used.bytes(), volume.size.bytes()], Vec::new());
+        let row = Row::new([usage.used.bytes(), usage.capacity().bytes()], Vec::new());
         add_row(&mut rows, volume.env.as_u128(), Series::Volume(id), &row);
     }
     rows

@@ -7,10 +7,11 @@ use holdfast_api::{
     memory_caps::SetCapsRequest,
     routes,
 };
+use holdfast_domain::{Command, InstanceCommand};
 use holdfast_server::{Options, graphs::Graphs};
 use holdfast_types::{
-    ByteSize, DurationMs, Generation, InstanceId, InstanceUsage, limits,
-    plan::{Lease, NodeRole},
+    ByteSize, DurationMs, Generation, InstanceId, InstanceUsage, Timestamp, limits,
+    plan::{Change, Lease, NodeRole, Reason, Transition},
 };
 
 async fn report_need(api: &TestServer, node: &str, instance: InstanceId, mib: u64) {
@@ -56,6 +57,42 @@ async fn proposal_needs_ten_minutes_of_usage() {
     api.write(routes::MEMORY_SET, SHOP_PROD, &set(200)).await.expect("set");
     let row = web(OWNER).await;
     assert_eq!((row.proposal, row.advice), (None, Some(ByteSize::from_mib(96))));
+}
+
+#[tokio::test]
+async fn kill_at_the_cap_is_a_peak_that_outlives_its_instance() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let graphs = Graphs::new(dir.path().to_owned());
+    let api = TestServer::with(Options { graphs: graphs.clone(), ..Options::default() }).await;
+    api.apply(IMAGE).await;
+    let instance = api.place(ONE).await;
+    report_need(&api, NODE_ONE, instance, 4).await;
+    let kill = Change::Crashed { reason: Reason::OomKilled, detail: String::new(), restarts: 1 };
+
+    report_change(&api, NODE_TWO, instance, 1, kill.clone()).await;
+    api.clock.advance(DurationMs::from_secs(20));
+    graphs.flush(&api.core).await;
+    assert_eq!(peak_mib(&api).await, 4, "another node cannot report it");
+
+    report_change(&api, NODE_ONE, instance, 1, kill).await;
+    assert_eq!(peak_mib(&api).await, 64, "the graphs do not have it yet");
+
+    api.clock.advance(DurationMs::from_secs(20));
+    graphs.flush(&api.core).await;
+    api.submit(Command::Instance(InstanceCommand::Drain { instance })).await;
+    report_change(&api, NODE_ONE, instance, 2, Change::Collected).await;
+    assert!(!api.core.state().instances.contains_key(&instance));
+    assert_eq!(peak_mib(&api).await, 64);
+}
+
+async fn report_change(api: &TestServer, node: &str, instance: InstanceId, sequence: u64, change: Change) {
+    let transitions = vec![Transition { instance, sequence, at: Timestamp::from_ms(1), change }];
+    api.node(node).report(transitions).await.expect("reported");
+}
+
+async fn peak_mib(api: &TestServer) -> u64 {
+    let report = api.owner().read(routes::MEMORY, MAIN_ORG).await.expect("a report");
+    report.processes[0].peak.expect("a peak").bytes() >> 20
 }
 
 #[tokio::test]
