@@ -54,7 +54,7 @@ impl Pool {
         self.is_plain(id) == should_be_plain && self.length_of(Image::Wal(id)) == wanted_wal_length
     }
 
-    fn length_of(&self, image: Image) -> Option<ByteSize> {
+    pub(crate) fn length_of(&self, image: Image) -> Option<ByteSize> {
         let metadata = fs::metadata(self.image_path(image)).ok()?;
         Some(ByteSize::from_bytes(metadata.len()))
     }
@@ -168,9 +168,13 @@ impl Pool {
         let size = sys::length(&self.image_path(image))?;
         let live = WalFiles::open(&wal)?.ok_or(io::ErrorKind::NotFound).context("open", &wal)?;
 
+        // The room of the WAL is free for a moment, which must not make a full volume look half empty.
+        let usage = self.usage(id)?;
+        self.usage_before_snapshot.lock().insert(id, usage);
+
         // Complete segments are copied before the freeze, so that commits wait only for the rest.
-        self.hold_back(id, 0)?;
-        let pause = live.copy_to(&data.join(WAL_DIR), size).and_then(|mut copy| {
+        let copy = self.hold_back(id, 0).and_then(|()| live.copy_to(&data.join(WAL_DIR), size));
+        let pause = copy.and_then(|mut copy| {
             copy.add_complete(&data)?;
             self.while_frozen(image, &sys::open(&wal)?, || copy.add_needed(&data).and_then(|()| action()))
         });
@@ -178,6 +182,7 @@ impl Pool {
         // The copy is removed and the room held back again after a failure too.
         let cleared = clear_wal(&data.join(WAL_DIR));
         let held_back = self.hold_back(id, size);
+        self.usage_before_snapshot.lock().remove(&id);
         held_back.and(cleared).and(pause)
     }
 

@@ -9,6 +9,7 @@ use crate::{
     loop_device::{self, LoopDevice, Role},
     sys,
 };
+use holdfast_types::VolumeId;
 use parking_lot::{Condvar, Mutex};
 use rustix::{
     fs::{FallocateFlags, IFlags},
@@ -16,7 +17,7 @@ use rustix::{
     mount::MountFlags,
 };
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs::{self, File},
     ops::Range,
@@ -37,6 +38,8 @@ pub struct Pool {
     pub(crate) ledger: Mutex<Ledger>,
     /// The last answer of [`Pool::room`], for when the ledger is busy.
     pub(crate) last_room: AtomicU64,
+    /// The usage of databases from before a snapshot that is under way, during which their volumes hold a copy of the WAL.
+    pub(crate) usage_before_snapshot: Mutex<BTreeMap<VolumeId, ext4::Usage>>,
     /// What an earlier process left half done is cleaned up.
     is_recovered: AtomicBool,
     locked: Mutex<BTreeSet<Image>>,
@@ -63,6 +66,7 @@ impl Pool {
             layout: Layout(std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned())),
             ledger: Mutex::default(),
             last_room: AtomicU64::new(0),
+            usage_before_snapshot: Mutex::default(),
             is_recovered: AtomicBool::new(false),
             locked: Mutex::default(),
             unlocked: Condvar::new(),

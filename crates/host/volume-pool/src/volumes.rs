@@ -184,8 +184,16 @@ impl Pool {
     }
 
     /// How full a volume is. Unmounted after a crash, it is the usage of some earlier time. It does not wait for
-    /// other calls on the volume.
+    /// other calls on the volume. The room that is held back for the WAL of a database never counts as free.
     pub fn usage(&self, id: VolumeId) -> Result<Usage, Error> {
+        // A snapshot may begin or end during the measurement.
+        let earlier = self.usage_before_snapshot.lock().get(&id).copied();
+        let measured = self.measure_usage(id)?;
+        let later = self.usage_before_snapshot.lock().get(&id).copied();
+        Ok(later.or(earlier).unwrap_or(measured))
+    }
+
+    fn measure_usage(&self, id: VolumeId) -> Result<Usage, Error> {
         self.root_containing(Entry::Ready(id.into()))?;
         let image = self.image_path(id);
         let path = self.layout.mount_point(id.into());
@@ -196,7 +204,12 @@ impl Pool {
             return Ok(Usage { size, used: stored.used.min(size), free: stored.free.min(size), ..stored });
         }
 
-        let Some(dir) = sys::mounted(&path)? else { return Ok(stored) };
+        let Some(dir) = sys::mounted(&path)? else {
+            // Only a mounted file system knows what is held back.
+            let wal = self.length_of(Image::Wal(id)).unwrap_or_default();
+            let free = ByteSize::from_bytes(stored.free.bytes().saturating_sub(wal.bytes()));
+            return Ok(Usage { free, ..stored });
+        };
         let live = rustix::fs::fstatvfs(&dir).context("inspect", &path)?;
         Ok(Usage {
             size: stored.size,

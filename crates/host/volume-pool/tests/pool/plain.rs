@@ -50,3 +50,22 @@ fn wal_counts_against_its_volume_and_goes_with_it() {
     pool.delete(A).unwrap();
     assert!(!image.exists());
 }
+
+#[test]
+fn room_of_the_wal_is_never_free() {
+    let host = Host::new();
+    let pool = host.open();
+    pool.create(A, ByteSize::from_mib(1024)).unwrap();
+    fs::create_dir(pool.mount(A).unwrap().join("wal")).unwrap();
+    pool.arrange(A, Storage::PlainWal).unwrap();
+    pool.mount(A).unwrap();
+
+    std::thread::scope(|scope| {
+        let snapshot = scope.spawn(|| pool.snapshot(A, Snapshot::Numbered(1)).unwrap());
+        while !snapshot.is_finished() {
+            assert!(pool.usage(A).unwrap().free.bytes() < 512 * MIB, "during a snapshot");
+        }
+    });
+    pool.unmount(A).unwrap();
+    assert!(pool.usage(A).unwrap().free.bytes() < 512 * MIB, "while the database does not run");
+}
