@@ -152,7 +152,8 @@ impl Table {
             (Some(reason), Some(detail), _) => format!("{reason}: {detail}"),
             (Some(reason), None, _) => reason.to_string(),
             (None, _, Some(pull)) => format!("pulling {} of {} MB", pull.done_mb, pull.total_mb),
-            (None, _, None) => newest.notes.last().map_or("starting", String::as_str).to_owned(),
+            (None, Some(detail), None) => format!("starting, {detail}"),
+            (None, None, None) => newest.notes.last().map_or("starting", String::as_str).to_owned(),
         })
     }
 }

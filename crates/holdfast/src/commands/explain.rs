@@ -207,7 +207,7 @@ fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLi
             subject: instance.id.to_string(),
             desired: format!("one of {}", instance.process),
             actual: format!("{} on {}", instance.state, instance.node),
-            why: why.unwrap_or_default(),
+            why: why.unwrap_or_else(|| detail.to_owned()),
             ..ExplanationLine::default()
         });
     }

@@ -33,13 +33,13 @@ pub struct InstanceRow {
     pub state: InstanceState,
     /// The reason why the instance does not run, if it does not.
     pub reason: Option<Reason>,
-    /// More about the reason.
+    /// More about the reason. Without a reason, it says why an instance that is starting is not ready.
     pub detail: Option<String>,
     /// How often its process was restarted.
     pub restarts: u32,
     /// The IPv6 address of the instance in the cluster's network.
     pub address: Ipv6Addr,
-    /// The time at which the instance entered its state.
+    /// The time at which the instance entered its state. Falling asleep and waking do not change it.
     pub since: Timestamp,
     /// The version of its environment's secrets that the instance has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -155,6 +155,13 @@ pub struct PlacedInstance {
     pub instance: InstanceRow,
 }
 
+impl InstanceRow {
+    /// The time to show beside its state. An instance that is asleep has none, because the log does not record sleep.
+    pub fn state_since(&self) -> Option<Timestamp> {
+        if self.state == InstanceState::Asleep { None } else { Some(self.since) }
+    }
+}
+
 impl Listed for InstanceRow {
     const EMPTY: &'static str = "no instances";
     const COLUMNS: &'static [Column<Self>] = &[
@@ -168,10 +175,7 @@ impl Listed for InstanceRow {
         ("Memory", |instance, _| {
             Cell::maybe(instance.usage.map(|usage| rounded_size(ByteSize::from_bytes(usage.memory_bytes))))
         }),
-        // The log does not know when an instance has fallen asleep.
-        ("Since", |instance, _| {
-            if instance.state == InstanceState::Asleep { Cell::None } else { Cell::Ago(instance.since) }
-        }),
+        ("Since", |instance, _| instance.state_since().map_or(Cell::None, Cell::Ago)),
         ("Address", |instance, _| Cell::id(instance.address)),
         ("Why", |instance, _| match (&instance.reason, &instance.detail) {
             (Some(reason), Some(detail)) if !detail.is_empty() => Cell::text(format!("{reason}: {detail}")),

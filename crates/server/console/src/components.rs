@@ -149,7 +149,7 @@ pub(crate) fn instance_state(row: &InstanceRow) -> (Tone, &str) {
         | InstanceState::Preparing
         | InstanceState::Booting
         | InstanceState::Running
-            if row.reason.is_some() =>
+            if row.reason.is_some_and(|reason| reason != holdfast_types::plan::Reason::VolumeInUse) =>
         {
             (Tone::Bad, if row.restarts > 0 { "crashing" } else { "failing" })
         }

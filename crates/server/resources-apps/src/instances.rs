@@ -2,11 +2,7 @@
 
 use crate::instance_state::state_to_api;
 use holdfast_api::{ImagePull, InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
-use holdfast_domain::{
-    NodeHealth, State,
-    plan::Observed,
-    state::{Instance, InstanceState},
-};
+use holdfast_domain::{NodeHealth, State, plan::Observed, state::Instance};
 use holdfast_server_http::{Read, Result, confirmation::ACTION_LISTED_INSTANCES_MAX, lookup::EnvironmentRef};
 use holdfast_types::{InstanceId, InstanceNote, NoteKind};
 use serde_json::{Value, json};
@@ -68,10 +64,11 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
     let env = state.envs.get(&instance.env)?;
     let app = state.apps.get(&env.app)?;
 
-    // The last failure no longer matters once the instance is ready.
-    let failure = if instance.state == InstanceState::Ready { None } else { instance.reason.as_ref() };
-    let reason = failure.map(|(reason, _)| *reason);
-    let detail = failure.map(|(_, detail)| detail.clone()).filter(|detail| !detail.is_empty());
+    let (reason, detail) = instance.obstacle().unzip();
+    let detail = match instance.start_wait() {
+        Some(finding) => Some(format!("not ready: {finding}")),
+        None => detail.filter(|detail| !detail.is_empty()).map(str::to_owned),
+    };
 
     let notes = notes(observed, id, instance);
     let lost_at_restart = notes.iter().find(|note| note.kind == NoteKind::LostAtRestart);

@@ -57,7 +57,7 @@ pub struct Bar {
     pub is_old: bool,
     /// Each phase with its beginning.
     pub phases: Vec<(Phase, Timestamp)>,
-    /// The reason why the instance last failed or waited.
+    /// Why the instance last failed. If it has never failed, why it waits, until it is ready.
     pub reason: Option<String>,
 }
 
@@ -96,9 +96,15 @@ impl Timeline {
         if last == Some(Phase::Ended) || (last == Some(Phase::Draining) && phase != Phase::Ended) {
             return;
         }
-        if reason.is_some() {
-            bar.reason = reason;
+
+        let has_failed = bar.last_entered(Phase::Failed).is_some();
+        match phase {
+            Phase::Failed => bar.reason = reason,
+            Phase::Ready if !has_failed => bar.reason = None,
+            _ if reason.is_some() && !has_failed => bar.reason = reason,
+            _ => {}
         }
+
         if last == Some(phase) {
             return;
         }
@@ -178,9 +184,9 @@ fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
             Change::Booting | Change::Restarting => (Phase::Starting, None),
             Change::Finished => (Phase::Ended, None),
             Change::Ready => (Phase::Ready, None),
-            // An instance whose health check has timed out is still starting, because its program goes on running.
+            // In a wait this reason says only that the program is still starting. A real timeout is a crash.
             Change::Waiting { reason: Reason::HealthTimeout, detail } => {
-                (Phase::Starting, Some(reason_text(Reason::HealthTimeout, detail)))
+                (Phase::Starting, Some(format!("not ready: {detail}")))
             }
             Change::Waiting { reason, detail } => (Phase::Waiting, Some(reason_text(*reason, detail))),
             Change::Unready { detail } => (Phase::Failed, Some(reason_text(Reason::HealthLost, detail))),

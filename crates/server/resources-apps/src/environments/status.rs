@@ -14,7 +14,7 @@ use holdfast_domain::{
     state::{Instance, InstanceState},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
-use holdfast_types::{Generation, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel};
+use holdfast_types::{Generation, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel, plan::Reason};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Gathers the full status of an environment: its release, deploy, processes, routes, volumes and health.
@@ -208,7 +208,9 @@ fn is_given_up(state: &State, instance: &Instance) -> bool {
 /// Whether it has crashed or cannot start.
 fn is_failing(instance: &Instance) -> bool {
     let starting = instance.is_live() && instance.state != InstanceState::Ready;
-    instance.state == InstanceState::Failed || (starting && instance.reason.is_some())
+    // Every hand-over of a volume has this wait.
+    let has_fault = instance.obstacle().is_some_and(|(reason, _)| reason != Reason::VolumeInUse);
+    instance.state == InstanceState::Failed || (starting && has_fault)
 }
 
 /// The newest plan that an edge has applied.

@@ -10,8 +10,10 @@ use holdfast_api::{DeployTimeline, RestartRequest, TokenRole, routes};
 use holdfast_domain::{Command, DeployCommand, DeployFailure, InstanceCommand};
 use holdfast_golden::{assert_wording, element_text};
 use holdfast_types::{
-    DeployId, DurationMs, InstanceId,
-    plan::{Change, Reason},
+    DeployId, DurationMs, Generation, InstanceId,
+    manifest::RouteMode,
+    plan::{Change, Lease, NodeRole, Reason},
+    sleep::SleepState,
 };
 use reqwest::StatusCode;
 
@@ -92,6 +94,51 @@ async fn timeline_outlives_instances_and_newer_deploys() {
         ["&lt;i&gt;exit status 3", "Last output of", "class=\"deploy-bars\"", "Changes from release 1"];
     let order = order.map(|part| text.find(part).unwrap_or_else(|| panic!("{part}: {text}")));
     assert!(order.is_sorted() && !text.contains("<i>exit"), "{text}");
+}
+
+#[tokio::test]
+async fn slow_start_is_no_health_timeout() {
+    let api = TestServer::with_shop().await;
+    let deploy = latest(&api);
+    let wait = Change::Waiting { reason: Reason::HealthTimeout, detail: "nothing listens".to_owned() };
+    let instance = run(&api, vec![Change::Booting, wait]).await;
+    api.core.wait_for(api.head()).await.expect("in the views");
+
+    let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
+    assert_eq!((status.processes[0].starting, status.processes[0].failing), (1, 0));
+    let row = api.owner().rows(routes::INSTANCES, SHOP_PROD).await.expect("instances").remove(0);
+    assert_eq!((row.reason, row.detail.as_deref()), (None, Some("not ready: nothing listens")));
+    assert_eq!(timeline(&api, deploy).await.bars[0].reason, row.detail);
+
+    report(&api, ONE, instance, 3, Change::Ready).await;
+    succeed(&api).await;
+    assert_eq!(timeline(&api, deploy).await.bars[0].reason, None);
+}
+
+#[tokio::test]
+async fn asleep_instance_does_not_show_the_time_of_its_start() {
+    let api = TestServer::start().await;
+    let mut request = shop(IMAGE);
+    request.manifest.sleep_after = Some(DurationMs::from_secs(180));
+    request.manifest.routes[0].mode = Some(RouteMode::Http);
+    request.manifest.processes.values_mut().for_each(|process| process.replicas = 1);
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    let instance = run(&api, vec![Change::Booting, Change::Ready]).await;
+    succeed(&api).await;
+
+    let owner = Visitor::new(&api, OWNER).await;
+    let path = format!("{PROD}/instances/{instance}");
+    assert!(owner.page(&path).await.contains("State changed"));
+
+    let asleep = [(api.env(), SleepState::Asleep)].into();
+    api.node(NODE_ONE)
+        .renew(&Lease { asleep, ..lease(NodeRole::Agent, Generation::ZERO) })
+        .await
+        .expect("renewed");
+    let page = owner.page(&path).await;
+    assert!(page.contains("asleep") && !page.contains("State changed"), "{page}");
+    let row = api.owner().rows(routes::INSTANCES, SHOP_PROD).await.expect("instances").remove(0);
+    assert_eq!(row.state_since(), None);
 }
 
 #[tokio::test]

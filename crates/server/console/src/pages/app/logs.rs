@@ -172,11 +172,13 @@ fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Markup {
                 strong { (reason.to_string().replace('_', " ")) }
                 @if let Some(detail) = &row.detail { ": " (detail) }
             }
+        } @else if let Some(detail) = &row.detail {
+            p .notice { (detail) }
         }
         @for note in &row.notes { p .notice.warn { (note) } }
 
         dl {
-            dt { "State changed" } dd { (time(row.since, page.now)) }
+            @if let Some(since) = row.state_since() { dt { "State changed" } dd { (time(since, page.now)) } }
             dt { "Release" } dd { (row.release) }
             dt { "Host" } dd { (host_link(page, row.node.as_str())) @if row.is_microvm { ", in a microVM" } }
             dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }

@@ -107,7 +107,7 @@ fn next_step(
             let troubled = instances
                 .iter()
                 .filter(|row| row.process == *process)
-                .filter(|row| row.reason.is_some() || row.restarts > 0);
+                .filter(|row| row.reason.is_some() || row.detail.is_some() || row.restarts > 0);
 
             // Prefer an instance that is failing now to one that has only restarted, and then the latest to change.
             let worst = troubled.max_by_key(|row| {
@@ -169,7 +169,10 @@ fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
     html! {
         (table("", "Instances", "none is running", rows, &[
             ("Instance", &|row: &InstanceRow| app.instance_link(row)),
-            ("State", &|row| html! { (components::instance_badge(row)) " " span .note { (time(row.since, app.page.now)) } }),
+            ("State", &|row| html! {
+                (components::instance_badge(row))
+                @if let Some(since) = row.state_since() { " " span .note { (time(since, app.page.now)) } }
+            }),
             ("Host", &|row| host_link(&app.page, row.node.as_str())),
             ("Release", &|row| html! { (row.release) }),
             ("Memory", &|row| html! {
