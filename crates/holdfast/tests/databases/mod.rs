@@ -7,6 +7,7 @@ mod fixture;
 mod histories;
 mod imports;
 mod ordinary_use;
+mod refusals;
 mod renames;
 mod restores;
 mod upgrades;

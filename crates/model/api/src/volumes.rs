@@ -13,7 +13,7 @@ use holdfast_types::{
     manifest::BackupPolicy,
     volume::{
         Backup, Failure, Handover, Integrity, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport,
-        percent,
+        capacity, percent,
     },
 };
 use schemars::JsonSchema;
@@ -434,7 +434,7 @@ impl VolumeRow {
             ("Node", Some(self.node.clone())),
             ("Attached", self.attachment.as_ref().map(attachment_text)),
             ("MicroVM", self.microvm_text().map(str::to_owned)),
-            ("Size", Some(self.size.to_string())),
+            ("Size", Some(self.size_text())),
             ("Used", self.usage()),
             ("Inodes", self.inodes_text()),
             ("Growth", self.growth_text()),
@@ -452,6 +452,14 @@ impl VolumeRow {
         }
         facts.extend(self.database_facts(now));
         facts
+    }
+
+    /// Its size, and for a database the reason why its files cannot take all of that.
+    fn size_text(&self) -> String {
+        match self.database {
+            Some(_) => format!("{}, for the database and its write-ahead log", self.size),
+            None => self.size.to_string(),
+        }
     }
 
     fn microvm_text(&self) -> Option<&'static str> {
@@ -521,12 +529,12 @@ impl VolumeRow {
         facts
     }
 
-    /// `PostgreSQL 18, 1.2 GiB, 4 of 100 connections` and `restorable from … to 4 s ago, proven 6 h ago`.
+    /// `PostgreSQL 18, 1.2 GiB in tables, 4 of 100 connections` and `restorable from … to 4 s ago, proven 6 h ago`.
     pub fn database_summary(&self, now: Timestamp) -> Option<[String; 2]> {
         let database = self.database.as_ref()?;
         let mut state = vec![format!("PostgreSQL {}", database.version)];
         if let Some(size) = database.size {
-            state.push(rounded_size(size));
+            state.push(format!("{} in tables", rounded_size(size)));
         }
         if let (Some(open), Some(max)) = (database.connections, database.max_connections) {
             state.push(format!("{open} of {max} connections"));
@@ -558,11 +566,17 @@ impl VolumeRow {
         }
     }
 
-    /// How full it is: `1.2 GiB (12 %)`.
+    /// The most that its files can take. This is less than its size, and much less for a database.
+    pub fn capacity(&self) -> Option<ByteSize> {
+        Some(capacity(self.used?, self.free?))
+    }
+
+    /// How full it is: `1.2 GiB of 9.7 GiB (12 %)`.
     pub fn usage(&self) -> Option<String> {
         let used = self.used?;
         let free = self.free?;
-        Some(format!("{} ({} %)", rounded_size(used), percent(used.bytes(), free.bytes())))
+        let percent = percent(used.bytes(), free.bytes());
+        Some(format!("{} of {} ({percent} %)", rounded_size(used), rounded_size(self.capacity()?)))
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 /// The port on which a database listens.
 pub const PORT: u16 = 5432;
@@ -200,6 +200,73 @@ pub struct DatabaseUsage {
     pub connections: Option<(u32, u32)>,
     /// The series that is being written, and its end.
     pub archived: Option<(u64, WalEnd)>,
+    /// Present while the database has been refusing the app's new clients for some time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<Refusal>,
+}
+
+/// Why a database that runs does not admit a new client of the app. Its text is a sentence about the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    /// Only reserved connections are left. `open` counts as [`DatabaseUsage::connections`] does.
+    ServerLimit { open: u32, max: u32 },
+    /// The database `app` has reached its `CONNECTION LIMIT`.
+    DatabaseLimit { open: u32, max: u32 },
+    /// A login role of the app has reached its `CONNECTION LIMIT`.
+    RoleLimit { open: u32, max: u32 },
+    /// The database `app` allows no connections, or no login role of the app may connect to it.
+    Forbidden,
+    /// The database `app` was dropped or renamed.
+    Missing,
+    /// The server refuses every client before its login.
+    Unavailable,
+    /// The server does not answer a new connection.
+    NoAnswer,
+}
+
+impl Refusal {
+    /// What a user can do about the refusal of the database with this name.
+    pub fn remedy(self, name: &crate::Name) -> String {
+        let remedy = match self {
+            Self::ServerLimit { .. } => {
+                "make the app's connection pools smaller, or raise max_connections in the database's settings"
+            }
+            Self::DatabaseLimit { .. } => {
+                "make the app's connection pools smaller, or raise the limit with ALTER DATABASE as a superuser"
+            }
+            Self::RoleLimit { .. } => {
+                "make the app's connection pools smaller, or raise the limit with ALTER ROLE as a superuser"
+            }
+            Self::Forbidden => "undo that with ALTER DATABASE, ALTER ROLE or GRANT as a superuser",
+            Self::Missing => "create it again, or bring it back with holdfast db restore",
+            Self::Unavailable => "its log has the reason",
+            Self::NoAnswer => return format!("if that lasts, restart it with holdfast restart {name}"),
+        };
+        remedy.to_owned()
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ServerLimit { open, max } => {
+                write!(f, "{open} of {max} connections are in use, and the rest are reserved")
+            }
+            Self::DatabaseLimit { open, max } => {
+                write!(f, "the database app has reached its connection limit of {max}, with {open} open")
+            }
+            Self::RoleLimit { open, max } => {
+                write!(f, "the app's login role has reached its connection limit of {max}, with {open} open")
+            }
+            Self::Forbidden => f.write_str("the app's login role may not connect to the database app"),
+            Self::Missing => f.write_str("the database app does not exist"),
+            Self::Unavailable => f.write_str(
+                "PostgreSQL is recovering from a crash, is shutting down, or has no room for another process",
+            ),
+            Self::NoAnswer => f.write_str("PostgreSQL does not answer new connections"),
+        }
+    }
 }
 
 #[cfg(test)]

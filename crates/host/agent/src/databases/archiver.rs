@@ -8,6 +8,7 @@
 use super::{
     archive_gap::{Backlog, Loss},
     client::{Client, Sample},
+    refusals::RefusalMonitor,
 };
 use crate::{
     volume_jobs::{Failed, POLL, Repository, WhenGone, snapshots_and_commands},
@@ -28,6 +29,11 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(4);
 const SIZE_INTERVAL: Duration = Duration::from_secs(30);
+/// The size is measured after this time already if [`SIZE_WAL_BYTES`] were written, so that it keeps up with the volume's usage.
+const SIZE_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const SIZE_WAL_BYTES: u64 = 16 << 20;
+/// How often the settings of roles are copied while no WAL is written. A change of them writes WAL, so this is only a retry.
+const ROLE_SETTINGS_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the archiver looks for a burst between its rounds. The smallest volume holds 256 MiB of WAL for the store, so this
 /// leaves half of that to a database that writes 500 MiB a second.
 const BURST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,8 +52,17 @@ struct Archiver<'a> {
     repository: Option<Repository>,
     /// The last chunk that went to that repository.
     last_chunk: Option<ReadChunk>,
-    measured: Option<Instant>,
+    measured: Option<Mark>,
+    settings_copied: Option<Mark>,
     backlog: Backlog,
+    refusals: &'a RefusalMonitor,
+}
+
+/// When a regular step was last done, and the end of the WAL at that time.
+#[derive(Clone, Copy)]
+struct Mark {
+    at: Instant,
+    flushed: Lsn,
 }
 
 /// A chunk with its bytes.
@@ -73,6 +88,7 @@ pub(crate) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
 
     let last_error = Mutex::new(None);
     let backlog = Backlog::default();
+    let refusals = RefusalMonitor::default();
     let archiver = Archiver {
         volume,
         cancel,
@@ -80,15 +96,20 @@ pub(crate) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
         repository: None,
         last_chunk: None,
         measured: None,
+        settings_copied: None,
         backlog,
+        refusals: &refusals,
     };
     cancel
         .run_until_cancelled(async {
-            tokio::join!(archiver.run(&last_error), report_lag(volume, &last_error))
+            tokio::join!(archiver.run(&last_error), report_lag(volume, &last_error), refusals.run(volume))
         })
         .await;
 
-    volume.jobs.database.send_modify(|usage| usage.connections = None);
+    volume.jobs.database.send_modify(|usage| {
+        usage.connections = None;
+        usage.refusal = None;
+    });
     let series = archive_state::current(volume);
     let _the_lease_has_it_too =
         volume.update(move |record| archive_state::report_end(record, series.as_ref())).await;
@@ -219,16 +240,28 @@ impl Archiver<'_> {
         let at = SystemClock.now();
         let sample = client.sample(series.as_ref().map(|series| series.id)).await?;
         volume.jobs.database.send_modify(|usage| usage.connections = Some(sample.connections));
+        self.refusals.read_limits(&mut client).await;
         let archived = self.archive(&mut client, series, &sample, at).await;
 
-        if self.measured.is_none_or(|at| at.elapsed() >= SIZE_INTERVAL) {
-            self.measured = Some(Instant::now());
+        let mark = Mark { at: Instant::now(), flushed: sample.flushed };
+        if self.measured.is_none_or(|last| is_size_due(last, mark)) {
+            self.measured = Some(mark);
             let size = client.size().await.ok().map(ByteSize::from_bytes);
             volume.jobs.database.send_modify(|usage| usage.size = size);
         }
-        if let Err(error) = client.copy_role_settings().await {
-            tracing::debug!(volume = %volume.id, %error, "cannot copy the settings of the app's role; retrying");
+
+        let are_settings_current = self
+            .settings_copied
+            .is_some_and(|last| last.flushed == mark.flushed && mark.at - last.at < ROLE_SETTINGS_INTERVAL);
+        if !are_settings_current {
+            match client.copy_role_settings().await {
+                Ok(()) => self.settings_copied = Some(mark),
+                Err(error) => {
+                    tracing::debug!(volume = %volume.id, %error, "cannot copy the settings of the app's role; retrying");
+                }
+            }
         }
+
         self.client = Some(client);
         archived
     }
@@ -244,6 +277,7 @@ impl Archiver<'_> {
         }
 
         volume.jobs.database.send_modify(|usage| usage.connections = None);
+        self.refusals.forget_limits();
         if !volume.is_writer_ready() {
             return Ok(None);
         }
@@ -292,7 +326,7 @@ impl Archiver<'_> {
         };
 
         // If backups have moved to another repository, `for_backup` closes the series and returns `None`.
-        let repository = self.take_repository().await?;
+        let repository = self.take_repository(client).await?;
         let series_in_repository = archive_state::for_backup(volume, repository.url()).await?;
         if series_in_repository.is_none() {
             self.last_chunk = None;
@@ -330,7 +364,7 @@ impl Archiver<'_> {
     }
 
     async fn begin_series(&mut self, client: &mut Client, timeline: u32) -> Result<(), Failed> {
-        let repository = self.take_repository().await?;
+        let repository = self.take_repository(client).await?;
         let last = self.volume.record().report.archive.ends.last_key_value().map_or(0, |(id, _)| *id);
         let id = SystemClock.now().as_ms().max(last + 1);
         let end = WalEnd { lsn: client.create_slot(id).await?.segment_start(), at: Timestamp::ZERO };
@@ -345,7 +379,7 @@ impl Archiver<'_> {
     }
 
     /// Takes the repository. After an error it is opened again, and gets the whole segment again, since it may be a new one.
-    async fn take_repository(&mut self) -> Result<Repository, Failed> {
+    async fn take_repository(&mut self, client: &mut Client) -> Result<Repository, Failed> {
         if let Some(repository) =
             self.repository.take().filter(|repository| repository.is_current(self.volume))
         {
@@ -353,7 +387,8 @@ impl Archiver<'_> {
         }
         self.last_chunk = None;
 
-        let opened = Repository::open_to_write(self.volume, WhenGone::Fail, self.cancel).await;
+        let opening = Repository::open_to_write(self.volume, WhenGone::Fail, self.cancel);
+        let opened = self.refusals.read_limits_during(client, opening).await;
         if let Err(error) = &opened {
             self.backlog.store_error = Some(error.text());
         }
@@ -417,7 +452,8 @@ impl Archiver<'_> {
     ) -> Result<(), Failed> {
         let Some(Upload { end, task }) = upload else { return Ok(()) };
         let began = Instant::now();
-        let stored = task.await.map_err(|error| error.to_string())?;
+        let stored =
+            self.refusals.read_limits_during(client, task).await.map_err(|error| error.to_string())?;
         self.backlog.storing += began.elapsed();
 
         if let Err(error) = stored {
@@ -426,6 +462,11 @@ impl Archiver<'_> {
         }
         client.release(series, end).await
     }
+}
+
+fn is_size_due(last: Mark, now: Mark) -> bool {
+    let has_written_much = now.flushed.0.saturating_sub(last.flushed.0) >= SIZE_WAL_BYTES;
+    now.at - last.at >= if has_written_much { SIZE_INTERVAL_MIN } else { SIZE_INTERVAL }
 }
 
 async fn store(repository: Repository, sealed: SealedWal, replaces: Option<WalChunk>) -> Result<(), Failed> {

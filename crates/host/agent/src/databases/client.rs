@@ -12,7 +12,7 @@ use crate::{
 use holdfast_os::{OsRandom, Random as _};
 use holdfast_types::{
     DurationMs, InstanceId,
-    database::{Lsn, PORT, SEGMENT_BYTES, script},
+    database::{Lsn, PORT, Refusal, SEGMENT_BYTES, script},
 };
 use std::{
     io::{self, Write as _},
@@ -31,6 +31,9 @@ const ANSWER_BYTES_MAX: usize = 2 << 20;
 
 /// Version 3.0 of the protocol, which PostgreSQL's manual describes under "Message Formats".
 const PROTOCOL: &str = "\0\x03\0\0";
+
+/// The statement behind [`Client::refusal`]. Planning it costs more than running it, so each connection prepares it once.
+const REFUSAL_QUERY: &str = include_str!("scripts/refusal.sql");
 
 /// It has no connection after a query has failed.
 pub(super) struct Client(Option<BufReader<TcpStream>>);
@@ -74,6 +77,22 @@ impl Row {
 
 fn message(kind: &str, body: &str) -> Vec<u8> {
     [kind.as_bytes(), &(body.len() as u32 + 4).to_be_bytes(), body.as_bytes()].concat()
+}
+
+/// The first message of the agent's connections. It is the only one without a type.
+pub(super) fn startup_message() -> Vec<u8> {
+    message("", &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{SESSION_OPTIONS}\0\0"))
+}
+
+/// The message that prepares a statement. The empty name is that of the unnamed statement.
+fn parse_message(name: &str, query: &str) -> Vec<u8> {
+    message("P", &format!("{name}\0{query}\0\0\0"))
+}
+
+/// The messages that run a prepared statement, and ask for binary values.
+fn execute_messages(name: &str) -> Vec<u8> {
+    let bind = message("B", &format!("\0{name}\0\0\0\0\0\0\x01\0\x01"));
+    [bind, message("E", "\0\0\0\0\0"), message("S", "")].concat()
 }
 
 /// Reads messages until the server is ready for the next query, and returns the last row among them.
@@ -144,13 +163,9 @@ impl Client {
             in_time(async { runtime.connect(instance, address).await.map_err(connect_failed) }).await?;
         let mut client = Self(Some(BufReader::new(stream)));
 
-        // In PostgreSQL's protocol the startup message has no type, and the password message has the type `p`.
-        let startup = message(
-            "",
-            &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{SESSION_OPTIONS}\0\0"),
-        );
         let login = message("p", &format!("{password}\0"));
-        client.exchange(&[startup, login]).await?;
+        client.exchange(&[startup_message(), login]).await?;
+        client.exchange(&[parse_message("refusal", REFUSAL_QUERY), message("S", "")]).await?;
         Ok(client)
     }
 
@@ -173,11 +188,26 @@ impl Client {
     }
 
     async fn row(&mut self, query: &str) -> Result<Row, Failed> {
-        let parse = message("P", &format!("\0{query}\0\0\0"));
-        let bind_for_binary_values = message("B", "\0\0\0\0\0\0\0\x01\0\x01");
-        let execute = message("E", "\0\0\0\0\0");
-        let sync = message("S", "");
-        self.exchange(&[parse, bind_for_binary_values, execute, sync]).await
+        self.exchange(&[parse_message("", query), execute_messages("")]).await
+    }
+
+    /// Why the server would refuse a new client of the app after its login, by its catalogs and its present sessions.
+    pub(super) async fn refusal(&mut self) -> Result<Option<Refusal>, Failed> {
+        let row = self.exchange(&[execute_messages("refusal")]).await?;
+        if row.0.is_empty() {
+            return Ok(None);
+        }
+
+        let open = row.number(1)? as u32;
+        let max = row.number(2)? as u32;
+        Ok(match row.number(0)? {
+            1 => Some(Refusal::Missing),
+            2 => Some(Refusal::Forbidden),
+            3 => Some(Refusal::ServerLimit { open, max }),
+            4 => Some(Refusal::DatabaseLimit { open, max }),
+            5 => Some(Refusal::RoleLimit { open, max }),
+            _ => None,
+        })
     }
 
     pub(super) async fn sample(&mut self, series: Option<u64>) -> Result<Sample, Failed> {

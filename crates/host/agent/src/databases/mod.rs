@@ -13,6 +13,7 @@ mod instance;
 mod job_steps;
 pub(crate) mod origins;
 mod preflight;
+mod refusals;
 mod script_run;
 mod settings;
 mod tool;

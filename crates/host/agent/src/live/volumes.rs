@@ -241,7 +241,7 @@ async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
     let b = writer("b", 1);
     host.plan_volume(&[&a, &b], |plan| plan.size = size);
     let report = host.wait_report("tried", |report| report.size == size || report.grow_error.is_some()).await;
-    assert!(report.grow_error.as_ref().is_none_or(|why| why.contains("at the next deploy")), "{report:?}");
+    assert!(report.grow_error.as_ref().is_none_or(|why| why.contains("holdfast restart")), "{report:?}");
     host.wait_waiting(b.id, Reason::VolumeInUse).await;
     host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
     host.wait_log("+a-a+b").await;

@@ -258,7 +258,7 @@ impl Lifecycle<'_> {
 /// Why a volume is smaller than planned until it is idle.
 fn waits_to_grow(size: ByteSize) -> String {
     format!(
-        "this node cannot grow a volume that is in use; it grows to {size} at the next deploy or `holdfast restart`, or, \
-         if it is shared, when its processes are stopped for a moment"
+        "this node cannot grow a volume that is in use; it grows to {size} when `holdfast restart` restarts its \
+         process or, if it is shared, when all its processes are stopped for a moment"
     )
 }

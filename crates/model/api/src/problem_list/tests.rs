@@ -84,7 +84,10 @@ fn env_faults() -> Vec<Value> {
         "scratch_full",
         "wrong_protocol",
         "connections_not_allowed",
-        "no_spare_host"
+        "no_spare_host",
+        "refuses_clients",
+        "database_stopped",
+        "database_scaled_to_zero"
     ]);
     add(json!({ "kind": "symptom", "process": "web" }), "symptom", symptoms);
     let task =

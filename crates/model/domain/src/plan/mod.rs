@@ -61,7 +61,7 @@ pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
 pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, Verdicts};
-pub use volume_alerts::VOLUME_NEARLY_FULL_PERCENT;
+pub use volume_alerts::Fullness;
 pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};
 

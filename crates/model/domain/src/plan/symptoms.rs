@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     alert_kinds::Alert,
+    feature_gates::Feature,
     state::{NodeState, Route, State},
     volumes::Volume,
 };
@@ -67,12 +68,12 @@ impl Network {
             }
         }
 
-        // A new leader has not yet heard from every node about its links.
+        // A new leader has not yet heard from every node about its links. It expects nothing from an offline node.
         let mut unreported = BTreeSet::new();
         let is_new_leader = now < observed.since.plus(limits::LEASE_OFFLINE);
         if is_new_leader {
             let in_overlay = state.nodes.keys().copied().filter(|id| state.overlay.announced(*id).is_some());
-            unreported.extend(in_overlay.filter(|id| !links.contains_key(id)));
+            unreported.extend(in_overlay.filter(|id| state.is_reachable(*id) && !links.contains_key(id)));
         }
 
         let may_be_cut_off = suspicion(state, observed, now).is_some();
@@ -289,6 +290,40 @@ pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
     lines
 }
 
+/// The databases of an environment that admit no clients, although no instance has failed.
+pub(super) fn of_databases(inventory: &Inventory<'_>) -> Vec<Difference> {
+    // Clients of version 1.0 cannot read these symptoms.
+    if !inventory.state.supports(Feature::V1_1) {
+        return Vec::new();
+    }
+    let Some(release) = inventory.release else { return Vec::new() };
+
+    let mut lines = Vec::new();
+    for (name, process) in &release.manifest.processes {
+        if process.database.is_some()
+            && let Some((symptom, detail)) = database_symptom(inventory, name)
+        {
+            let fault = EnvFault::Symptom { process: name.clone(), symptom, detail };
+            lines.push(inventory.info_line(Degraded, fault));
+        }
+    }
+    lines
+}
+
+fn database_symptom(inventory: &Inventory<'_>, name: &Name) -> Option<(Symptom, String)> {
+    const NO_CLIENTS: &str = "the app cannot connect to this database";
+    if inventory.env.stopped.contains(name) {
+        return Some((Symptom::DatabaseStopped, NO_CLIENTS.to_owned()));
+    }
+    if inventory.state.wanted(inventory.env).get(name) == Some(&0) {
+        return Some((Symptom::DatabaseScaledToZero, NO_CLIENTS.to_owned()));
+    }
+
+    let (id, volume) = inventory.state.volumes.named(inventory.env_id, name, 0)?;
+    let refusal = inventory.observed.volume_usage(id, volume)?.database?.refusal?;
+    Some((Symptom::RefusesClients, format!("{refusal}; {}", refusal.remedy(name))))
+}
+
 /// Why an environment that may sleep does not wake, or does not sleep.
 pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     let Inventory { state, env_id, observed, .. } = *inventory;
@@ -341,7 +376,10 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
                 Alert::VolumeUnproven => VolumeFault::Unproven,
                 _ => continue,
             };
-            let detail = raised.text.clone();
+            let detail = match kind {
+                VolumeFault::NearlyFull => fullness_text(inventory, id, volume),
+                _ => raised.text.clone(),
+            };
             let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
             lines.push(inventory.info_line(Degraded, fault));
         }
@@ -349,10 +387,18 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
     lines
 }
 
+/// How full a volume with an alert is now. The text of the alert has the figure of the moment when it was raised.
+fn fullness_text(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String {
+    let label = &volume.label;
+    match inventory.observed.volume_usage(id, volume).and_then(|usage| volume.fullness(usage)) {
+        Some(fullness) => format!("volume {label} {}", volume.fullness_with_remedy(fullness)),
+        None => format!("volume {label} is nearly full"),
+    }
+}
+
 /// A proof that waits for memory, or a restore that is late and will still replace the present data.
 fn held_up_job(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> Option<(VolumeFault, String)> {
-    let usage =
-        inventory.observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
+    let usage = inventory.observed.volume_usage(id, volume);
     let memory_wait = usage.and_then(|usage| usage.memory_wait.as_ref());
     let label = &volume.label;
     if volume.is_current() {

@@ -18,7 +18,7 @@ use super::{
 use crate::{images::PRODUCTION, state::State};
 use holdfast_types::{
     EnvHealth, EnvId, Name, NodeId, Timestamp,
-    env_fault::{DeployFault, EnvFault, HostFault},
+    env_fault::{DeployFault, EnvFault, HostFault, Symptom},
 };
 use std::{
     cmp::Reverse,
@@ -72,6 +72,7 @@ impl<'a> Verdicts<'a> {
 
         let mut reasons = differences(&inventory, &self.shortfalls);
         reasons.extend(symptoms::of_volumes(&inventory));
+        reasons.extend(symptoms::of_databases(&inventory));
         // Nodes report only to the leader, so only the leader knows the state of the network.
         let is_leader = self.network.is_some();
         if let Some(network) = &self.network {
@@ -129,6 +130,7 @@ fn is_about_serving(fault: &EnvFault) -> bool {
         EnvFault::Deploy { state: DeployFault::Failed, .. }
             | EnvFault::RouteUnreachable { .. }
             | EnvFault::RouteClosed { .. }
+            | EnvFault::Symptom { symptom: Symptom::DatabaseStopped | Symptom::DatabaseScaledToZero, .. }
             | EnvFault::EdgeSilent { .. }
             | EnvFault::EdgeUnknown { .. }
     )

@@ -8,14 +8,34 @@ use crate::{
     state::State,
     volumes::{Rooms, Volume, VolumeCommand},
 };
-use holdfast_types::{DurationMs, Timestamp, VolumeId, volume::Condition};
+use holdfast_types::{
+    DurationMs, Timestamp, VolumeId,
+    volume::{Condition, Usage},
+};
+use std::fmt;
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.
 const VOLUME_VERIFY_GRACE_PERIOD: DurationMs = DurationMs::from_secs(600);
 /// How far the use of a nearly full volume must fall before its alert ends, in percent.
 const VOLUME_FULL_HYSTERESIS_PERCENT: u64 = 2;
 /// A volume is nearly full from this share of use on, in percent.
-pub const VOLUME_NEARLY_FULL_PERCENT: u64 = 90;
+const VOLUME_NEARLY_FULL_PERCENT: u64 = 90;
+
+/// What a nearly full volume is short of, with the percentage that is used. Its text is a sentence without its subject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fullness {
+    Space(u64),
+    Inodes(u64),
+}
+
+impl fmt::Display for Fullness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Space(percent) => write!(f, "is {percent} % full"),
+            Self::Inodes(percent) => write!(f, "has used {percent} % of its inodes"),
+        }
+    }
+}
 
 /// The alerts of volumes to raise and to clear.
 pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
@@ -92,29 +112,13 @@ fn findings(
     ]
 }
 
-/// How full a volume is, if it is nearly out of space or of inodes.
+/// The text of the alert about a volume that is nearly out of space or of inodes.
 fn fullness(observed: &Observed, id: VolumeId, volume: &Volume) -> Option<String> {
-    let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
-    let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
-    let threshold = VOLUME_NEARLY_FULL_PERCENT - hysteresis;
-
-    let report = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref());
-    let Some(usage) = report.and_then(|report| report.usage.get(&id)) else {
+    let Some(usage) = observed.volume_usage(id, volume) else {
         // Without a lease nothing is known, and nothing changes.
-        return if is_raised { Some(String::new()) } else { None };
+        return if volume.alerts.contains_key(&Alert::VolumeFull) { Some(String::new()) } else { None };
     };
-
-    let used = usage.percent();
-    let inodes = usage.inode_percent();
-    if used >= threshold {
-        Some(format!("is {used} % full; grow it with holdfast volumes grow NAME --size SIZE"))
-    } else if inodes >= threshold {
-        Some(format!(
-            "has used {inodes} % of its inodes; delete files, or grow it with holdfast volumes grow NAME --size SIZE"
-        ))
-    } else {
-        None
-    }
+    volume.fullness(usage).map(|fullness| volume.fullness_with_remedy(fullness))
 }
 
 fn newest_copy(state: &State, observed: &Observed, id: VolumeId, volume: &Volume) -> String {
@@ -128,7 +132,38 @@ fn last_proven_copy(volume: &Volume) -> String {
     }
 }
 
+impl Observed {
+    /// The usage of a volume, by the last lease of its node.
+    pub(crate) fn volume_usage(&self, id: VolumeId, volume: &Volume) -> Option<&Usage> {
+        self.agent(volume.node)?.volumes.as_ref()?.usage.get(&id)
+    }
+}
+
 impl Volume {
+    /// How full it is with this usage, if that is nearly full. The alert, the verdict and its list of problems all ask here.
+    pub fn fullness(&self, usage: &Usage) -> Option<Fullness> {
+        let is_raised = self.alerts.contains_key(&Alert::VolumeFull);
+        let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
+        let threshold = VOLUME_NEARLY_FULL_PERCENT - hysteresis;
+
+        if usage.percent() >= threshold {
+            Some(Fullness::Space(usage.percent()))
+        } else if usage.inode_percent() >= threshold {
+            Some(Fullness::Inodes(usage.inode_percent()))
+        } else {
+            None
+        }
+    }
+
+    /// How full it is and what to do, as a sentence without its subject.
+    pub(super) fn fullness_with_remedy(&self, fullness: Fullness) -> String {
+        let grow = format!("grow it with holdfast volumes grow {} --size SIZE", self.short_name());
+        match fullness {
+            Fullness::Space(_) => format!("{fullness}; {grow}"),
+            Fullness::Inodes(_) => format!("{fullness}; delete files, or {grow}"),
+        }
+    }
+
     /// What is wrong with the archive of its database, as a sentence without its subject.
     pub fn archive_problem(&self) -> Option<String> {
         // Only a volume with a backup policy has an archive.

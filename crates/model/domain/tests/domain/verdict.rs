@@ -278,6 +278,28 @@ fn unknown_is_not_healthy() {
     check(&it.with_links(Some(&[(it.host, [].into())].into())), Healthy, "release 1");
 }
 
+#[test]
+fn new_leader_awaits_no_links_of_an_offline_node() {
+    let mut it = Fixture::new();
+    announce(&mut it.sim, it.host, 'a', 1).expect("accepted");
+    it.sim.add_agent("b", 1024);
+    it.sim.add_agent("c", 1024);
+
+    // The leader dies with the host of the app, and another server takes over.
+    it.sim.machine(it.host).up = false;
+    it.sim.observed.since = it.sim.now;
+    it.sim.observed.nodes = Default::default();
+    it.sim.wait(DurationMs::from_secs(26));
+    it.sim.lease_all();
+    for step in holdfast_domain::plan::liveness(&it.sim.state, &it.sim.observed, it.sim.now) {
+        it.sim.step(step);
+    }
+
+    let verdict = it.verdict();
+    assert!(verdict.reasons.iter().any(|reason| reason.fault.actual() == "offline"), "{verdict:#?}");
+    assert!(verdict.reasons.iter().all(|reason| reason.health != Unknown), "{verdict:#?}");
+}
+
 /// A deployed app with one worker.
 fn worker(restart: holdfast_types::manifest::Restart) -> (SimCluster, EnvId, InstanceId) {
     let mut sim = SimCluster::new();

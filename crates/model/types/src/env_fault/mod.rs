@@ -141,6 +141,12 @@ pub enum Symptom {
     NoRoomToWake,
     /// The process may sleep and does not, because its environment is on several hosts.
     CannotSleep,
+    /// The process is a database that has been refusing the app's new clients for some time.
+    RefusesClients,
+    /// The process is a database that a user has stopped, while other processes run.
+    DatabaseStopped,
+    /// The process is a database that a user has scaled to 0.
+    DatabaseScaledToZero,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

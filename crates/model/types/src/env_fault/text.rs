@@ -74,6 +74,10 @@ impl EnvFault {
             Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "refused",
             Self::Symptom { symptom: Symptom::NoSpareHost | Symptom::NoRoomToWake, .. } => "not enough room",
             Self::Symptom { symptom: Symptom::CannotSleep, .. } => "on several hosts",
+            Self::Symptom { symptom: Symptom::RefusesClients, .. } => "refused",
+            Self::Symptom { symptom: Symptom::DatabaseStopped | Symptom::DatabaseScaledToZero, .. } => {
+                "stopped"
+            }
             Self::Symptom { .. } => "failing",
             Self::Task { outcome, .. } => match outcome {
                 Outcome::Succeeded => "succeeded",
@@ -193,6 +197,13 @@ impl EnvFault {
             Self::Process { process, has_crashed: true, .. } => {
                 format!("logs --process {process} --previous")
             }
+            Self::Symptom { process, symptom: Symptom::RefusesClients, .. } => {
+                format!("logs --process {process}")
+            }
+            Self::Symptom { process, symptom: Symptom::DatabaseStopped, .. } => format!("start {process}"),
+            Self::Symptom { process, symptom: Symptom::DatabaseScaledToZero, .. } => {
+                format!("scale {process}=1")
+            }
             Self::Task { task, is_scheduled: true, .. } => format!("tasks runs {task}"),
             Self::Volume { name, state, .. } if state.is_alert() => format!("volumes show {name}"),
             Self::RouteUnreachable { cause: Unreachable::ScaledToZero { process }, .. } => {
@@ -211,6 +222,9 @@ impl EnvFault {
                 Symptom::ScratchFull => "delete files, or write them to a volume",
                 Symptom::WrongProtocol => "correct the manifest, then holdfast apply",
                 Symptom::NoRoomToWake => "holdfast memory",
+                Symptom::RefusesClients | Symptom::DatabaseStopped | Symptom::DatabaseScaledToZero => {
+                    return None;
+                }
                 Symptom::ConnectionsNotAllowed | Symptom::NoSpareHost | Symptom::CannotSleep => return None,
             },
             Self::RouteUnreachable { cause: Unreachable::NoEdge, .. } => {
@@ -257,6 +271,9 @@ impl Symptom {
             Self::NoSpareHost => "has no spare host",
             Self::NoRoomToWake => "could not wake",
             Self::CannotSleep => "stays awake",
+            Self::RefusesClients => "refuses new clients",
+            Self::DatabaseStopped => "is stopped",
+            Self::DatabaseScaledToZero => "is scaled to 0",
         }
     }
 
@@ -267,6 +284,7 @@ impl Symptom {
             Self::WrongProtocol => "protocol",
             Self::ConnectionsNotAllowed => "connections",
             Self::NoSpareHost => "spare host",
+            Self::RefusesClients | Self::DatabaseStopped | Self::DatabaseScaledToZero => "clients",
             Self::NoRoomToWake | Self::CannotSleep => "sleep",
         }
     }

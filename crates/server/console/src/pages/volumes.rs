@@ -8,8 +8,7 @@ use super::{
 use crate::{
     actions::Action,
     components::{
-        Column, Tone, badge, card, env_link, list, maybe_time, meter, or_dash, size, size_of_limit, state,
-        table, time,
+        Column, Tone, badge, card, env_link, list, maybe_time, meter, or_dash, size, state, table, time,
     },
     form_fields::{Field, Kind, REASON},
     layout::Refresh,
@@ -119,14 +118,11 @@ pub(super) fn tone(volume: &VolumeRow) -> Tone {
     Tone::of_state(volume.state).max(if volume.problems.is_empty() { Tone::Ok } else { Tone::Warn })
 }
 
-/// The bar leaves out what the file system itself takes.
+/// How full a volume is, in the words of the command line.
 fn usage(volume: &VolumeRow) -> Markup {
-    match volume.used.zip(volume.free) {
-        Some((used, free)) => {
-            let text = size_of_limit(used.bytes(), volume.size.bytes());
-            meter(text, used.bytes(), used.bytes().saturating_add(free.bytes()))
-        }
-        None => html! { "unknown of " (size(volume.size)) },
+    match (volume.usage(), volume.used, volume.capacity()) {
+        (Some(text), Some(used), Some(capacity)) => meter(text, used.bytes(), capacity.bytes()),
+        _ => html! { "unknown of " (size(volume.size)) },
     }
 }
 

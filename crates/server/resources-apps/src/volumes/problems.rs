@@ -4,7 +4,7 @@ use super::to_api::{Rows, name_or_id, node_name};
 use holdfast_api::VolumeProblem;
 use holdfast_domain::{
     Alert,
-    plan::VOLUME_NEARLY_FULL_PERCENT,
+    plan::Fullness,
     volumes::{RecoveryAdvice, Volume},
 };
 use holdfast_types::{
@@ -23,6 +23,7 @@ impl Rows<'_> {
         let mut problems = Vec::new();
         problems.extend(self.bad_condition(id, volume));
         problems.extend(self.offline_node(id, volume));
+        problems.extend(self.refused_clients(id, volume));
         problems.extend(self.nearly_full(id, volume));
 
         if let Some(why) = self.usage(id, volume).and_then(|usage| usage.memory_wait.as_ref()) {
@@ -32,7 +33,7 @@ impl Rows<'_> {
         }
         if let Some(why) = &volume.report.grow_error {
             let what = format!("it has {} and cannot grow to {}: {why}", volume.report.size, volume.size);
-            problems.push(VolumeProblem::new(what, self.fix_on_node(volume)));
+            problems.push(VolumeProblem::new(what, self.growth_hint(id, volume)));
         }
 
         problems.extend(self.backup_problems(id, volume));
@@ -119,17 +120,39 @@ impl Rows<'_> {
     /// Why it is nearly full, and what to do. A server without the node's lease goes by the alert.
     fn nearly_full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
         let grow = format!("holdfast volumes grow {} --size SIZE", name_or_id(id, volume));
-        let limit = VOLUME_NEARLY_FULL_PERCENT;
-        let is_full = match self.usage(id, volume) {
-            Some(usage) if usage.inode_percent() >= limit && usage.percent() < limit => {
-                let what = format!("it is nearly full: {} % of its inodes are used", usage.inode_percent());
-                let hint = format!("delete files, or add inodes with each further 128Mi: {grow}");
-                return Some(VolumeProblem::new(what, hint));
-            }
-            Some(usage) => usage.percent() >= limit,
-            None => volume.alerts.contains_key(&Alert::VolumeFull),
+        let Some(usage) = self.usage(id, volume) else {
+            let is_full = volume.alerts.contains_key(&Alert::VolumeFull);
+            return if is_full { Some(VolumeProblem::new("it is nearly full", grow)) } else { None };
         };
-        if is_full { Some(VolumeProblem::new("it is nearly full", grow)) } else { None }
+
+        let fullness = volume.fullness(usage)?;
+        let hint = match fullness {
+            Fullness::Space(_) => grow,
+            Fullness::Inodes(_) => format!("delete files, or add inodes with each further 128Mi: {grow}"),
+        };
+        Some(VolumeProblem::new(format!("it {fullness}"), hint))
+    }
+
+    /// Why its database admits no new clients, and what to do.
+    fn refused_clients(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
+        let refusal = self.usage(id, volume)?.database?.refusal?;
+        Some(VolumeProblem::new(refusal.to_string(), refusal.remedy(&volume.name)))
+    }
+
+    /// What makes a volume grow that has failed to.
+    fn growth_hint(&self, id: VolumeId, volume: &Volume) -> String {
+        let grows_when_idle = self.usage(id, volume).is_some_and(|usage| usage.grows_when_idle);
+        let declared = self.state.declared_volume(volume.env, &volume.name);
+        match declared {
+            Some(declared) if grows_when_idle && declared.is_shared() => {
+                "holdfast stop, then holdfast start".to_owned()
+            }
+            Some(declared) if grows_when_idle => match declared.users().next() {
+                Some((process, _)) => format!("holdfast restart {process}"),
+                None => "holdfast restart".to_owned(),
+            },
+            _ => self.fix_on_node(volume),
+        }
     }
 
     /// Lists what is wrong with the backups of a volume, with their verification, and with a database's WAL archive.

@@ -760,6 +760,40 @@ async fn volume_without_inodes_is_nearly_full() {
 }
 
 #[tokio::test]
+async fn full_volume_has_one_figure_everywhere() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    // Half of the size is held back, as for the WAL of a database.
+    let usage = Usage { used: mib(45), free: ByteSize::from_bytes(4096), ..Usage::default() };
+    fixture.lease(NODE_ONE, mib(900), Some(usage)).await;
+
+    let figure = "45.0 MiB of 45.0 MiB (100 %)";
+    let row = fixture.row("data").await;
+    assert_eq!(row.usage().as_deref(), Some(figure));
+    assert!(row.problems[0].what.contains("100 %"), "{row:?}");
+
+    let owner = crate::http_api::console::Visitor::new(&fixture.api, OWNER).await;
+    let page = owner.page("/apps/shop/prod").await;
+    assert!(page.contains(figure) && !page.contains("of 100 MiB"), "{page}");
+}
+
+#[tokio::test]
+async fn volume_in_use_grows_with_a_restart_of_its_process() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let volumes = json!([{ "name": "data", "process": "web", "path": "/data", "size": "100Mi" }]);
+    fixture.api.write(routes::APPLY, MAIN_ORG, &shop_with(IMAGE, volumes)).await.expect("applied");
+    let grow_error = Some("it is in use".to_owned());
+    fixture.report_data(VolumeReport { sequence: 2, grow_error, ..ready() }).await;
+
+    for grows_when_idle in [true, false] {
+        fixture.lease(NODE_ONE, mib(900), Some(Usage { grows_when_idle, ..Usage::default() })).await;
+        let problems = fixture.row("data").await.problems;
+        assert_eq!(problems[0].hint == "holdfast restart web", grows_when_idle, "{problems:?}");
+    }
+}
+
+#[tokio::test]
 async fn volume_is_created_before_its_app() {
     let fixture = VolumeFixture::start().await;
     for (size, is_created) in [("2Gi", false), ("16Mi", true)] {

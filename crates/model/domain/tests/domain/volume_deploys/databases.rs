@@ -1,9 +1,15 @@
-//! What restarts a database, and what a preview's database may do.
+//! What restarts a database, when it is not healthy, and what a preview's database may do.
 
-use super::{Fixture, db, volume};
-use crate::previews::preview;
-use holdfast_domain::state::DeployState;
-use holdfast_types::manifest::{Database, Engine, Manifest, ProxyProtocol};
+use super::{Fixture, db, mib, volume};
+use crate::{previews::preview, sim_cluster::name};
+use holdfast_domain::{Command, DeployCommand, plan, state::DeployState};
+use holdfast_types::{
+    EnvHealth,
+    database::{DatabaseUsage, Refusal},
+    manifest::{Database, Engine, Manifest, Process, ProxyProtocol},
+    volume::Usage,
+};
+use std::sync::Arc;
 
 /// A database with `pg_cron`, and with a route.
 fn routed() -> Manifest {
@@ -74,5 +80,69 @@ fn only_a_preview_has_its_cron_jobs_turned_off() {
     for (_, spec) in fixture.running.values() {
         let settings = &spec.database.as_ref().expect("a database").settings;
         assert_eq!(settings.contains_key("cron.launch_active_jobs"), spec.env.as_str() == "pr-1");
+    }
+}
+
+/// The lease of the database's host has this usage of its volume, and the alerts follow.
+fn report_usage(fixture: &mut Fixture, usage: Usage) {
+    let (id, volume) = fixture.sim.state.volumes.named(fixture.env(), &name("db"), 0).expect("it exists");
+    let node = volume.node;
+    let volumes = fixture.sim.agent_status(node).volumes.as_mut().expect("it has volumes");
+    Arc::make_mut(volumes).usage.insert(id, usage);
+
+    for step in plan::alerts(&fixture.sim.state, &fixture.sim.observed, fixture.sim.now) {
+        fixture.sim.step(step);
+    }
+}
+
+/// The health of the environment, and its reasons as sentences.
+fn verdict(fixture: &Fixture) -> (EnvHealth, String) {
+    let verdict = fixture.sim.verdict(fixture.env());
+    let reasons: Vec<String> = verdict.reasons.iter().map(|reason| reason.fault.to_string()).collect();
+    (verdict.health, reasons.join("\n"))
+}
+
+#[test]
+fn database_that_refuses_clients_is_degraded_and_left_running() {
+    let mut fixture = with_private_database();
+    let refusal = Some(Refusal::ServerLimit { open: 6, max: 10 });
+    let database = Some(DatabaseUsage { refusal, ..DatabaseUsage::default() });
+    report_usage(&mut fixture, Usage { database, ..Usage::default() });
+
+    let (health, reasons) = verdict(&fixture);
+    assert_eq!(health, EnvHealth::Degraded);
+    assert!(reasons.starts_with("db refuses new clients: 6 of 10 connections"), "{reasons}");
+    assert!(fixture.sim.verdict(fixture.env()).is_converged());
+    assert_eq!(fixture.sim.rollout(fixture.env()), []);
+
+    report_usage(&mut fixture, Usage::default());
+    assert_eq!(verdict(&fixture).0, EnvHealth::Healthy);
+}
+
+#[test]
+fn stopped_database_degrades_an_app_that_runs() {
+    let mut fixture = with_private_database();
+    let mut manifest = private();
+    manifest.processes.insert(name("worker"), Process::new(mib(64)));
+    assert_eq!(fixture.deploy(manifest), DeployState::Succeeded, "{}", fixture.explained());
+
+    for (process, expected) in [("db", EnvHealth::Degraded), ("worker", EnvHealth::Stopped)] {
+        let stop = DeployCommand::Stop { env: fixture.env(), processes: [name(process)].into() };
+        fixture.sim.ok(Command::Deploy(stop));
+        fixture.seconds(30);
+        let (health, reasons) = verdict(&fixture);
+        assert_eq!(health, expected, "{reasons}");
+        assert_eq!(reasons.contains("db is stopped"), expected == EnvHealth::Degraded, "{reasons}");
+    }
+}
+
+#[test]
+fn verdict_has_the_present_figure_of_a_full_volume() {
+    let mut fixture = with_private_database();
+    for (used, free, figure) in [(91, 9, "is 91 % full"), (100, 0, "is 100 % full"), (89, 11, "is 89 % full")]
+    {
+        report_usage(&mut fixture, Usage { used: mib(used), free: mib(free), ..Usage::default() });
+        let (health, reasons) = verdict(&fixture);
+        assert!(health == EnvHealth::Degraded && reasons.contains(figure), "{health}: {reasons}");
     }
 }

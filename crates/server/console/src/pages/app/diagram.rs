@@ -278,8 +278,7 @@ fn volume_box(app: &AppPage, volume: &VolumeRow) -> Markup {
     let state = if tone == Tone::Warn { "has a problem" } else { volume.state.as_str() };
     let facts = html! {
         span .quiet {
-            @if let Some(used) = volume.used { (components::size(used)) " of " }
-            (components::size(volume.size)) " on " (volume.node)
+            (volume.usage().unwrap_or_else(|| components::size(volume.size))) " on " (volume.node)
         }
         @for text in volume.database_summary(app.page.now).into_iter().flatten() { span .quiet { (text) } }
     };
