@@ -438,6 +438,7 @@ fn class_of_volume(event: &VolumeEvent) -> Class<'static> {
 const fn class_of_webhook(event: &WebhookEvent) -> Class<'static> {
     match event {
         WebhookEvent::Suspended { .. } => NOTABLE,
+        WebhookEvent::ChannelLimited { .. } | WebhookEvent::CommitProven { .. } => STEP,
         WebhookEvent::Created { .. }
         | WebhookEvent::KeyChanged { .. }
         | WebhookEvent::Tested { .. }

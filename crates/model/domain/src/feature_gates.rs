@@ -23,6 +23,11 @@
 //! - `GitChange::SubmodulesSet`: [`Event::feature`]. Until then all submodules on the same host get the credentials.
 //! - `Recipients::Builds`: [`Event::feature`] asks for it in a new version of secrets.
 //! - `VersionDetails::Copied`: [`Event::feature`]. Until then a copy counts as a value of the connection's maker.
+//! - `ChannelKind::Email`: [`Event::feature`] asks for it in a new channel.
+//! - `ChannelKind::Ntfy`: the same.
+//! - `ChannelKind::Heartbeat`: the same.
+//! - `WebhookEvent::ChannelLimited`: [`Event::feature`].
+//! - `WebhookEvent::CommitProven`: [`Event::feature`]. It is written only while a heartbeat channel exists.
 //! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
 //! - `VolumePlan.is_of_preview`: the same.
 
@@ -54,6 +59,7 @@ impl Event {
             Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
             Self::SecondFactor(_) => Some(Feature::V1_1),
+            Self::Webhook(event) if event.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),
             Self::ReleaseCreated { manifest, .. }

@@ -189,6 +189,7 @@ impl State {
         self.follow_volumes(envelope);
         self.follow_kept_resources(envelope);
         self.follow_job_memory(envelope);
+        self.follow_app_names(envelope);
         self.apply_overlay(envelope);
     }
 

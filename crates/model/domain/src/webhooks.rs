@@ -24,9 +24,12 @@ use crate::{
     runs::RunEvent,
     sealed::Sealed,
     state::State,
+    undelete::UndeleteEvent,
     volumes::VolumeEvent,
 };
-use holdfast_types::{EventId, Name, NamespacePath, OrgId, Timestamp, WebhookId, git::PushState, limits};
+use holdfast_types::{
+    AppId, EventId, Name, NamespacePath, OrgId, Timestamp, WebhookId, git::PushState, limits,
+};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -41,6 +44,8 @@ const WEBHOOK_KINDS: usize = 32;
 const WEBHOOK_QUEUE_MAX: usize = 10_000;
 /// Events that were given up and are remembered for one webhook, to be sent again.
 const WEBHOOK_DEAD_LETTERS_MAX: usize = 1_000;
+/// Heartbeat channels of one org. Each costs the leader one request a minute.
+const HEARTBEATS_MAX: usize = 4;
 /// Events that were given up in a row, after which a webhook is suspended.
 pub const WEBHOOK_SUSPEND_AFTER: u32 = 3;
 
@@ -61,6 +66,23 @@ pub enum ChannelKind {
     Webhook,
     /// An incoming webhook of Slack, or of a program that accepts the same, such as Mattermost.
     Slack,
+    /// E-mail, through an SMTP server.
+    Email,
+    /// A topic of an ntfy server, which notifies phones.
+    Ntfy,
+    /// A URL that gets no alerts. It is pinged for as long as the log can commit.
+    Heartbeat,
+}
+
+/// The app that a channel is limited to.
+///
+/// The limit goes by name, as roles and quotas do. So the channel outlasts the deletion of its app, and hears of the
+/// app again when that is undeleted or created anew.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelApp {
+    pub name: Name,
+    /// The app that has this name, or that had it last.
+    pub id: AppId,
 }
 
 /// The alerts that a notification channel can report.
@@ -136,9 +158,26 @@ pub enum WebhookEvent {
         alerts: Vec<Arc<str>>,
         channel: Channel,
     },
+    /// The channel gets only the alerts of this app. The event directly follows the channel's creation.
+    ChannelLimited { webhook: WebhookId, app: ChannelApp },
+    /// The leader has written this event to prove that the log can commit, and then pings all heartbeat channels.
+    ///
+    /// There is one such event for the whole cluster. It names the oldest heartbeat channel, and does not change it.
+    CommitProven { webhook: WebhookId },
 }
 
 impl WebhookEvent {
+    /// Whether version 1.0 cannot read the event.
+    pub(crate) const fn is_new_in_1_1(&self) -> bool {
+        match self {
+            Self::ChannelCreated { channel, .. } => {
+                !matches!(channel.kind, ChannelKind::Webhook | ChannelKind::Slack)
+            }
+            Self::ChannelLimited { .. } | Self::CommitProven { .. } => true,
+            _ => false,
+        }
+    }
+
     /// The stable name that users and scripts see.
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -150,6 +189,8 @@ impl WebhookEvent {
             Self::Retried { .. } => "webhook.retried",
             Self::Deleted { .. } => "webhook.deleted",
             Self::ChannelCreated { .. } => "channel.created",
+            Self::ChannelLimited { .. } => "channel.limited",
+            Self::CommitProven { .. } => "heartbeat.commit_proven",
         }
     }
 
@@ -163,7 +204,9 @@ impl WebhookEvent {
             | Self::Suspended { webhook, .. }
             | Self::Retried { webhook, .. }
             | Self::Deleted { webhook, .. }
-            | Self::ChannelCreated { webhook, .. } => *webhook,
+            | Self::ChannelCreated { webhook, .. }
+            | Self::ChannelLimited { webhook, .. }
+            | Self::CommitProven { webhook } => *webhook,
         }
     }
 }
@@ -205,7 +248,18 @@ pub enum WebhookCommand {
         url: Arc<str>,
         alerts: Vec<Arc<str>>,
         channel: Channel,
+        /// Limits the channel to the app with this name.
+        app: Option<Name>,
     },
+    /// Creates a channel of the kind [`ChannelKind::Heartbeat`].
+    CreateHeartbeat {
+        org: OrgId,
+        name: Name,
+        url: Arc<str>,
+        target: Sealed,
+    },
+    /// From the leader: writes an event, to see whether the log can commit.
+    ProveCommit,
     /// Deletes a notification channel.
     DeleteChannel {
         webhook: WebhookId,
@@ -245,6 +299,8 @@ pub struct Webhook {
     pub sequence: u64,
     /// Set for notification channels.
     pub channel: Option<Channel>,
+    /// Set for a channel that gets only the alerts of one app.
+    pub only_app: Option<ChannelApp>,
 }
 
 /// Whether a name is `parent` itself, or continues it after a separator.
@@ -272,7 +328,23 @@ impl Webhook {
             changed: envelope.id,
             sequence: envelope.sequence,
             channel: None,
+            only_app: None,
         }
+    }
+
+    /// The app that this channel is limited to. That app may have been deleted.
+    pub fn app(&self) -> Option<AppId> {
+        self.only_app.as_ref().map(|app| app.id)
+    }
+
+    /// Whether this is a channel that is pinged, and gets no alerts.
+    pub fn is_heartbeat(&self) -> bool {
+        self.channel.as_ref().is_some_and(|channel| channel.kind == ChannelKind::Heartbeat)
+    }
+
+    /// Whether its messages carry a signature.
+    pub fn is_signed(&self) -> bool {
+        self.channel.as_ref().is_none_or(|channel| channel.kind == ChannelKind::Webhook)
     }
 
     /// Whether it subscribes to this event of its org.
@@ -284,12 +356,18 @@ impl Webhook {
 
     /// Applies an event that neither creates nor deletes the webhook.
     fn apply(&mut self, event: &WebhookEvent, envelope: &Envelope) {
-        self.changed = envelope.id;
         self.sequence = envelope.sequence;
+        if !matches!(event, WebhookEvent::CommitProven { .. }) {
+            self.changed = envelope.id;
+        }
 
         match event {
             WebhookEvent::KeyChanged { key, .. } => self.key = *key,
+            // A queued ping would be retried, also at a time when the log cannot commit. The leader instead pings a
+            // heartbeat channel once whenever that has changed.
+            WebhookEvent::Tested { .. } if self.is_heartbeat() => {}
             WebhookEvent::Tested { .. } => self.enqueue(envelope.id),
+            WebhookEvent::ChannelLimited { app, .. } => self.only_app = Some(app.clone()),
             WebhookEvent::Served { delivered, given_up, .. } => self.serve(delivered, given_up, envelope.at),
             WebhookEvent::Suspended { why, .. } => self.suspended = Some(why.clone()),
             WebhookEvent::Retried { by, .. } => {
@@ -302,6 +380,7 @@ impl Webhook {
             }
             WebhookEvent::Created { .. }
             | WebhookEvent::ChannelCreated { .. }
+            | WebhookEvent::CommitProven { .. }
             | WebhookEvent::Deleted { .. } => {}
         }
     }
@@ -370,6 +449,11 @@ impl Webhooks {
         let least: Name = "0".parse().expect("a digit is a name, and no name comes before it");
         let of_org = self.names.range((org, least)..).take_while(move |((of, _), _)| *of == org);
         of_org.filter_map(|(_, id)| Some((*id, self.all.get(id)?)))
+    }
+
+    /// The heartbeat channels of all orgs, the oldest first.
+    pub fn heartbeats(&self) -> impl Iterator<Item = (WebhookId, &Arc<Webhook>)> {
+        self.all.iter().filter(|(_, webhook)| webhook.is_heartbeat()).map(|(id, webhook)| (*id, webhook))
     }
 
     /// The index of names that a webhook belongs in. Notification channels have their own.
@@ -479,6 +563,30 @@ impl State {
     }
 }
 
+impl State {
+    /// Points the channels that are limited to a name at the app that has just got that name.
+    pub(crate) fn follow_app_names(&mut self, envelope: &Envelope) {
+        let (Event::AppCreated { app: id, .. } | Event::Undelete(UndeleteEvent::AppUndeleted { app: id })) =
+            &envelope.event
+        else {
+            return;
+        };
+        let Some(app) = self.apps.get(id) else { return };
+
+        let mut channels = Vec::new();
+        for (channel, webhook) in &self.webhooks.all {
+            if webhook.org == app.org && webhook.only_app.as_ref().is_some_and(|only| only.name == app.name) {
+                channels.push(*channel);
+            }
+        }
+        for channel in channels {
+            if let Some(webhook) = self.webhooks.all.get_mut(&channel) {
+                Arc::make_mut(webhook).only_app = Some(ChannelApp { name: app.name.clone(), id: *id });
+            }
+        }
+    }
+}
+
 /// Decides a command about webhooks.
 pub(crate) fn decide(
     state: &State,
@@ -492,6 +600,11 @@ pub(crate) fn decide(
         }
         WebhookCommand::ChangeKey { webhook: id } => {
             let webhook = find_webhook(state, *id)?;
+            if !webhook.is_signed() {
+                let what = format!("the channel {}", webhook.name);
+                return Err(Rejection::Invalid { what, why: "has no key: only the kind webhook is signed" });
+            }
+
             let event = WebhookEvent::KeyChanged { webhook: *id, by, key: webhook.key + 1 };
             Ok(one_event(event, format!("{} is signed with a new key", webhook.name)))
         }
@@ -518,8 +631,16 @@ pub(crate) fn decide(
             let summary = format!("deleted webhook {}", webhook.name);
             Ok(one_event(WebhookEvent::Deleted { webhook: *id, by }, summary))
         }
-        WebhookCommand::CreateChannel { org, name, url, alerts, channel } => {
-            create_channel(state, NewWebhook { org: *org, name, url }, alerts, channel, context)
+        WebhookCommand::CreateChannel { org, name, url, alerts, channel, app } => {
+            create_channel(state, NewWebhook { org: *org, name, url }, alerts, channel, app.as_ref(), context)
+        }
+        WebhookCommand::CreateHeartbeat { org, name, url, target } => {
+            create_heartbeat(state, NewWebhook { org: *org, name, url }, target, context)
+        }
+        WebhookCommand::ProveCommit => {
+            let (webhook, _) =
+                state.webhooks.heartbeats().next().ok_or_else(|| missing("a heartbeat channel"))?;
+            Ok(one_event(WebhookEvent::CommitProven { webhook }, "the log can commit".to_owned()))
         }
         WebhookCommand::DeleteChannel { webhook: id, confirmed } => {
             let channel = find_webhook(state, *id)?;
@@ -609,6 +730,7 @@ fn create_channel(
     new: NewWebhook<'_>,
     alerts: &[Arc<str>],
     channel: &Channel,
+    app: Option<&Name>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let NewWebhook { org, name, url } = new;
@@ -632,7 +754,43 @@ fn create_channel(
     let summary = format!("created channel {name}");
     let alerts = alerts.to_vec();
     let channel = channel.clone();
-    Ok(one_event(WebhookEvent::ChannelCreated { webhook, org, by, name, url, alerts, channel }, summary))
+    let mut decision =
+        one_event(WebhookEvent::ChannelCreated { webhook, org, by, name, url, alerts, channel }, summary);
+
+    // The app must exist now, so that a misspelt name does not make a channel that stays silent.
+    if let Some(app_name) = app {
+        let id = state
+            .app_names
+            .get(&(org, app_name.clone()))
+            .ok_or_else(|| missing(format!("app {app_name}")))?;
+        let app = ChannelApp { name: app_name.clone(), id: *id };
+        decision.events.push(Event::Webhook(WebhookEvent::ChannelLimited { webhook, app }));
+    }
+    Ok(decision)
+}
+
+fn create_heartbeat(
+    state: &State,
+    new: NewWebhook<'_>,
+    target: &Sealed,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let NewWebhook { org, name, url } = new;
+    let is_taken = state.webhooks.channels.contains_key(&(org, name.clone()));
+    check_new(state, new, "notification channel", is_taken)?;
+    let count = state.webhooks.heartbeats().filter(|(_, webhook)| webhook.org == org).count();
+    at_most("heartbeat channels of an org", count + 1, HEARTBEATS_MAX)?;
+
+    let created = WebhookEvent::ChannelCreated {
+        webhook: WebhookId::from_parts(context.now, context.random_bits(0)),
+        org,
+        by: author_of(state, context.actor),
+        name: name.clone(),
+        url: url.clone(),
+        alerts: Vec::new(),
+        channel: Channel { kind: ChannelKind::Heartbeat, target: target.clone() },
+    };
+    Ok(one_event(created, format!("created channel {name}")))
 }
 
 /// Records which events were delivered to a webhook and which were given up. Suspends a webhook that keeps failing.

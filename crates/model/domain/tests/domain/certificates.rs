@@ -185,7 +185,14 @@ fn route_explains_missing_certificate_and_alerts_early() {
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
     let url = "https://chat.example/…".into();
     let alerts = vec!["certificate.expiring".into()];
-    sim.ok(Command::Webhook(WebhookCommand::CreateChannel { org, name: name("ops"), url, alerts, channel }));
+    sim.ok(Command::Webhook(WebhookCommand::CreateChannel {
+        org,
+        name: name("ops"),
+        url,
+        alerts,
+        channel,
+        app: None,
+    }));
     let alerts = |sim: &SimCluster| sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>();
     let lines = sim.explain(sim.env("shop", "prod"));
     let cause = lines.iter().find_map(|line| match &line.fault {

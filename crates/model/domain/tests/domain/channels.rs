@@ -4,9 +4,9 @@ use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     BackupNote, Command, DeployCommand, DeployFailure, Event, NodeCommand, NodeHealth, Rejection,
     config::Author,
-    webhooks::{Channel, ChannelKind, WebhookCommand, WebhookEvent},
+    webhooks::{Channel, ChannelApp, ChannelKind, WebhookCommand, WebhookEvent},
 };
-use holdfast_types::{BackupStep, DeployId, OrgId, WebhookId};
+use holdfast_types::{AppId, BackupStep, DeployId, OrgId, WebhookId};
 
 fn slack() -> Channel {
     Channel { kind: ChannelKind::Slack, target: vec![1, 2, 3].into() }
@@ -19,6 +19,7 @@ fn create(sim: &mut SimCluster, channel_name: &str, alerts: &[&str]) -> Result<W
         url: "https://hooks.slack.example/…".into(),
         alerts: alerts.iter().map(|alert| (*alert).into()).collect(),
         channel: slack(),
+        app: None,
     };
     match &sim.submit(Command::Webhook(command))?[0] {
         Event::Webhook(WebhookEvent::ChannelCreated { webhook, .. }) => Ok(*webhook),
@@ -75,6 +76,101 @@ fn rejects_unsupported_alerts_and_duplicate_names() {
         matches!(&events[0], Event::ActionConfirmed { act, target, .. } if act == "channels delete" && target == "ops")
     );
     assert!(sim.state.webhooks.all.is_empty());
+}
+
+fn create_for_shop(sim: &mut SimCluster) -> Result<Vec<Event>, Rejection> {
+    sim.submit(Command::Webhook(WebhookCommand::CreateChannel {
+        org: sim.org,
+        name: name("team"),
+        url: "https://hooks.slack.example/…".into(),
+        alerts: vec!["deploy.failed".into()],
+        channel: slack(),
+        app: Some(name("shop")),
+    }))
+}
+
+fn create_heartbeat(sim: &mut SimCluster, channel_name: &str) -> Result<Vec<Event>, Rejection> {
+    sim.submit(Command::Webhook(WebhookCommand::CreateHeartbeat {
+        org: sim.org,
+        name: name(channel_name),
+        url: "https://hc.example/…".into(),
+        target: vec![1].into(),
+    }))
+}
+
+#[test]
+fn channel_of_an_app_follows_the_name_of_that_app() {
+    let mut sim = SimCluster::new();
+    sim.add_agent("one", 512);
+    let shop = || manifest("shop", "1.5", &[("web", 1, 64)], None);
+    assert!(create_for_shop(&mut sim).is_err(), "the app must exist");
+
+    sim.apply(shop()).expect("applied");
+    create_for_shop(&mut sim).expect("created");
+    let key = (sim.org, name("shop"));
+    let channel = sim.state.webhooks.channels[&(sim.org, name("team"))];
+    let first = sim.state.app_names[&key];
+    assert_eq!(sim.state.webhooks.all[&channel].app(), Some(first));
+
+    sim.delete_app(first).expect("deleted");
+    sim.apply(manifest("blog", "1.5", &[("web", 1, 64)], None)).expect("applied");
+    assert_eq!(sim.state.webhooks.all[&channel].app(), Some(first), "it does not widen to other apps");
+
+    sim.apply(shop()).expect("applied");
+    let second = sim.state.app_names[&key];
+    assert_ne!(first, second);
+    assert_eq!(sim.state.webhooks.all[&channel].app(), Some(second));
+}
+
+#[test]
+fn one_event_proves_a_commit_for_all_heartbeats() {
+    let mut sim = SimCluster::new();
+    let prove = Command::Webhook(WebhookCommand::ProveCommit);
+    assert!(sim.submit(prove.clone()).is_err(), "nothing is written without a heartbeat");
+
+    for channel_name in ["a", "b", "c", "d"] {
+        create_heartbeat(&mut sim, channel_name).expect("created");
+    }
+    assert!(create_heartbeat(&mut sim, "e").is_err(), "an org has at most four");
+    assert_eq!(sim.ok(prove).len(), 1);
+
+    let (webhook, _) = sim.state.webhooks.heartbeats().next().expect("a heartbeat");
+    sim.ok(Command::Webhook(WebhookCommand::Test { webhook }));
+    assert!(sim.state.webhooks.all[&webhook].waiting.is_empty(), "a ping is never queued");
+}
+
+#[test]
+fn only_a_signed_channel_has_a_key() {
+    let mut sim = SimCluster::new();
+    let webhook = create(&mut sim, "ops", &["node.offline"]).expect("created");
+    let refused = sim.submit(Command::Webhook(WebhookCommand::ChangeKey { webhook }));
+    assert!(matches!(refused, Err(Rejection::Invalid { .. })));
+}
+
+#[test]
+fn new_kinds_and_limits_wait_for_version_1_1() {
+    assert!(events().iter().all(|event| event.feature().is_none()));
+    assert!(events_of_1_1().iter().all(|event| event.feature().is_some()));
+}
+
+/// The events of channels that version 1.0 cannot read.
+pub fn events_of_1_1() -> Vec<Event> {
+    let webhook = WebhookId::from_u128(30);
+    let app = ChannelApp { name: name("shop"), id: AppId::from_u128(3) };
+    let mut events =
+        vec![WebhookEvent::ChannelLimited { webhook, app }, WebhookEvent::CommitProven { webhook }];
+    for kind in [ChannelKind::Email, ChannelKind::Ntfy, ChannelKind::Heartbeat] {
+        events.push(WebhookEvent::ChannelCreated {
+            webhook,
+            org: OrgId::from_u128(2),
+            by: Author::Platform,
+            name: name("ops"),
+            url: "https://a.example/…".into(),
+            alerts: Vec::new(),
+            channel: Channel { kind, ..slack() },
+        });
+    }
+    events.into_iter().map(Event::Webhook).collect()
 }
 
 /// The events of channels.

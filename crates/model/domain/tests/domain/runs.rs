@@ -292,7 +292,8 @@ fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
     let org = it.sim.org;
     let alerts = vec!["task.failed".into()];
-    let create = WebhookCommand::CreateChannel { org, name: name("ops"), url: "u".into(), alerts, channel };
+    let create =
+        WebhookCommand::CreateChannel { org, name: name("ops"), url: "u".into(), alerts, channel, app: None };
     it.sim.ok(Command::Webhook(create));
     it.pause(3600);
     it.exit(it.last(), 1);

@@ -399,6 +399,7 @@ fn the_alert_of_one_volume_does_not_hide_that_of_another() {
         url: "https://hooks.example/…".into(),
         alerts: vec!["volume.damaged".into()],
         channel: Channel { kind: ChannelKind::Slack, target: vec![1].into() },
+        app: None,
     }));
     let more = fixture.create("more", 64, None).expect("created");
     for volume in [fixture.data, more] {
