@@ -102,7 +102,7 @@ choose_packages() {
         packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
             python3-dotenv openssl faketime logrotate mosquitto postfix rsyslog podman dnsmasq-base haproxy
             nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3
-            sockperf pgbouncer fossil git git-lfs openssh-client procps xz-utils)
+            sockperf pgbouncer fossil git git-lfs openssh-client procps xz-utils python3-aiosmtpd)
         # Streams are read through it; any build will do, and two of them do not go together.
         [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
     fi

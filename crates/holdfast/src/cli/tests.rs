@@ -179,6 +179,7 @@ const SAMPLES: &[&str] = &[
     "tasks confirm ins_01JD0000000000000000000001 failed",
     "channels list",
     "channels create ops --kind slack --alert node.offline",
+    "channels key ops",
     "channels test ops",
     "channels delete ops",
     "apply --allow DB_PASSWORD --allow ../shared",

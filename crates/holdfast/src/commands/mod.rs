@@ -335,7 +335,7 @@ pub enum Daily {
     #[command(add = Uses::READ | Uses::ORG)]
     #[command(add = Listing::new(Group::Operate, 70))]
     Webhooks(OptionalVerb<webhooks::WebhooksVerb>),
-    /// Choose where alerts are sent, such as a Slack channel
+    /// Choose where alerts are sent, such as e-mail, a phone or a chat
     #[command(add = Uses::READ | Uses::ORG)]
     #[command(add = Listing::new(Group::Operate, 60))]
     Channels(OptionalVerb<channels::ChannelsVerb>),

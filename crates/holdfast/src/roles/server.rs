@@ -69,7 +69,11 @@ pub async fn run(args: ServerArgs, shared_options: String) -> Result<(), Failure
         master_key: control.master_key.source(),
         route_ports: control.route_ports,
         ranges: holdfast_types::network::Ranges { ipv4: control.ipv4_range, ipv6: control.ipv6_range },
-        webhooks: WebhookSettings { allow: control.webhook_allow, again: control.webhook_again },
+        webhooks: WebhookSettings {
+            allow: control.webhook_allow,
+            again: control.webhook_again,
+            ..WebhookSettings::default()
+        },
         acme: control.acme.client()?,
         egress: control.egress.policy(),
         registries: control.egress.registries()?,

@@ -99,7 +99,7 @@ pub use certificates::{
     CertificateDetails, CertificateRequest, CertificateRow, CertificateState, CertificatesQuery,
     NodeCertificates, NodeCertificatesQuery,
 };
-pub use channels::{ChannelKind, ChannelMessage, ChannelRequest, ChannelRow};
+pub use channels::{AlertState, ChannelKind, ChannelMessage, ChannelRequest, ChannelRow};
 pub use client::{Client, ClientError, ConnectObstacle, session::Session};
 pub use cluster::{
     ActDone, ApartRow, ClusterActRequest, ClusterStatus, DatabaseRow, Durability, Failover,

@@ -8,10 +8,11 @@ use holdfast_api::{
     CertificateFault, CertificateRow, CertificateState, Check, Fault, NodeFault, Passed, ProblemList,
 };
 use holdfast_domain::{
+    Feature, State,
     plan::Difference,
     routes::{coalescing, ports::proxies_have_certificates},
 };
-use holdfast_server_http::{Read, Result, status_cache::Freshness};
+use holdfast_server_http::{Permission, Read, Result, status_cache::Freshness};
 use holdfast_types::{
     EnvHealth, HostPattern, OrgId, Timestamp,
     env_fault::{ClosureCause, EnvFault, RouteClosure},
@@ -49,7 +50,38 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
     list.passed.push(Passed::Certificates);
     add_routes(read, org, list);
     add_backup_store(read, org, list).await;
+    add_channels(read, org, list);
     Ok(())
+}
+
+/// Adds the problems of notification channels, for a caller who may list those.
+fn add_channels(read: &Read, org: OrgId, list: &mut ProblemList) {
+    let state = &read.state;
+    let may_list =
+        state.org_scope(org).is_some_and(|scope| read.caller.may(state, Permission::ReadServer, &scope));
+    // The command line of version 1.0 cannot read a list with these faults.
+    if may_list && state.supports(Feature::V1_1) {
+        list.problems.extend(channel_faults(state, org).into_iter().map(Into::into));
+    }
+}
+
+fn channel_faults(state: &State, org: OrgId) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    let mut has_channel = false;
+    for webhook in state.webhooks.all.values() {
+        if webhook.org != org || webhook.channel.is_none() || webhook.is_heartbeat() {
+            continue;
+        }
+        has_channel = true;
+        if let Some(why) = &webhook.suspended {
+            faults.push(Fault::ChannelSuspended { name: webhook.name.clone(), detail: why.to_string() });
+        }
+    }
+
+    if !has_channel {
+        faults.push(Fault::NoChannel);
+    }
+    faults
 }
 
 fn add_routes(read: &Read, org: OrgId, list: &mut ProblemList) {

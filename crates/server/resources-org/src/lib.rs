@@ -66,7 +66,8 @@ handlers! {
     WEBHOOK_RETRY: write(webhooks::retry),
     WEBHOOK_DELIVERIES: read(webhooks::deliveries),
     CHANNELS: read(channels::list),
-    CHANNEL_CREATE: write(channels::create),
+    CHANNEL_CREATE: custom(channels::create),
+    CHANNEL_KEY: custom(channels::change_key),
     CHANNEL_TEST: write(channels::test),
     CHANNEL_DELETE: guarded(channels::delete),
 }

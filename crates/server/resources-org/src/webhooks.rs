@@ -6,7 +6,7 @@ use holdfast_domain::{Command, State, state::Webhook, webhooks::WebhookCommand};
 use holdfast_server_http::{
     Caller, FromPath as _, Http, PathParams, RawRequest, Read, Result, Versioned, Write, write,
 };
-use holdfast_server_services::webhooks::Key;
+use holdfast_server_services::webhooks::{Attempt, Key};
 use holdfast_types::{Name, OrgId, WebhookId};
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub(crate) async fn create(
         })?;
         let kinds = events.into_iter().map(Arc::from).collect();
         let command = WebhookCommand::Create { org, name: name.clone(), url: url.into(), kinds, below };
-        Ok((command, (org, name)))
+        Ok((command, KeyOwner::NewWebhook(org, name)))
     })
     .await
 }
@@ -69,24 +69,40 @@ pub(crate) async fn change_key(
 ) -> Result<Versioned<Receipt>> {
     with_key(&http, &caller, &request, async |state: Arc<State>| {
         let webhook = WebhookId::find(&state, &caller, &path)?;
-        let record = &state.webhooks.all[&webhook];
-        Ok((WebhookCommand::ChangeKey { webhook }, (record.org, record.name.clone())))
+        Ok((WebhookCommand::ChangeKey { webhook }, KeyOwner::Existing(webhook)))
     })
     .await
 }
 
-/// Executes a command that gives a webhook a new key, and shows the key. `prepare` also returns the webhook's name.
-async fn with_key(
+/// The webhook or channel that a command gives a key. A new one has no id until the command is decided.
+pub(crate) enum KeyOwner {
+    Existing(WebhookId),
+    NewWebhook(OrgId, Name),
+    NewChannel(OrgId, Name),
+}
+
+impl KeyOwner {
+    fn id(self, state: &State) -> Option<WebhookId> {
+        match self {
+            Self::Existing(id) => Some(id),
+            Self::NewWebhook(org, name) => state.webhooks.names.get(&(org, name)).copied(),
+            Self::NewChannel(org, name) => state.webhooks.channels.get(&(org, name)).copied(),
+        }
+    }
+}
+
+/// Executes a command that gives a webhook or a channel a new key, and shows the key if messages are signed with it.
+pub(crate) async fn with_key(
     http: &Http,
     caller: &Caller,
     request: &RawRequest,
-    prepare: impl AsyncFnOnce(Arc<State>) -> Result<(WebhookCommand, (OrgId, Name))>,
+    prepare: impl AsyncFnOnce(Arc<State>) -> Result<(WebhookCommand, KeyOwner)>,
 ) -> Result<Versioned<Receipt>> {
     let (submission, earlier_result) = write::begin(http, caller, request)?;
     if let Some(executed) = earlier_result {
         return Ok(submission.receipt(http, executed, None).await);
     }
-    let (command, name) = prepare(http.core.state()).await?;
+    let (command, owner) = prepare(http.core.state()).await?;
 
     // Deriving any key fails if the cluster's key is not available. That must happen before the command runs.
     Key::of(&http.core, WebhookId::from_u128(0), 0).await.map_err(Problem::from)?;
@@ -98,10 +114,11 @@ async fn with_key(
     let state = http.core.state();
     let mut secret = None;
     if !executed.replayed
-        && let Some(id) = state.webhooks.names.get(&name)
-        && let Some(webhook) = state.webhooks.all.get(id)
+        && let Some(id) = owner.id(&state)
+        && let Some(webhook) = state.webhooks.all.get(&id)
+        && webhook.is_signed()
     {
-        let key = Key::of(&http.core, *id, webhook.key).await.map_err(Problem::from)?;
+        let key = Key::of(&http.core, id, webhook.key).await.map_err(Problem::from)?;
         secret = Some(key.reveal().to_owned());
     }
     Ok(submission.receipt(http, executed, secret).await)
@@ -140,17 +157,21 @@ pub(crate) async fn deliveries(read: Read, id: WebhookId) -> Result<Page<Deliver
         at: None,
         why: None,
     });
-    let sent = read.http.webhooks.recent(id).into_iter().map(|attempt| DeliveryRow {
+    let sent = read.http.webhooks.recent(id).into_iter().map(attempt_row);
+
+    let mut rows: Vec<DeliveryRow> = given_up.chain(waiting).chain(sent).collect();
+    rows.sort_by_key(|row| (row.event, row.tries, row.state));
+    Ok(read.page(rows.into_iter().map(|row| (page_key(&row), row))))
+}
+
+pub(crate) fn attempt_row(attempt: Attempt) -> DeliveryRow {
+    DeliveryRow {
         event: attempt.event,
         state: if attempt.why.is_none() { DeliveryState::Arrived } else { DeliveryState::Failed },
         tries: attempt.tries,
         at: Some(attempt.at),
         why: attempt.why,
-    });
-
-    let mut rows: Vec<DeliveryRow> = given_up.chain(waiting).chain(sent).collect();
-    rows.sort_by_key(|row| (row.event, row.tries, row.state));
-    Ok(read.page(rows.into_iter().map(|row| (page_key(&row), row))))
+    }
 }
 
 fn page_key(row: &DeliveryRow) -> String {

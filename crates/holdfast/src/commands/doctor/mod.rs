@@ -17,6 +17,8 @@ use std::{net::SocketAddr, path::Path};
 enum CheckStatus {
     Ok,
     Attention,
+    /// The finding is worth knowing, and does not change the exit code.
+    Advice,
     /// The check could not be run.
     Skipped,
 }
@@ -82,6 +84,7 @@ fn text(findings: &[Finding]) -> String {
         let word = match verdict {
             CheckStatus::Ok => "ok",
             CheckStatus::Attention => "attention",
+            CheckStatus::Advice => "advice",
             CheckStatus::Skipped => "skipped",
         };
         text.push_str(&format!("{word:<10} {check:<9} {what}\n"));

@@ -1,6 +1,6 @@
 //! The server's list of problems as findings of `doctor`.
 
-use super::Finding;
+use super::{CheckStatus, Finding};
 use crate::context::Context;
 use holdfast_api::{Check, ClientError, Code, Fault, Passed, ProblemList, operation::Operation, routes};
 use holdfast_types::microvm::Support;
@@ -61,11 +61,11 @@ pub(super) fn findings(response: Result<ProblemList, ClientError>) -> Vec<Findin
 
 pub(super) fn finding(fault: &Fault) -> Finding {
     let text = fault.text();
-    Finding::attention(
-        fault.check().as_str(),
-        text.line,
-        text.next.unwrap_or_else(|| fault.inspect_command()),
-    )
+    let next = text.next.unwrap_or_else(|| fault.inspect_command());
+    let finding = Finding::attention(fault.check().as_str(), text.line, next);
+
+    // A cluster that is watched by other means needs no channel, and scripts expect `doctor` to succeed there.
+    if *fault == Fault::NoChannel { Finding { verdict: CheckStatus::Advice, ..finding } } else { finding }
 }
 
 fn passed_finding(passed: &Passed) -> Finding {

@@ -1,6 +1,7 @@
 //! Makes a machine the first of a new cluster, and logs the user in to it.
 
 use super::{
+    alerts,
     install::Setup,
     machine::{RUN_AGAIN, StepOutput, failure},
 };
@@ -94,9 +95,19 @@ pub async fn run(setup: &Setup<'_>, global: &Global) -> Result<(), Failure> {
     } else {
         "\n  Backups:  off. Turn them on with: holdfast backups enable s3://BUCKET/PREFIX"
     };
+    let lacks_channel = alerts::are_off(&context).await;
+    let alerts_advice = if lacks_channel && !setup.is_interactive() { alerts::ADVICE } else { "" };
     setup.form.result(&summary, || {
-        format!("{}{backups_advice}\n{FIRST_COMMAND}", text(&summary, &setup.machine.name, address))
+        format!(
+            "{}{backups_advice}{alerts_advice}\n{FIRST_COMMAND}",
+            text(&summary, &setup.machine.name, address)
+        )
     });
+
+    // The question follows the summary, so that a user who interrupts it has seen the password.
+    if lacks_channel && setup.is_interactive() {
+        alerts::offer(&context).await;
+    }
     Ok(())
 }
 

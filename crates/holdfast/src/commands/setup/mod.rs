@@ -9,6 +9,7 @@
 //! - Nothing on the machine changes before all checks have passed and the user has agreed.
 //! - Each step looks at what is there, so the same command finishes a run that was interrupted.
 
+mod alerts;
 mod args;
 mod checks;
 mod first;

@@ -604,9 +604,11 @@ operations! {
     WEBHOOK_DELIVERIES: List<DeliveryRow> =
         list("/v1/orgs/{org}/webhooks/{webhook}/deliveries", ReadServer).by_leader() => Nothing;
     /// List the notification channels of an org
-    CHANNELS: List<ChannelRow> = list("/v1/orgs/{org}/channels", ReadServer) => Nothing;
+    CHANNELS: List<ChannelRow> = list("/v1/orgs/{org}/channels", ReadServer).by_leader_first() => Nothing;
     /// Create a notification channel
     CHANNEL_CREATE: Write<ChannelRequest> = write("/v1/orgs/{org}/channels", Arrange) => Nothing;
+    /// Rotate the signing key of a channel of the kind `webhook`; the key is returned only once
+    CHANNEL_KEY: Order = order("/v1/orgs/{org}/channels/{channel}/key", Arrange) => Nothing;
     /// Send a test notification to a channel
     CHANNEL_TEST: Order = order("/v1/orgs/{org}/channels/{channel}/test", Arrange) => Nothing;
     /// Delete a notification channel

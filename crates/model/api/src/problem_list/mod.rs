@@ -97,6 +97,8 @@ pub enum Check {
     Certificates,
     /// The backup store of volumes.
     Volumes,
+    /// The channels that alerts are sent to.
+    Alerts,
 }
 
 /// What is wrong. A `detail` is an explanation for users, which programs should not parse.
@@ -166,6 +168,15 @@ pub enum Fault {
     BackupStore {
         /// Why not.
         problem: VolumeProblem,
+    },
+    /// The org has no channel that gets alerts.
+    NoChannel,
+    /// Several messages in a row could not be delivered to a channel, so it is only tried now and then.
+    ChannelSuspended {
+        /// The channel's name.
+        name: Name,
+        /// Why the last message was not delivered.
+        detail: String,
     },
     /// The cluster has no hosts.
     NoHosts {
@@ -500,6 +511,7 @@ impl Fault {
             Self::LogBackup { .. } => Check::Backups,
             Self::Unrecoverable { .. } => Check::Recovery,
             Self::BackupStore { .. } => Check::Volumes,
+            Self::NoChannel | Self::ChannelSuspended { .. } => Check::Alerts,
             Self::Host { state, .. } => match state {
                 NodeFault::OutsideOverlay | NodeFault::NoOverlay(_) | NodeFault::LinkDown { .. } => {
                     Check::Overlay
@@ -528,6 +540,7 @@ impl Fault {
             Self::Member { state: MemberFault::Standby | MemberFault::NoAddress, .. }
             | Self::LogBackup { state: BackupFault::Disabled | BackupFault::NoneYet }
             | Self::NoHosts { has_apps: false }
+            | Self::NoChannel
             | Self::Memory { state: MemoryFault::CapRestored(_), .. }
             | Self::Host {
                 state:

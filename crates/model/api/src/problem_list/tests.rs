@@ -17,6 +17,8 @@ fn cluster_faults() -> Vec<Value> {
         json!({ "kind": "database_unprotected", "url": "postgres://db/log", "durability": "unprotected" }),
         json!({ "kind": "unrecoverable", "problem": problem, "losses": ["LOSS"] }),
         json!({ "kind": "backup_store", "problem": problem }),
+        json!({ "kind": "no_channel" }),
+        json!({ "kind": "channel_suspended", "name": "ops", "detail": "DETAIL" }),
         json!({ "kind": "no_hosts", "has_apps": true }),
         json!({ "kind": "view_quarantined", "name": "apps", "detail": "DETAIL" }),
         json!({ "kind": "routes_closed", "detail": "DETAIL" }),

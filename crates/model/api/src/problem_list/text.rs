@@ -91,6 +91,17 @@ impl Fault {
             Self::BackupStore { problem } => {
                 FaultText::new("at risk", "Volume backups", &problem.what).with_next(&problem.hint)
             }
+            Self::NoChannel => FaultText::new(
+                "no channel",
+                "Alerts",
+                "there is no channel, so you get no message when an app is down",
+            )
+            .with_next("holdfast channels create NAME --kind ntfy"),
+            Self::ChannelSuspended { name, detail } => {
+                FaultText::new("suspended", format!("Channel {name}"), detail)
+                    .with_line(format!("channel {name} is suspended: {detail}"))
+                    .with_next("holdfast channels")
+            }
             Self::NoHosts { .. } => FaultText::new("no hosts", "Hosts", "apps cannot run until you add one")
                 .with_line("there are none")
                 .with_next("holdfast nodes join-token"),
@@ -395,6 +406,7 @@ impl Check {
             Self::Routes => "routes",
             Self::Certificates => "certificates",
             Self::Volumes => "volumes",
+            Self::Alerts => "alerts",
         }
     }
 
@@ -407,6 +419,7 @@ impl Check {
             Self::Nodes | Self::Overlay | Self::Firewall | Self::Microvms => "Hosts",
             Self::Apps => "Apps",
             Self::Routes => "Routes",
+            Self::Alerts => "Alerts",
             Self::Certificates => "Certificates",
         }
     }

@@ -206,6 +206,7 @@ fn default_step(row: &ProblemRow) -> Step {
         (Fault::Git { env, .. }, _) => Step::new("View pushes", format!("{}/git", url_of(env))),
         (Fault::NoHosts { .. }, _) => Step::new("View hosts", "/nodes"),
         (Fault::Certificate { .. }, _) => Step::new("View certificates", "/certificates"),
+        (Fault::ChannelSuspended { .. }, _) => Step::new("View channels", "/channels"),
         (Fault::BackupStore { .. }, _) => Step::new("View volumes", "/volumes"),
         (Fault::LogBackup { .. } | Fault::Unrecoverable { .. }, _) => Step::new("View backups", "/cluster"),
         (Fault::Version { .. }, _) => Step::new("View versions", "/cluster#versions"),

@@ -1,25 +1,33 @@
 //! The content of a message: what happened, where, and who did it; never values, review texts or secrets.
 
-use super::{Key, channel_context};
+use super::{
+    Key, channel_context,
+    formats::{self, Origin},
+    notification,
+    smtp::{Mail, Required},
+    targets::{MailTarget, TargetError, Topic},
+};
 use crate::config_to_api::by_whom;
-use holdfast_api::{ChannelMessage, WebhookMessage, routes};
+use holdfast_api::{WebhookMessage, routes};
 use holdfast_domain::{
-    BackupNote, Envelope, Event, SchedulerEvent, State, author_of,
-    certificates::{Age, CertificateEvent},
+    Envelope, Event, State, author_of,
     config::{Author, ConfigEvent, Stage},
-    git::{GitChange, GitEvent},
     state::Webhook,
-    webhooks::{self, Channel},
+    webhooks::{Channel, ChannelKind, WebhookEvent},
 };
 use holdfast_server_core::{Core, NotVisible, StartError, encryption::KeyError};
 use holdfast_types::{EventId, Name, NamespacePath, OrgId, WebhookId};
 use reqwest::header::HeaderMap;
 
 /// A message that is ready to be sent.
-pub(crate) struct Prepared {
-    pub(crate) url: String,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Vec<u8>,
+pub(crate) enum Prepared {
+    /// JSON for a URL.
+    Post {
+        url: String,
+        headers: HeaderMap,
+        body: Vec<u8>,
+    },
+    Mail(Box<Mail>),
 }
 
 /// Why the message about an event cannot be made.
@@ -46,6 +54,15 @@ pub(crate) enum PrepareError {
     /// The key that signs the message, or that decrypts the URL of the channel, is not available.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// The stored target of the channel cannot be read.
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    /// The mail cannot be composed.
+    #[error("{0}")]
+    Mail(lettre::error::Error),
+    /// An event was queued for a heartbeat channel.
+    #[error("a heartbeat channel gets no messages")]
+    Heartbeat,
 }
 
 /// The message about an event for a webhook or channel.
@@ -65,14 +82,13 @@ pub(crate) async fn prepare(
     let envelope = events.first().ok_or(PrepareError::MissingEvent)?;
 
     if let Some(channel) = &webhook.channel {
-        let (url, body) = of_channel(core, webhook, channel, envelope).await?;
-        return Ok(Prepared { url, headers: HeaderMap::new(), body });
+        return of_channel(core, id, webhook, channel, envelope).await;
     }
 
     let message = message(core, webhook.org, envelope).ok_or(PrepareError::UnknownSubject)?;
     let body = serde_json::to_vec(&message).map_err(PrepareError::Json)?;
     let headers = Key::headers(core, id, webhook.key, &body).await?;
-    Ok(Prepared { url: webhook.url.to_string(), headers, body })
+    Ok(Prepared::Post { url: webhook.url.to_string(), headers, body })
 }
 
 /// The message for an event; none if webhooks do not get it, or its subject is unknown.
@@ -160,85 +176,43 @@ fn release(event: &ConfigEvent) -> Option<u32> {
     }
 }
 
-/// The URL of a channel, and what is sent there about an event.
+/// The message about an event, in the format of a channel.
 async fn of_channel(
     core: &Core,
+    id: WebhookId,
     webhook: &Webhook,
     channel: &Channel,
     envelope: &Envelope,
-) -> Result<(String, Vec<u8>), PrepareError> {
-    let url = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await?;
-    let Alert { name, text } = alert_for(core, &envelope.event);
-    let body = match channel.kind {
-        webhooks::ChannelKind::Slack => serde_json::to_vec(&serde_json::json!({ "text": text })),
-        webhooks::ChannelKind::Webhook => serde_json::to_vec(&ChannelMessage {
-            event: envelope.id,
-            alert: name.to_owned(),
-            at: envelope.at,
-            text,
-        }),
-    };
+) -> Result<Prepared, PrepareError> {
+    let target = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await?;
+    let notification = notification::of_event(core, webhook, envelope);
 
-    let body = body.map_err(PrepareError::Json)?;
-    Ok((url, body))
-}
+    match channel.kind {
+        ChannelKind::Webhook => {
+            let body =
+                serde_json::to_vec(&formats::json(notification, envelope)).map_err(PrepareError::Json)?;
+            let headers = Key::headers(core, id, webhook.key, &body).await?;
+            Ok(Prepared::Post { url: target, headers, body })
+        }
+        ChannelKind::Slack => {
+            let body = formats::slack(&notification).to_string().into_bytes();
+            Ok(Prepared::Post { url: target, headers: HeaderMap::new(), body })
+        }
+        ChannelKind::Ntfy => {
+            let Topic { server_url, headers, name } = Topic::parse(&target)?;
+            let body = formats::ntfy(&notification, &name).to_string().into_bytes();
+            Ok(Prepared::Post { url: server_url, headers, body })
+        }
+        ChannelKind::Email => {
+            let target = MailTarget::from_stored(&target)?;
+            let origin = Origin { channel: id, event: envelope.id, at: envelope.at };
+            let message = formats::email(&notification, &target, origin).map_err(PrepareError::Mail)?;
 
-/// What a channel is told about an event.
-struct Alert {
-    name: &'static str,
-    text: String,
-}
-
-/// Returns the name and the text of the alert that a webhook sends for `event`.
-fn alert_for(core: &Core, event: &Event) -> Alert {
-    let state = core.state();
-    let cluster = &state.cluster;
-
-    match event {
-        Event::DeployFailed { deploy, failure } => {
-            let env = core.with_views(|views| views.deploys().deploys.get(deploy).map(|row| row.env));
-            let label = match env {
-                Some(env) => state.env_label(env),
-                None => deploy.to_string(),
-            };
-            Alert {
-                name: "deploy.failed",
-                text: format!("Deploy of {label} failed: {}", failure.description()),
-            }
+            // A test has to reveal a misspelt address. An alert has to reach the other recipients in spite of one.
+            let is_test = matches!(envelope.event, Event::Webhook(WebhookEvent::Tested { .. }));
+            let required = if is_test { Required::AllRecipients } else { Required::AnyRecipient };
+            Ok(Prepared::Mail(Box::new(Mail { target, message, required })))
         }
-        Event::BackupStepRecorded { note: BackupNote::Failed { step, why } } => {
-            let text = format!("Backups of cluster {cluster} fail ({}): {why}", step.as_str());
-            Alert { name: "backup.failed", text }
-        }
-        Event::NodeHealthChanged { node: id, .. } => {
-            let node_name = match state.nodes.get(id) {
-                Some(node) => node.name.to_string(),
-                None => id.to_string(),
-            };
-            let text = format!("Node {node_name} is offline: it does not renew its lease");
-            Alert { name: "node.offline", text }
-        }
-        Event::Scheduler(SchedulerEvent::AlertRaised { alert, text })
-        | Event::Run(holdfast_domain::runs::RunEvent::AlertRaised { alert, text, .. })
-        | Event::Volume(holdfast_domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
-            Alert { name: alert.name(), text: format!("Cluster {cluster}: {text}") }
-        }
-        Event::Git(GitEvent { env, change: GitChange::Ended { why, .. } }) => {
-            let text =
-                format!("A push to the repository of {} was not deployed: {why}", state.env_label(*env));
-            Alert { name: "deploy.failed", text }
-        }
-        Event::CapSet { env, process, cap: Some(cap) } => {
-            let summary = holdfast_domain::memory_caps::summary(process, Some(cap));
-            let text = format!("{}: Holdfast {summary}", state.env_label(*env));
-            Alert { name: cap.alert().unwrap_or_default(), text }
-        }
-        Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {
-            let verb = if *age == Age::Expired { "has expired" } else { "expires" };
-            let text = format!("The certificate of {host} {verb} at {not_after}; see holdfast certs");
-            Alert { name: "certificate.expiring", text }
-        }
-        // The only other event that is sent to webhooks is a request for a test notification.
-        _ => Alert { name: "test", text: format!("Test notification from Holdfast, cluster {cluster}") },
+        ChannelKind::Heartbeat => Err(PrepareError::Heartbeat),
     }
 }

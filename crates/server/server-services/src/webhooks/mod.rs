@@ -1,22 +1,32 @@
 //! Delivery of webhooks by the leader.
 //!
 //! - `worker`: which webhook gets which event, and recording that.
-//! - `delivery`: one HTTP request, within the egress policy.
+//! - `heartbeat`: pings heartbeat channels while the log can commit.
+//! - `delivery`: one HTTP request or one mail, within the egress policy.
+//! - `smtp`: the conversation with a mail server.
+//! - `targets`: the URLs of mail servers and of ntfy topics.
 //! - `signature`: signs messages.
 //! - `message`: the content; names and numbers, never values.
+//! - `notification`: what a channel is told; `formats` writes that for each kind of channel.
 
 mod delivery;
+mod formats;
+mod heartbeat;
 mod message;
+mod notification;
 pub mod retry_limits;
 mod signature;
+mod smtp;
+mod targets;
 mod worker;
 
 pub use signature::Key;
+pub use targets::{MailSettings, shown_url};
 
 pub use delivery::DeliveryError;
 use delivery::Sender;
 use holdfast_egress::{Network, Policy};
-use holdfast_types::{DurationMs, EventId, Timestamp, WebhookId};
+use holdfast_types::{DurationMs, EventId, Timestamp, WebhookId, limits};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,6 +35,7 @@ use std::{
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
+use targets::{MailTarget, Topic};
 
 /// Recent deliveries that the leader remembers per webhook.
 const WEBHOOK_HISTORY_MAX: usize = 50;
@@ -36,11 +47,20 @@ pub struct Settings {
     pub allow: Vec<Network>,
     /// The first retry interval.
     pub again: DurationMs,
+    /// The time between two pings of a heartbeat channel. Only tests change it.
+    pub heartbeat_interval: DurationMs,
+    /// Certificates in DER that mail servers may use in addition to this machine's authorities. Only tests have any.
+    pub mail_authorities: Vec<Vec<u8>>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { allow: Vec::new(), again: retry_limits::WEBHOOK_BACKOFF_MIN }
+        Self {
+            allow: Vec::new(),
+            again: retry_limits::WEBHOOK_BACKOFF_MIN,
+            heartbeat_interval: heartbeat::HEARTBEAT_INTERVAL,
+            mail_authorities: Vec::new(),
+        }
     }
 }
 
@@ -71,7 +91,8 @@ struct SenderState {
 impl Webhooks {
     /// Creates the sender with the policy and the additional networks.
     pub fn new(settings: Settings, policy: Policy) -> Self {
-        let sender = Sender::new(policy.allowing(settings.allow.iter().copied()));
+        let sender =
+            Sender::new(policy.allowing(settings.allow.iter().copied()), settings.mail_authorities.clone());
         let recent = Mutex::default();
         Self(Arc::new(SenderState {
             settings,
@@ -88,6 +109,22 @@ impl Webhooks {
     /// The reason why not.
     pub async fn check(&self, url: &str) -> Result<(), DeliveryError> {
         self.0.sender.check(url).await
+    }
+
+    /// Checks whether the URL of an ntfy topic is valid and may be used.
+    ///
+    /// # Errors
+    /// The reason why not.
+    pub async fn check_topic(&self, url: &str) -> Result<(), DeliveryError> {
+        self.check(&Topic::parse(url)?.server_url).await
+    }
+
+    /// Checks whether the settings of an e-mail channel are valid, and its server may be used. It does not connect.
+    ///
+    /// # Errors
+    /// The reason why not.
+    pub async fn check_mail(&self, settings: &MailSettings) -> Result<(), DeliveryError> {
+        self.0.sender.mail_sockets(&MailTarget::parse(settings)?).await.map(drop)
     }
 
     /// The last delivery attempts of a webhook, newest first. Only the leader has them.
@@ -115,4 +152,9 @@ impl Webhooks {
 /// What the URL of a channel is encrypted for. No registry has a name with a space.
 pub fn channel_context(name: &holdfast_types::Name) -> String {
     format!("notification channel {name}")
+}
+
+/// Cuts an error to the length that the log keeps.
+fn short(why: &str) -> String {
+    why.chars().take(limits::WEBHOOK_ERROR_CHARS).collect()
 }

@@ -3,10 +3,7 @@
 //! Each webhook has its own task, so a slow one delays no other. An event stays in the state until the log has
 //! recorded its delivery: after a change of the leader it may be sent again with the same number.
 
-use super::{
-    Attempt, Webhooks,
-    message::{self, Prepared},
-};
+use super::{Attempt, Webhooks, heartbeat, message, short};
 use crate::webhooks::retry_limits::{WEBHOOK_ATTEMPTS_MAX, WEBHOOK_BACKOFF_FACTOR_MAX};
 use holdfast_domain::{
     Actor, Command,
@@ -65,7 +62,10 @@ impl Webhooks {
 
 impl Worker {
     async fn lead(&self) {
-        self.run_tasks().await;
+        tokio::select! {
+            () = self.run_tasks() => {}
+            () = heartbeat::run(&self.webhooks, &self.core) => {}
+        }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 
@@ -222,8 +222,8 @@ impl Worker {
         earlier_tries: u32,
     ) -> Result<(), SendError> {
         let sent = match message::prepare(&self.core, id, webhook, event).await {
-            Ok(Prepared { url, headers, body }) => {
-                let delivered = self.webhooks.0.sender.send(&url, headers, body).await;
+            Ok(message) => {
+                let delivered = self.webhooks.0.sender.send(message).await;
                 delivered.map_err(|error| SendError::Refused(short(&error.to_string())))
             }
             Err(error) => Err(SendError::Own(short(&error.to_string()))),
@@ -275,10 +275,6 @@ enum SendError {
     Own(String),
     /// The receiver refused it, or the policy forbids the URL.
     Refused(String),
-}
-
-fn short(why: &str) -> String {
-    why.chars().take(limits::WEBHOOK_ERROR_CHARS).collect()
 }
 
 /// The result of delivering an event.

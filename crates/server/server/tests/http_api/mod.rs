@@ -7,6 +7,7 @@ mod access;
 mod adoption;
 mod audit;
 mod certificates;
+mod channels;
 mod config;
 mod config_rollouts;
 mod console;

@@ -353,7 +353,10 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     let alert = "backup.failed".to_owned();
     for (called, kind) in [("ops", ChannelKind::Slack), ("pager", ChannelKind::Webhook)] {
         let secret_url = SecretText::new(receiver.at("hook?token=xyzzy"));
-        let request = ChannelRequest { name: name(called), kind, secret_url, alerts: vec![alert.clone()] };
+        let request = ChannelRequest {
+            alerts: vec![alert.clone()],
+            ..ChannelRequest::new(name(called), kind, secret_url)
+        };
         client.write(routes::CHANNEL_CREATE, MAIN_ORG, id(), &request).await.expect("created");
     }
     let note = BackupNote::Failed { step: BackupStep::Backup, why: "no space".into() };

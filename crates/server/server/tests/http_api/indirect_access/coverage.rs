@@ -52,7 +52,7 @@ static LEFT_OUT: &[Declared] = declared! {
 
     // It is about notifications, which `webhooks.rs` tests for what they may tell.
     WEBHOOK_CREATE, WEBHOOK_DELETE, WEBHOOK_KEY, WEBHOOK_TEST, WEBHOOK_RETRY, CHANNEL_CREATE, CHANNEL_TEST,
-    CHANNEL_DELETE,
+    CHANNEL_KEY, CHANNEL_DELETE,
 };
 
 /// The only ones of those that may run code or read data in an environment.
