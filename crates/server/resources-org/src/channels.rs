@@ -1,4 +1,4 @@
-//! Notification channels: create, list, test, rotate the key, delete. What they are sent is made with the messages of webhooks.
+//! Notification channels: create, list, test, rotate the key, delete. They are delivered as webhooks are.
 
 use crate::webhooks::{KeyOwner, attempt_row, with_key};
 use axum::extract;

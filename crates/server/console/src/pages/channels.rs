@@ -80,7 +80,13 @@ pub(crate) static ACTIONS: &[Action] = &[
 fn creation_body(form: &FormData, kind: &str) -> Value {
     let alerts: Vec<&str> = form.get("alerts").split_whitespace().collect();
     let to: Vec<&str> = form.get("to").split_whitespace().collect();
-    let mut body = json!({ "name": form.get("name"), "kind": kind, "secret_url": form.get("secret_url"), "alerts": alerts, "to": to });
+    let mut body = json!({
+        "name": form.get("name"),
+        "kind": kind,
+        "secret_url": form.get("secret_url"),
+        "alerts": alerts,
+        "to": to,
+    });
     for optional in ["app", "from"] {
         if !form.get(optional).is_empty() {
             body[optional] = json!(form.get(optional));
