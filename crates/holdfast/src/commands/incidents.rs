@@ -107,9 +107,9 @@ fn print_incident(context: &Context, incident: &IncidentDetail) {
     let now = context.client.time();
 
     output::line(&format!("Incident {} ({})", row.number, StateLabel::from(row).word));
-    output::line(&format!("  {}", row.summary));
+    output::prose(&format!("  {}", row.summary));
     for line in &incident.details {
-        output::line(&format!("  {line}"));
+        output::prose(&format!("  {line}"));
     }
 
     output::line("");

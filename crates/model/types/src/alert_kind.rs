@@ -94,6 +94,11 @@ impl AlertKind {
         )
     }
 
+    /// Whether an alert of this kind can be about one app.
+    pub const fn can_be_of_app(self) -> bool {
+        !self.is_of_cluster() && !matches!(self, Self::VolumeAtRisk | Self::ChannelSuspended)
+    }
+
     /// Whether version 1.0 does not know the kind.
     pub const fn is_new_in_1_1(self) -> bool {
         matches!(

@@ -301,6 +301,11 @@ impl Server {
         let pin = if can_have_socket(address) { None } else { fingerprint };
         let names = config.names();
         let webhooks = Webhooks::new(config.webhooks, config.egress.clone());
+        if config.console.is_some() {
+            let login_url = config.providers.as_ref().map(|providers| providers.url.clone());
+            let cluster = cluster.clone();
+            webhooks.link_to_console(Box::new(move || browser_url(&cluster, login_url.as_deref(), address)));
+        }
         let images = ImageStore::open(cluster.data_dir().join("registry"));
         let graphs = Graphs::new(cluster.data_dir().join("graphs"));
         let options = Options {
@@ -501,6 +506,19 @@ fn stored_identity(dir: &Path) -> Option<(String, Identity)> {
 pub fn address_of(data_dir: &Path, listen: SocketAddr) -> String {
     let identity = stored_identity(data_dir);
     url(listen, identity.and_then(|(_, identity)| identity.fingerprint().ok()).map(Fingerprint))
+}
+
+/// The URL at which a browser most likely reaches this server. `login_url` is where login providers send browsers.
+fn browser_url(cluster: &Cluster, login_url: Option<&str>, listen: SocketAddr) -> String {
+    if let Some(login_url) = login_url {
+        return login_url.trim_end_matches('/').to_owned();
+    }
+
+    let announced = cluster.api_addresses_of(cluster.node_id(), None);
+    match announced.first().and_then(|text| text.parse::<ServerAddress>().ok()) {
+        Some(address) => address.url,
+        None => url(listen, None),
+    }
 }
 
 /// The URL of a server on its own machine.

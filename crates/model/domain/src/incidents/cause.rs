@@ -29,7 +29,7 @@ pub enum EnvPart {
     Serving,
     /// The backups of the volume with this name are not well.
     Backups(String),
-    /// This process has reached its lowered memory cap.
+    /// This process has reached its lowered memory cap, or one of its workers was killed at its cap.
     Memory(Name),
     /// The last scheduled run of this task has not succeeded.
     Task(Name),

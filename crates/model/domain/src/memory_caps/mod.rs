@@ -15,15 +15,10 @@ mod state;
 pub use room::{Shortage, ShortageKind, run_waiting_for_room, shortage, shortage_after, waiting_for_room};
 
 use holdfast_types::{
-    ByteSize, EnvId, Generation, InstanceId, Name, Timestamp, manifest::Process, memory_caps::CapState,
+    AlertKind, ByteSize, EnvId, Generation, InstanceId, Name, Timestamp, manifest::Process, memory_caps::CapState,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// The alert about a process that has reached its fitted cap, and cannot have its default back yet.
-pub const CAP_REACHED: &str = "memory.cap_reached";
-/// The alert about a process that has got its default back.
-pub const CAP_RESTORED: &str = "memory.cap_restored";
 
 /// Commands about memory caps. The last two are from the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,10 +53,10 @@ impl Cap {
     }
 
     /// The alert that channels get when a process is given this cap.
-    pub const fn alert(&self) -> Option<&'static str> {
+    pub const fn alert(&self) -> Option<AlertKind> {
         match self.state {
-            CapState::Reached => Some(CAP_REACHED),
-            CapState::Restored => Some(CAP_RESTORED),
+            CapState::Reached => Some(AlertKind::MemoryCapReached),
+            CapState::Restored => Some(AlertKind::MemoryCapRestored),
             CapState::Manual | CapState::Fitted => None,
         }
     }

@@ -127,14 +127,6 @@ fn connection_of<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Conne
     Err(refused(Code::NotFound, detail).with_hint("holdfast git connect URL"))
 }
 
-/// The URL of the console, if it has a host name.
-fn console_url(http: &Http) -> Option<String> {
-    let state = http.core.state();
-    let host = state.certificates.console.as_ref()?.exact()?;
-    let (observed, _) = http.core.observed();
-    Some(EdgePorts::known(&state, &observed).url(&host))
-}
-
 /// `GET …/git`: describes the connection of an environment, and its pushes.
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     let Read { http, state, .. } = &read;
@@ -293,7 +285,7 @@ pub(crate) async fn act(write: Write<GitAction>, env: EnvironmentRef) -> Result<
 pub(crate) async fn webhook(read: Read, env: EnvironmentRef) -> Result<GitWebhook> {
     let connection = connection_of(&read.state, &env)?;
     let secret = keys::webhook_secret(&read.http, &connection.settings).await?;
-    let url = console_url(&read.http).unwrap_or_default() + &routes::GIT_NOTIFY.filled(&[env.id]);
+    let url = read.http.core.console_url().unwrap_or_default() + &routes::GIT_NOTIFY.filled(&[env.id]);
     Ok(GitWebhook { url, secret: SecretText::new(secret) })
 }
 

@@ -1,6 +1,6 @@
 //! Shows at the forge what has become of each push. A forge may be public, so it never gets the reason of a failure.
 
-use super::{Followed, console_url, keys};
+use super::{Followed, keys};
 use crate::routes;
 use holdfast_domain::{
     git::{Connection, Push},
@@ -105,7 +105,7 @@ async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Resu
         let urls = state.routes_of(deployed_env).filter_map(|(_, route)| routes::url(ports, &route.matches));
         site_url = urls.min_by_key(String::len);
     }
-    let console_page = console_url(http).map(|url| format!("{url}/apps/{label}/git"));
+    let console_page = http.core.console_url().map(|url| format!("{url}/apps/{label}/git"));
 
     let description = match state_for_forge(push) {
         PushState::Deployed => "Deployed",

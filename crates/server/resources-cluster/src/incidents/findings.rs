@@ -13,7 +13,7 @@ use holdfast_domain::{
 use holdfast_server_core::truncated;
 use holdfast_types::{
     AlertKind, DurationMs, EnvHealth, EnvId, HostPattern, Name, OrgId, RoleScope, Timestamp, VolumeId,
-    env_fault::{DeployFault, EnvFault, HostFault, SecretsRollout, Unreachable, VolumeFault},
+    env_fault::{DeployFault, EnvFault, HostFault, SecretsRollout, Symptom, Unreachable, VolumeFault},
     limits,
     manifest::EnvLabel,
     plan::{NodeRole, Reason},
@@ -113,6 +113,10 @@ fn classify(state: &State, org: OrgId, fault: &Fault) -> Option<Class> {
         Fault::LogBackup { .. } => Class::of_cluster("backups are old", AlertKind::BackupFailed, STALLED),
         Fault::Unrecoverable { .. } => Class::of_cluster("recovery", AlertKind::ClusterAtRisk, AT_RISK),
         Fault::BackupStore { .. } => Class::of_org(org, "backup store", AlertKind::VolumeAtRisk, AT_RISK),
+        Fault::NoChannel => return None,
+        Fault::ChannelSuspended { name, .. } => {
+            Class::of_org(org, format!("channel {name}"), AlertKind::ChannelSuspended, LASTING)
+        }
         Fault::NoHosts { .. } => Class::of_cluster("no hosts", AlertKind::NodeUnhealthy, STALLED),
         Fault::Host { name, state: fault } => classify_host(state, name, fault),
         Fault::Version { state: VersionFault::NewRelease(_) } => return None,
@@ -240,6 +244,10 @@ fn classify_env(state: &State, env: EnvId, health: EnvHealth, fault: &EnvFault) 
         }
         EnvFault::Volume { name, volume, state: fault, .. } => {
             Some(classify_volume(state, env, name, *volume, *fault))
+        }
+        // The verdict speaks of a killed worker for an hour, in which the app may fail in another way.
+        EnvFault::Symptom { process, symptom: Symptom::WorkersKilled, .. } => {
+            Some(Class::of_env(env, EnvPart::Memory(process.clone()), AlertKind::AppDegraded))
         }
         EnvFault::Process { .. }
         | EnvFault::Symptom { .. }

@@ -423,6 +423,14 @@ impl Core {
         self.0.log.authority().borrow().is_some()
     }
 
+    /// The URL of the console, if it has a host name.
+    pub fn console_url(&self) -> Option<String> {
+        let state = self.state();
+        let host = state.certificates.console.as_ref()?.exact()?;
+        let (observed, _) = self.observed();
+        Some(holdfast_domain::routes::ports::EdgePorts::known(&state, &observed).url(&host))
+    }
+
     /// Runs `work` whenever this node leads, and `after` when it has ended; returns when the log is closed.
     pub async fn while_leading<W: Future<Output = ()>>(&self, work: impl Fn() -> W, after: impl Fn()) {
         let mut authority = self.authority();
