@@ -161,7 +161,7 @@ impl Failure {
             return text.clone();
         }
 
-        let mut text = format!("error: {}", output::plain(&problem.detail));
+        let mut text = output::wrapped(&format!("error: {}", problem.detail));
         if let Some(path) = &problem.path
             && !problem.detail.contains(path.as_str())
         {

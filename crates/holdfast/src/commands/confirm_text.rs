@@ -10,7 +10,7 @@ pub fn text(explained: &Explained) -> String {
     let Explained { will, touches, irreversible, overrides, facts, .. } = explained;
     let mut text = String::new();
     for line in will.iter().chain(touches) {
-        text.push_str(&format!("{}\n", output::plain(line)));
+        text.push_str(&format!("{}\n", output::wrapped(line)));
     }
     if explained.has_rows() {
         text.push_str(&format!("\n{}", table(facts)));
@@ -23,7 +23,7 @@ pub fn text(explained: &Explained) -> String {
         text.push('\n');
     }
     for warning in &warnings {
-        text.push_str(&format!("{}\n", output::plain(warning)));
+        text.push_str(&format!("{}\n", output::wrapped(warning)));
     }
     text
 }
@@ -50,7 +50,7 @@ pub fn acknowledgements(explained: &Explained) -> String {
 fn section(text: &mut String, heading: &str, lines: &[String]) {
     if !lines.is_empty() {
         text.push_str(&format!("\n{heading}\n"));
-        text.extend(lines.iter().map(|line| format!("  {}\n", output::plain(line))));
+        text.extend(lines.iter().map(|line| output::wrapped(&format!("  {line}")) + "\n"));
     }
 }
 

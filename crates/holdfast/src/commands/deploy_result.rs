@@ -75,7 +75,7 @@ pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRo
         lines.push(context.advice_about(app, &format!("  next: {step}")));
     }
 
-    let plain_lines: Vec<String> = lines.iter().map(|line| output::plain(line).into_owned()).collect();
+    let plain_lines: Vec<String> = lines.iter().map(|line| output::wrapped(line)).collect();
     let help_reference = page(Code::DeployFailed);
     Some(failure.with_text(plain_lines.join("\n") + &help_reference))
 }

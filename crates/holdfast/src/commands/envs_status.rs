@@ -69,7 +69,7 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
 /// Prints the verdict first, then what is deployed, then the processes, routes and volumes.
 fn print_status(context: &Context, status: &EnvStatus) {
     let now = context.client.time();
-    verdict_lines(context, status).iter().for_each(|line| output::line(line));
+    verdict_lines(context, status).iter().for_each(|line| output::prose(line));
     print_paragraph(context, &release_lines(status, now));
     if output::is_wide() {
         print_table(&status.processes, |rows| output::table_of(rows, now));
@@ -95,7 +95,7 @@ fn print_status(context: &Context, status: &EnvStatus) {
 fn print_paragraph(context: &Context, lines: &[String]) {
     if !lines.is_empty() {
         output::line("");
-        lines.iter().for_each(|line| output::line(&context.advice(line)));
+        lines.iter().for_each(|line| output::prose(&context.advice(line)));
     }
 }
 

@@ -111,7 +111,7 @@ pub(super) fn clauses(text: &str) -> Vec<&str> {
 
 /// Prints a line as a sentence with its next step. `--verbose` adds the states that were compared.
 fn print_line(context: &Context, line: &ExplanationLine) {
-    reason_lines(line).iter().for_each(|text| output::line(&context.advice(text)));
+    reason_lines(line).iter().for_each(|text| output::prose(&context.advice(text)));
     if let Some(next) = &line.next {
         output::line(&format!("    next: {}", context.advice(next)));
     }

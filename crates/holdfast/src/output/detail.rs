@@ -1,6 +1,7 @@
 //! How much a command prints. The flags hold for the whole process, like its standard output.
 
 use holdfast_types::short_id;
+use rustix::termios::tcgetwinsize;
 use std::{fmt::Display, io::IsTerminal, sync::OnceLock};
 
 static DETAIL: OnceLock<Detail> = OnceLock::new();
@@ -32,6 +33,19 @@ pub fn is_wide() -> bool {
 /// Whether tables are fitted to a terminal, at the price of cutting long cells.
 pub fn is_fitted() -> bool {
     DETAIL.get().is_some_and(|detail| !detail.wide && !detail.verbose) && std::io::stdout().is_terminal()
+}
+
+/// The width of the window that text is fitted to. It has none if output goes to a pipe, or with `--wide`.
+pub(super) fn window_columns() -> Option<usize> {
+    if DETAIL.get()?.wide || !std::io::stderr().is_terminal() {
+        return None;
+    }
+
+    // The call fails for a pipe, and a serial line reports no columns.
+    match tcgetwinsize(std::io::stdout()).ok()?.ws_col {
+        0 => None,
+        columns => Some(usize::from(columns)),
+    }
 }
 
 /// Whether Holdfast colours what it writes to a stream. `NO_COLOR` with any value turns that off (<https://no-color.org>).

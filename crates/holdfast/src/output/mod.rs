@@ -7,11 +7,13 @@ mod progress;
 mod table;
 mod terminal;
 mod text_width;
+mod wrap;
 
 pub use detail::{Detail, handle, id, is_fitted, is_verbose, is_wide, set_detail};
 pub use progress::{Progress, is_interactive};
 pub use table::{columns, list, rows, streamed_row, table, table_of};
 pub use text_width::padded;
+pub use wrap::{wrapped, wrapped_at};
 
 use holdfast_types::{DurationMs, Timestamp};
 use serde::Serialize;
@@ -60,6 +62,11 @@ impl Form {
 /// Writes a line of data. If that fails, so does the command; a closed pipe (`| head`) ends it quietly.
 pub fn line(text: &str) {
     raw(format!("{}\n", plain(text)).as_bytes());
+}
+
+/// Writes a sentence as a [`line`]. On a terminal it is broken between words.
+pub fn prose(text: &str) {
+    raw(format!("{}\n", wrapped(text)).as_bytes());
 }
 
 /// The text as exactly one line: control characters and characters that change the direction of writing are escaped,

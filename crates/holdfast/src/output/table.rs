@@ -1,12 +1,13 @@
 //! Tables. A table leaves out its rarely needed columns and its empty ones, unless `--wide` was given.
 //!
 //! Invariants:
-//! - On a terminal a table fits [`TABLE_COLUMNS`]: long cells are cut, but the last cell of a row moves below its row.
+//! - On a terminal a table fits [`TABLE_COLUMNS`] or a narrower window: long cells are cut, but the last cell of a row
+//!   moves below its row.
 //! - In a pipe nothing is cut, and each row is one line.
 
 use super::{
     Form, ago,
-    detail::{self, has_colours, is_fitted, is_wide},
+    detail::{self, has_colours, is_fitted, is_wide, window_columns},
     exit_unless_written, json, note, plain,
     text_width::start_within,
     time, write_stdout,
@@ -19,7 +20,7 @@ use holdfast_types::{Digest, Timestamp, registry::CLUSTER_REGISTRY};
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr as _;
 
-/// The width of a table on a terminal.
+/// The greatest width of a table on a terminal.
 const TABLE_COLUMNS: usize = 100;
 /// The width below which no column is cut. A short id or digest has at most so many characters.
 const CELL_COLUMNS_MIN: usize = 12;
@@ -106,7 +107,7 @@ pub fn table_of<T: Listed>(rows: &[T], now: Timestamp) {
             line.push(cell);
         }
     }
-    print(&layout(&lines, is_fitted().then_some(TABLE_COLUMNS)));
+    print(&layout(&lines, is_fitted().then(table_columns)));
 }
 
 /// Rows in aligned columns under headings.
@@ -114,7 +115,11 @@ pub fn columns(headings: &[&str], rows: &[Vec<String>]) -> String {
     let headings: Vec<Shown> = headings.iter().map(|heading| Shown::new(heading)).collect();
     let rows = rows.iter().map(|row| row.iter().map(|cell| Shown::new(cell)).collect());
     let lines: Vec<Vec<Shown>> = std::iter::once(headings).chain(rows).collect();
-    layout(&lines, is_fitted().then_some(TABLE_COLUMNS))
+    layout(&lines, is_fitted().then(table_columns))
+}
+
+fn table_columns() -> usize {
+    window_columns().map_or(TABLE_COLUMNS, |columns| columns.min(TABLE_COLUMNS))
 }
 
 /// The cells are escaped already, so the only escape sequences are the table's own colours.
@@ -207,10 +212,11 @@ fn width_with_gaps(widths: &[usize]) -> usize {
 /// A row of a list that is printed as it arrives. As in a table, its last cell goes below it if that does not fit.
 pub fn streamed_row(start: &str, last: &str) -> Vec<String> {
     let row = plain(&format!("{start}{GAP}{last}")).into_owned();
-    if row.width() <= TABLE_COLUMNS {
+    let columns = table_columns();
+    if row.width() <= columns {
         return vec![row];
     }
-    let text = format!("{}{}", plain(start.trim_end()), below(&plain(last), TABLE_COLUMNS));
+    let text = format!("{}{}", plain(start.trim_end()), below(&plain(last), columns));
     text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 

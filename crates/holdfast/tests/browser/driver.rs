@@ -364,6 +364,24 @@ impl Browser {
             == true
     }
 
+    /// The words in an element that a line break splits. Ids and addresses of over 20 characters do not count.
+    pub fn split_words(&self, css: &str) -> Value {
+        self.script(&format!(
+            r"const split = [];
+            const texts = document.createTreeWalker(document.querySelector({css:?}), NodeFilter.SHOW_TEXT);
+            while (texts.nextNode()) {{
+                for (const word of texts.currentNode.data.matchAll(/(?<!\S)[\w/.]{{2,20}}(?!\S)/g)) {{
+                    const range = new Range();
+                    range.setStart(texts.currentNode, word.index);
+                    range.setEnd(texts.currentNode, word.index + word[0].length);
+                    const lines = new Set([...range.getClientRects()].filter((box) => box.width).map((box) => box.top));
+                    if (lines.size > 1) split.push(word[0]);
+                }}
+            }}
+            return split;"
+        ))
+    }
+
     /// Runs a script in the page, and returns its result.
     pub fn script(&self, script: &str) -> Value {
         self.command("POST", "/execute/sync", &json!({ "script": script, "args": [] }))

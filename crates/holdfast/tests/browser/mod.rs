@@ -19,3 +19,4 @@ mod promotion;
 mod readme;
 mod same_host;
 mod tls;
+mod wrapping;

@@ -84,7 +84,9 @@ fn text(findings: &[Finding]) -> String {
             CheckStatus::Attention => "attention",
             CheckStatus::Skipped => "skipped",
         };
-        text.push_str(&format!("{word:<10} {check:<9} {what}\n"));
+        let columns = format!("{word:<10} {check:<9} ");
+        text.push_str(&output::wrapped_at(&format!("{columns}{what}"), columns.len()));
+        text.push('\n');
         if let Some(next) = next {
             text.push_str(&format!("{:<20} next: {next}\n", ""));
         }
