@@ -358,6 +358,9 @@ impl Fixture {
         }
         browser.wait_in("#app-status", "release 3 · ann");
         browser.wait_in("#picture", image);
+
+        browser.submit("set-memory", &[("memory", "80Mi")]);
+        browser.wait_in("#instances", "of 80 MiB");
     }
 
     fn set_secret(&self) {

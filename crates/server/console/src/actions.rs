@@ -74,7 +74,7 @@ impl Action {
         Self { check, ..self }
     }
 
-    /// What has to be typed to confirm it, as a template: the name of what is deleted.
+    /// What has to be typed to confirm it, as a template: the name of what is deleted or restored.
     pub(crate) const fn confirm(self, name: &'static str) -> Self {
         Self { confirm: name, ..self }
     }

@@ -23,7 +23,8 @@ pub(crate) fn exact_time(at: Timestamp, now: Timestamp) -> Markup {
     html! { span .unbroken { (utc(at)) } " " span .unbroken.quiet { "(" (time(at, now)) ")" } }
 }
 
-fn utc(at: Timestamp) -> String {
+/// A time to the second, as in `2026-12-30 14:05:00 UTC`.
+pub(crate) fn utc(at: Timestamp) -> String {
     let whole = at.to_string();
     format!("{} {} UTC", whole.get(..10).unwrap_or_default(), whole.get(11..19).unwrap_or_default())
 }

@@ -73,6 +73,13 @@ pub(crate) fn number(text: &str) -> Value {
     text.parse::<u64>().map_or_else(|_| json!(text), |number| json!(number))
 }
 
+/// A time such as `2026-12-30 14:05:00` in UTC, as milliseconds since 1970; none if the text is no such time.
+pub(crate) fn utc_ms(text: &str) -> Option<u64> {
+    // Pages show times with the name of the zone, and users copy them from there.
+    let time = humantime::parse_rfc3339_weak(text.trim_end_matches(" UTC")).ok()?;
+    time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+}
+
 /// The fields of a submitted form.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormData(pub(crate) Vec<(String, String)>);

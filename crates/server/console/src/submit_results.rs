@@ -104,8 +104,9 @@ fn repeated_fields(form: &FormData) -> Vec<(String, String)> {
 pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
     let ResultParts { title, news, details } = result(action, form, value);
 
-    // An action that is confirmed with a name deletes something, whose page is then gone.
-    let has_page = action.name_to_confirm(form).is_empty();
+    // Except for a restore, an action that is confirmed with a name deletes something, whose page is then gone.
+    let is_restore = action.operation.path == routes::VOLUME_RESTORE.path();
+    let has_page = is_restore || action.name_to_confirm(form).is_empty();
     html! { h1 { (title) } section .card { (news) @if has_page { (links(form)) } (details) } }
 }
 

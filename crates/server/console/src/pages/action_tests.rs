@@ -2,6 +2,7 @@
 
 use super::{find, menu_path};
 use crate::{actions::Action, form_fields::FormData, pages};
+use holdfast_api::routes;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -66,6 +67,13 @@ fn action_maps_to_api_call_and_cli_command() {
             json!({ "node": "two", "reason": "it's gone", "acknowledge": ["lost: 3"] }),
             r"holdfast cluster promote two --reason 'it'\''s gone'",
         ),
+        (
+            "set-memory",
+            &[("app", "shop"), ("env", "prod"), ("process", "web"), ("memory", "default")],
+            "/v1/orgs/main/apps/shop/envs/prod/memory",
+            json!({ "caps": { "web": null } }),
+            "holdfast scale web --memory default --app shop --env prod",
+        ),
         // A field never becomes another path.
         (
             "drain",
@@ -80,6 +88,22 @@ fn action_maps_to_api_call_and_cli_command() {
         assert_eq!(action.path(&form, "main"), path);
         assert_eq!(action.request_body(&form), body, "{key}");
         assert_eq!(action.command_line(&form), command);
+    }
+}
+
+#[test]
+fn database_is_restored_only_to_a_valid_time() {
+    let restore = action("restore-database");
+    for time in ["2000-02-29 00:01:05", "2000-02-29T00:01:05Z", "2000-02-29 00:01:05 UTC"] {
+        let form = form(&[("at", time), ("reason", "a dropped table")]);
+        assert_eq!(restore.fault(&form), None);
+        assert_eq!(
+            restore.request_body(&form),
+            json!({ "at": 951_782_465_000_u64, "reason": "a dropped table" })
+        );
+    }
+    for text in ["", "yesterday", "2000-02-29"] {
+        assert!(restore.fault(&form(&[("at", text)])).is_some(), "{text:?}");
     }
 }
 
@@ -110,7 +134,8 @@ fn actions_have_unique_keys_and_deletes_need_confirmation() {
         let verb = action.title.split(' ').next().expect("a verb");
         let deletes =
             action.is_guarded() && ["Delete", "Disable", "Revoke", "Remove", "Confirm"].contains(&verb);
-        assert_eq!(!action.name_to_confirm(&form(&named)).is_empty(), deletes, "{}", action.key);
+        let restores = action.operation.path == routes::VOLUME_RESTORE.path();
+        assert_eq!(!action.name_to_confirm(&form(&named)).is_empty(), deletes || restores, "{}", action.key);
         assert!(
             !action.note.is_empty()
                 && action.command.matches('{').count() == action.command.matches('}').count()

@@ -8,17 +8,22 @@ use super::{
 use crate::{
     actions::Action,
     components::{
-        Column, Tone, badge, card, env_link, list, maybe_time, meter, or_dash, size, size_of_limit, state,
-        table, time,
+        Column, Tone, badge, card, env_link, list, list_with, maybe_time, meter, or_dash, size,
+        size_of_limit, state, table, time, utc,
     },
-    form_fields::{Field, Kind, REASON},
+    form_fields::{Field, FormData, Kind, REASON, number, utc_ms},
+    forms::{ROW, row_link},
     layout::Refresh,
     page_context::{ApiResult, PageContext},
 };
 use axum::{extract::Path, response::Response};
 use holdfast_api::{VolumeRow, proven_copy, routes};
+use holdfast_types::volume::Snapshot;
 use maud::{Markup, html};
 use serde_json::json;
+
+const RESTORE_SNAPSHOT: &str = "restore-snapshot";
+const RESTORE_DATABASE: &str = "restore-database";
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("snapshot-volume", "Take a snapshot", &routes::VOLUME_TASK)
@@ -37,6 +42,20 @@ pub(crate) static ACTIONS: &[Action] = &[
         .command("volumes grow {volume} --size {size} --app {app} --env {env}")
         .note("A volume cannot be made smaller again.")
         .fields(&[Field::new("size", "New size", Kind::Text)]),
+    Action::new(RESTORE_SNAPSHOT, "Restore a snapshot", &routes::VOLUME_RESTORE)
+        .command("volumes restore {volume} --snapshot {snapshot} --app {app} --env {env} --reason {reason}")
+        .note("What was written since the snapshot is lost to the app. The old copy is kept and fenced.")
+        .fields(&[Field::new("snapshot", "Snapshot", Kind::Choice(&[])), REASON])
+        .body(|form| json!({ "snapshot": number(form.get("snapshot")), "reason": form.get("reason") }))
+        .confirm("{name}"),
+    Action::new(RESTORE_DATABASE, "Restore to a time", &routes::VOLUME_RESTORE)
+        .command("db restore {name} --in-place --at {at} --app {app} --env {env} --reason {reason}")
+        .note("What was committed after that time is lost to the app. The old copy is kept and fenced.")
+        .fields(&[Field::new("at", "Time in UTC, as in 2026-12-30 14:05:00", Kind::Text), REASON])
+        // Without a time, the API would choose one. So text that is no time is not sent.
+        .check(time_fault)
+        .body(|form| json!({ "at": utc_ms(form.get("at")), "reason": form.get("reason") }))
+        .confirm("{name}"),
     Action::new("restore-volume", "Restore a backup", &routes::VOLUME_RESTORE)
         .command(
             "volumes restore {volume} --backup {backup} --to {to} --app {app} --env {env} --reason {reason}",
@@ -53,13 +72,22 @@ pub(crate) static ACTIONS: &[Action] = &[
             ),
             Field::new("to", "Host, if another", Kind::Optional),
             REASON,
-        ]),
+        ])
+        .confirm("{name}"),
     Action::new("delete-volume", "Delete a volume", &routes::VOLUME_DELETE)
         .command("volumes delete {volume} --app {app} --env {env} --reason {reason}")
         .note("Deletes its snapshots too. It must be detached and have a proven backup, which stays.")
         .fields(&[REASON])
         .confirm("{name}"),
 ];
+
+fn time_fault(form: &FormData) -> Option<String> {
+    let text = form.get("at");
+    if utc_ms(text).is_some() {
+        return None;
+    }
+    Some(format!("{text:?} is not a time such as 2026-12-30 14:05:00"))
+}
 
 /// `GET /volumes`
 pub(crate) async fn all(page: PageContext) -> Response {
@@ -145,8 +173,18 @@ async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
 
     let history = volume.history();
     let backups = history.iter().rev().map(|backup| (&backup.id, backup.at));
-    let forms =
-        app.forms().hidden("volume", volume.id).hidden("name", &volume.name).choices("backup", backups);
+    let snapshots = volume.snapshots.iter().rev().map(|snapshot| (snapshot.number, snapshot_label(snapshot)));
+    let forms = app
+        .forms()
+        .hidden("volume", volume.id)
+        .hidden("name", &volume.name)
+        .choices("backup", backups)
+        .choices("snapshot", snapshots)
+        .value("snapshot", page.url.param(ROW));
+
+    // Only a database whose WAL is archived can be restored to a time.
+    let has_archive = volume.database.as_ref().is_some_and(|database| !database.restorable.is_empty());
+    let actions = ACTIONS[2..].iter().filter(|action| action.key != RESTORE_DATABASE || has_archive);
 
     Ok(html! {
         div .head {
@@ -156,9 +194,25 @@ async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
         (card("state", "Status", &status(page, &volume)))
         (graphs)
         (list("backups", "Backups, newest first", history.iter().rev(), page.now))
-        (list("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), page.now))
-        (forms.show(page, &ACTIONS[2..]))
+        (snapshots_table(page, &volume))
+        div #row { (forms.show(page, actions)) }
     })
+}
+
+/// Lists the snapshots. A user who may restore them gets a link from each to the form.
+fn snapshots_table(page: &PageContext, volume: &VolumeRow) -> Markup {
+    let links: Column<'_, Snapshot> =
+        ("Actions", &|snapshot| row_link(page, &snapshot.number.to_string(), RESTORE_SNAPSHOT, "Restore"));
+    let last_column = if page.may(&routes::VOLUME_RESTORE) { Some(links) } else { None };
+    list_with("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), page.now, last_column)
+}
+
+fn snapshot_label(snapshot: &Snapshot) -> String {
+    let label = format!("{}, taken {}", snapshot.number, utc(snapshot.at));
+    match snapshot.before_release {
+        Some(release) => format!("{label}, before release {release}"),
+        None => label,
+    }
 }
 
 /// Renders the problems and the state of a volume, and the facts that the command line shows too.

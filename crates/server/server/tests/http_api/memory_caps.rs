@@ -1,6 +1,6 @@
 //! Memory caps: proposals from what nodes report, and what a lack of room tells to whom.
 
-use crate::http_api::{scopes::secret_on, test_server::*};
+use crate::http_api::{console::Visitor, scopes::secret_on, test_server::*};
 use holdfast_api::{
     Code, NodeSettings, TokenRole,
     graphs::{HostUsage, Measurements},
@@ -56,6 +56,30 @@ async fn proposal_needs_ten_minutes_of_usage() {
     api.write(routes::MEMORY_SET, SHOP_PROD, &set(200)).await.expect("set");
     let row = web(OWNER).await;
     assert_eq!((row.proposal, row.advice), (None, Some(ByteSize::from_mib(96))));
+}
+
+#[tokio::test]
+async fn console_sets_a_cap_and_resets_it() {
+    const PAGE: &str = "/apps/shop/prod";
+    let api = TestServer::with_shop().await;
+    let visitor = Visitor::new(&api, OWNER).await;
+    let declared = cap_of_web(&api).await;
+    let raised = ByteSize::from_mib(320);
+    assert_ne!(declared, raised);
+
+    for (memory, is_accepted, cap) in
+        [("320Mi", true, raised), ("lots", false, raised), ("default", true, declared)]
+    {
+        let fields =
+            [("app", "shop"), ("env", "prod"), ("from_page", PAGE), ("process", "web"), ("memory", memory)];
+        let (status, page) = visitor.send(PAGE, "set-memory", &fields).await;
+        assert_eq!((status.is_success(), cap_of_web(&api).await), (is_accepted, cap), "{page}");
+    }
+    assert!(!Visitor::new(&api, VIEWER).await.page(PAGE).await.contains("set-memory"));
+}
+
+async fn cap_of_web(api: &TestServer) -> ByteSize {
+    api.owner().read(routes::MEMORY, MAIN_ORG).await.expect("a report").processes[0].cap
 }
 
 #[tokio::test]

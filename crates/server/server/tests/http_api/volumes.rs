@@ -1,6 +1,7 @@
 //! Volumes: their lifecycle through the API, previews of guarded actions, and access to store secrets.
 
 mod backup_passwords;
+mod console_restores;
 mod env_deletion;
 mod held_up_jobs;
 mod images;

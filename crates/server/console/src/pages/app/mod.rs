@@ -60,7 +60,27 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("Starts what was stopped, with as many instances as before.")
         .fields(SELECTION)
         .body(selection),
+    Action::new("set-memory", "Set memory", &routes::MEMORY_SET)
+        .command("scale {process} --memory {memory} --app {app} --env {env}")
+        .note(
+            "The cap holds until the manifest has another one. Enter \"default\" to go back to the manifest's cap. \
+             A program that sizes itself by its cap, such as a database, is restarted.",
+        )
+        .fields(&[
+            Field::new("process", "Process", Kind::Choice(&[])),
+            Field::new("memory", "Memory of each instance, as in 512Mi", Kind::Text),
+        ])
+        .body(memory_cap),
 ];
+
+/// The body that sets the memory cap of a process. The API refuses text that is not a size.
+fn memory_cap(form: &FormData) -> Value {
+    let cap = match form.get("memory") {
+        "default" => Value::Null,
+        size => json!(size),
+    };
+    json!({ "caps": { form.get("process"): cap } })
+}
 
 /// The fields of a scale: one process with its number, and any others.
 const COUNTS: &[Field] = &[
@@ -267,11 +287,13 @@ impl AppPage {
         let can_start = is_stopped || processes.iter().any(|process| process.desired == 0);
         let scale = &ACTIONS[1..2];
         let restart_and_stop = &ACTIONS[2..4];
-        let start = &ACTIONS[4..];
+        let start = &ACTIONS[4..5];
+        let set_memory = &ACTIONS[5..];
 
         html! {
             (self.deploy_form())
             (forms.collapsed(page, scale))
+            (forms.collapsed(page, set_memory))
             @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
             @if !is_stopped { (forms.collapsed(page, restart_and_stop)) }
             @if can_start { (forms.collapsed(page, start)) }

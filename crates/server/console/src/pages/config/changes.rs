@@ -10,7 +10,7 @@ use super::{
 use crate::{
     actions::Action,
     components::{self, Tone, badge, env_link, event_link, table, time},
-    form_fields::{Field, Kind, REASON, number},
+    form_fields::{Field, Kind, REASON, number, utc_ms},
     forms::Forms,
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
@@ -57,10 +57,10 @@ pub(crate) static ACTIONS: &[Action] = &[
         .command("config schedule {change}")
         .note("Publishes it at this time. If that fails, the change is suspended with the reason.")
         .fields(&[Field::new("at", "Time in UTC (empty: not scheduled)", Kind::DateTime)])
-        .body(|form| json!({ "at": utc_ms(form.get("at")) }))
+        .body(|form| json!({ "at": scheduled_ms(form.get("at")) }))
         .check(|form| {
             let text = form.get("at");
-            let is_invalid = !text.is_empty() && utc_ms(text).is_none();
+            let is_invalid = !text.is_empty() && scheduled_ms(text).is_none();
             is_invalid.then(|| format!("{text:?} is not a time such as 2026-11-20T09:00"))
         })
         .arguments(|form| match form.get("at") {
@@ -102,9 +102,8 @@ pub(crate) static ACTIONS: &[Action] = &[
 ];
 
 /// The milliseconds of a time as browsers send it.
-fn utc_ms(text: &str) -> Option<u64> {
-    let time = humantime::parse_rfc3339_weak(&format!("{text}:00")).ok()?;
-    time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+fn scheduled_ms(text: &str) -> Option<u64> {
+    utc_ms(&format!("{text}:00"))
 }
 
 /// `GET /changes`
@@ -432,10 +431,10 @@ mod tests {
             ("2028-02-29T23:59", "2028-02-29T23:59:00.000Z"),
             ("1970-01-01T00:00", "1970-01-01T00:00:00.000Z"),
         ] {
-            assert_eq!(Timestamp::from_ms(utc_ms(text).expect(text)).to_string(), shown);
+            assert_eq!(Timestamp::from_ms(scheduled_ms(text).expect(text)).to_string(), shown);
         }
         for bad in ["", "2026-11-20", "2026-13-20T09:30", "1969-01-01T00:00", "xT1:2"] {
-            assert_eq!(utc_ms(bad), None, "{bad:?}");
+            assert_eq!(scheduled_ms(bad), None, "{bad:?}");
         }
         assert!(action("schedule-change").fault(&form(&[("at", "soon")])).is_some());
     }
