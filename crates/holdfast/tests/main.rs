@@ -14,6 +14,7 @@ mod error_hints;
 mod exec;
 mod git;
 mod hosts;
+mod incidents;
 mod loopback;
 mod machines;
 mod microvm;

@@ -136,6 +136,14 @@ impl Hosts {
         Ok(())
     }
 
+    /// Ends the roles of a host with SIGTERM and starts them again, as an upgrade does. Its instances keep running.
+    pub fn restart(&mut self, index: usize) -> Outcome {
+        if let Some(process) = self.machines[index].process.take() {
+            process.terminate(Self::TIMEOUT)?;
+        }
+        self.start(index)
+    }
+
     /// Waits until each role of a host has acknowledged a plan.
     pub fn wait_ready(&self, index: usize) -> Outcome {
         self.wait(&format!("{} to be ready", Self::name(index)), || {
