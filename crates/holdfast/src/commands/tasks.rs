@@ -132,6 +132,7 @@ async fn start(context: &Context, env: &EnvironmentName, task: Name) -> Result<(
     let request = RunRequest {
         name: Some(task),
         command: Vec::new(),
+        skips_entrypoint: false,
         timeout: None,
         attached: false,
         terminal: false,

@@ -156,6 +156,9 @@ pub struct RunRequest {
     /// What to run instead of the declared command. It needs the permission for exec.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
+    /// Whether `command` runs by itself, and is not given to the entry point of the image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_entrypoint: bool,
     /// How long it may run; absent means the task's timeout, or an hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<DurationMs>,

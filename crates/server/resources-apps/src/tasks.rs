@@ -86,14 +86,22 @@ pub(crate) async fn show(read: Read, run: RunRef) -> Result<RunRow> {
 /// `POST …/runs`
 pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Result<Command> {
     let state = &write.state;
-    let RunRequest { name, command, timeout, attached, terminal, volumes } = write.body;
+    let RunRequest { name, command, skips_entrypoint, timeout, attached, terminal, volumes } = write.body;
     let name = match name {
         Some(name) => name,
         None => exec::process_of(state, &env, None)?,
     };
     let attachment = if terminal { Attached::Terminal } else { Attached::Pipes };
     let attached = attached.then_some(attachment);
-    Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout, attached, volumes }))
+    Ok(Command::Run(RunCommand::Start {
+        env: env.id,
+        name,
+        command,
+        skips_entrypoint,
+        timeout,
+        attached,
+        volumes,
+    }))
 }
 
 /// `POST …/runs/{run}/stop`

@@ -54,7 +54,15 @@ impl SimHosts {
                 let what = pick(["migrate", "report", "web"], random)?;
                 let command = if what == "web" { vec!["true".to_owned()] } else { Vec::new() };
                 let volumes = Some(RunVolumes::Without);
-                RunCommand::Start { env, name: name(what), command, timeout: None, attached: None, volumes }
+                RunCommand::Start {
+                    env,
+                    name: name(what),
+                    command,
+                    skips_entrypoint: false,
+                    timeout: None,
+                    attached: None,
+                    volumes,
+                }
             }
         };
         Some((format!("{command:?}"), Command::Run(command)))

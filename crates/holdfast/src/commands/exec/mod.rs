@@ -63,15 +63,25 @@ pub struct RunArgs {
     /// Run beside the process, without its volumes. What the command writes to their paths is thrown away
     #[arg(long, conflicts_with = "with_volumes")]
     without_volumes: bool,
+    /// Run this program instead of the entry point of the image, with CMD as its arguments. With "", CMD runs by itself
+    #[arg(long, value_name = "PROGRAM")]
+    entrypoint: Option<String>,
     /// The program and its arguments; they are given to the entry point of the image, unless the process has a `command`
-    #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(last = true, required_unless_present = "entrypoint", value_name = "CMD")]
     command: Vec<String>,
 }
 
 /// Starts a one-off command in a new instance. Without `--detach`, connects this process's standard streams to it.
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let env = context.environment()?;
-    let RunArgs { process, detach, no_tty, with_volumes, without_volumes, command } = args;
+    let RunArgs { process, detach, no_tty, with_volumes, without_volumes, entrypoint, mut command } = args;
+    let skips_entrypoint = entrypoint.is_some();
+    if let Some(program) = entrypoint
+        && !program.is_empty()
+    {
+        command.insert(0, program);
+    }
+
     let attached = !detach;
     let volumes = if with_volumes {
         Some(RunVolumes::With)
@@ -83,7 +93,8 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let timeout = if attached { Some(context.timeout.unwrap_or(ATTACHED_TIMEOUT)) } else { context.timeout };
     let terminal = attached && !no_tty && terminal::current().is_some();
 
-    let request = RunRequest { name: process, command, timeout, attached, terminal, volumes };
+    let request =
+        RunRequest { name: process, command, skips_entrypoint, timeout, attached, terminal, volumes };
     let done = context.write(routes::RUN_START, &env.names(), &request).await?;
     let Some(run) = done.receipt.result.run else {
         return Err(Failure::new(

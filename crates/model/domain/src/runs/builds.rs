@@ -139,6 +139,7 @@ pub(super) fn start(
         cause: Cause::Request,
         attempt: 1,
         command: Vec::new(),
+        skips_entrypoint: false,
         attached: None,
         volumes: None,
         timeout: Task::TIMEOUT,

@@ -25,8 +25,14 @@ const COMMAND_BYTES: usize = 16 << 10;
 /// Decides a command about runs, which are one-off executions of a task, a command or a build.
 pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
     let events = match command {
-        RunCommand::Start { env, name, command, timeout, attached, volumes } => {
-            let options = StartOptions { command, timeout: *timeout, attached: *attached, volumes: *volumes };
+        RunCommand::Start { env, name, command, skips_entrypoint, timeout, attached, volumes } => {
+            let options = StartOptions {
+                command,
+                skips_entrypoint: *skips_entrypoint,
+                timeout: *timeout,
+                attached: *attached,
+                volumes: *volumes,
+            };
             return start(state, *env, name, options, context);
         }
         RunCommand::Build { org, label, push } => return builds::start(state, *org, label, *push, context),
@@ -163,6 +169,7 @@ fn first_attempt<'a>(
         cause,
         attempt: 1,
         command: Vec::new(),
+        skips_entrypoint: false,
         attached: None,
         volumes: None,
         timeout: task.map_or(Task::TIMEOUT, Task::timeout),
@@ -185,6 +192,7 @@ fn create(state: &State, new: NewRun, context: &Context) -> Vec<Event> {
 /// What a user has chosen for a run.
 struct StartOptions<'a> {
     command: &'a [String],
+    skips_entrypoint: bool,
     timeout: Option<DurationMs>,
     attached: Option<Attached>,
     volumes: Option<RunVolumes>,
@@ -199,11 +207,15 @@ fn start(
     options: StartOptions<'_>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let StartOptions { command, timeout, attached, volumes } = options;
+    let StartOptions { command, skips_entrypoint, timeout, attached, volumes } = options;
     let (mut new, task) = first_attempt(state, env, name, Cause::Request)?;
 
     if task.is_none() && command.is_empty() {
         return Err(RunRefusal::NoCommand { name: name.clone() }.into());
+    }
+    if skips_entrypoint && command.is_empty() {
+        let why = "is needed to run without the entry point";
+        return Err(Rejection::Invalid { what: "a command".to_owned(), why });
     }
     at_most("arguments of a command", command.len(), limits::ARGUMENTS)?;
     at_most("bytes of a command", command.iter().map(String::len).sum(), COMMAND_BYTES)?;
@@ -223,6 +235,7 @@ fn start(
     new.timeout = timeout.unwrap_or(new.timeout);
     if has_command {
         new.command = command.to_vec();
+        new.skips_entrypoint = skips_entrypoint;
         new.volumes = volumes;
     }
 

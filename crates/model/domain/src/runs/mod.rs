@@ -60,6 +60,9 @@ pub struct NewRun {
     pub attempt: u32,
     /// What runs instead of the declared command; empty if that runs.
     pub command: Vec<String>,
+    /// Whether `command` runs by itself, and is not given to the entry point of the image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_entrypoint: bool,
     /// See [`holdfast_types::run::RunSpec::attached`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<Attached>,
@@ -131,6 +134,8 @@ pub enum RunCommand {
         env: EnvId,
         name: Name,
         command: Vec<String>,
+        /// See [`NewRun::skips_entrypoint`]. It needs a command.
+        skips_entrypoint: bool,
         timeout: Option<DurationMs>,
         attached: Option<Attached>,
         /// A command needs this choice if the process has volumes of its own.

@@ -109,9 +109,9 @@ impl Run {
             }
         }
 
-        // Pass the words as arguments to the image's entry point. If the manifest overrides the entry point, replace
-        // that override instead.
-        if spec.command.is_empty() {
+        // Pass the words as arguments to the image's entry point, unless the user skips it. If the manifest overrides the
+        // entry point, replace that override instead.
+        if spec.command.is_empty() && !settings.skips_entrypoint {
             spec.args = words;
         } else {
             spec.command = words;

@@ -379,6 +379,7 @@ fn build_of_a_preview_makes_way_for_a_task() {
         env,
         name: name("job"),
         command: Vec::new(),
+        skips_entrypoint: false,
         timeout: None,
         attached: None,
         volumes: None,

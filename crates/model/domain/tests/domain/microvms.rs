@@ -210,6 +210,7 @@ fn requirement_covers_tasks_and_runs() {
             env,
             name: name(workload),
             command,
+            skips_entrypoint: false,
             timeout: None,
             attached: None,
             volumes: None,

@@ -87,6 +87,7 @@ impl Fixture {
             env: self.env,
             name: name("job"),
             command: Vec::new(),
+            skips_entrypoint: false,
             timeout: None,
             attached: None,
             volumes: None,

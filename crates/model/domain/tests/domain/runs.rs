@@ -103,6 +103,7 @@ impl Fixture {
             env: self.env,
             name: name(task),
             command,
+            skips_entrypoint: false,
             timeout: None,
             attached: None,
             volumes: None,
@@ -434,6 +435,30 @@ fn run_of_a_process_is_no_replica_and_is_not_moved() {
     assert_eq!(it.sim.state.nodes[&node].used, ByteSize::default());
 }
 
+fn without_entrypoint(mut command: Command) -> Command {
+    if let Command::Run(RunCommand::Start { skips_entrypoint, .. }) = &mut command {
+        *skips_entrypoint = true;
+    }
+    command
+}
+
+#[test]
+fn command_skips_the_entry_point_only_behind_the_gate() {
+    let mut it = Fixture::new(task());
+    // A declared task needs no permission for exec, so it must always run as it is declared.
+    assert_rejected!(it.sim.submit(without_entrypoint(it.start("job", &[]))), Rejection::Invalid { .. });
+
+    it.sim.ok(without_entrypoint(it.start("web", &["sh", "-c", "date"])));
+    it.sim.run(5);
+    let plan = node_plans::node_plan(&it.sim.state, "test", it.sim.node_named("one")).expect("a plan");
+    let spec = &plan.instances[&it.last()].spec;
+    assert_eq!((spec.command.join(" "), spec.args.len()), ("sh -c date".to_owned(), 0));
+
+    let created =
+        it.sim.log.iter().rfind(|envelope| envelope.event.kind() == "run.created").expect("an event");
+    assert!(created.event.feature().is_some());
+}
+
 #[test]
 fn waiting_command_does_not_get_a_later_release() {
     let mut it = Fixture::new(Task::new(Process::new(ByteSize::from_mib(2048))));
@@ -550,6 +575,7 @@ pub fn events() -> Vec<Event> {
         cause: Cause::Schedule(at),
         attempt: 1,
         command: vec!["date".to_owned()],
+        skips_entrypoint: false,
         attached: None,
         volumes: None,
         timeout: MINUTE,

@@ -22,7 +22,15 @@ fn migrating(tag: &str) -> Manifest {
 fn start(fixture: &Fixture, volumes: Option<RunVolumes>) -> Command {
     let command = vec!["sh".to_owned()];
     let env = fixture.env();
-    Command::Run(RunCommand::Start { env, name: name("db"), command, timeout: None, attached: None, volumes })
+    Command::Run(RunCommand::Start {
+        env,
+        name: name("db"),
+        command,
+        skips_entrypoint: false,
+        timeout: None,
+        attached: None,
+        volumes,
+    })
 }
 
 /// The run that has the volume, while nothing else runs.

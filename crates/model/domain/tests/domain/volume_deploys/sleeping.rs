@@ -156,8 +156,15 @@ fn run_of_a_preview_leaves_production_its_room() {
     let env = fixture.sim.env("shop", "pr-1");
     assert!(fixture.plan(fixture.nodes[0]).sleep.envs[&env].is_preview);
     let command = vec!["date".to_owned()];
-    let start =
-        RunCommand::Start { env, name: name("web"), command, timeout: None, attached: None, volumes: None };
+    let start = RunCommand::Start {
+        env,
+        name: name("web"),
+        command,
+        skips_entrypoint: false,
+        timeout: None,
+        attached: None,
+        volumes: None,
+    };
     fixture.sim.ok(Command::Run(start.clone()));
     assert_eq!(run_waiting_for_room(&fixture.sim.state, env), None);
     fixture.sim.plan();
