@@ -2,7 +2,10 @@
 //! With it, the last activity of a quiet app is found without searching the log.
 //!
 //! It has only the recent entries of each topic, and only the recently deleted topics of each org. The log has the rest.
+//!
+//! Crashes are folded into series, which have a limit of their own. So a crash loop pushes no other entry out.
 
+use super::Mark;
 use crate::{
     event::{Actor, Envelope, Event, Subject},
     event_class::{Lifecycle, Rank},
@@ -10,7 +13,7 @@ use crate::{
     volumes::{VolumeEvent, replica_name},
     webhooks::WebhookEvent,
 };
-use holdfast_types::{EventId, Name, RequestId, RoleScope, TokenId};
+use holdfast_types::{DurationMs, EventId, Name, RequestId, RoleScope, Timestamp, TokenId, plan::Reason};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -24,6 +27,24 @@ pub const ACTIVITY_KEPT: usize = 100;
 pub const DELETED_TOPICS_KEPT: usize = 50;
 /// Tokens of one org that keep their entries. No event says that a token has expired.
 const TOKEN_TOPICS_KEPT: usize = 200;
+
+/// Series of crashes that one environment keeps.
+pub const CRASH_SERIES_KEPT: usize = 20;
+/// A crash that follows the last one of its kind by more than this begins a new series.
+const CRASH_SERIES_GAP: DurationMs = DurationMs::from_secs(3600);
+
+/// Crashes of one process for one reason, which are listed as one entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashSeries {
+    pub process: Name,
+    pub reason: Reason,
+    /// The number of crashes, in all instances of the process.
+    pub count: u32,
+    /// The time of the first crash.
+    pub began: Timestamp,
+    /// The last crash, whose event stands for the series.
+    last: Mark,
+}
 
 /// The topic of an event decides who may see the event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,6 +60,8 @@ pub enum Topic {
 struct Feed {
     /// The listed events.
     events: OrdSet<EventId>,
+    /// The series of crashes, ordered by their last events.
+    crashes: Vec<CrashSeries>,
     /// Routes, volumes, nodes and webhooks that exist. Their names stay, because their removal will be listed.
     lasting: BTreeSet<Subject>,
     /// The other subjects with names, least recently used first.
@@ -81,8 +104,45 @@ impl ActivityIndex {
                     break;
                 }
             }
+
+            for series in &feed.crashes {
+                let event = series.last.event;
+                if event <= last && is_shown(topic, event) {
+                    newest.insert(event, topic);
+                }
+            }
+            while newest.len() > count {
+                newest.pop_first();
+            }
         }
         newest.into_iter().rev().collect()
+    }
+
+    /// The series of crashes that a listed event stands for, if it is a crash.
+    pub fn crash_series(&self, topic: &Topic, event: EventId) -> Option<&CrashSeries> {
+        self.topics.get(topic)?.crashes.iter().find(|series| series.last.event == event)
+    }
+
+    /// Adds the crash of an instance of `process` to its series.
+    pub(crate) fn list_crash(&mut self, envelope: &Envelope, process: &Name, reason: Reason) {
+        let Some(topic) = topic(envelope) else { return };
+        let crashes = &mut Arc::make_mut(self.topics.entry(topic).or_default()).crashes;
+
+        let last = Mark::of(envelope);
+        let mut series = CrashSeries { process: process.clone(), reason, count: 1, began: last.at, last };
+        if let Some(index) =
+            crashes.iter().rposition(|other| other.process == *process && other.reason == reason)
+            && last.at.since(crashes[index].last.at) <= CRASH_SERIES_GAP
+        {
+            let earlier = crashes.remove(index);
+            series.count = earlier.count.saturating_add(1);
+            series.began = earlier.began;
+        }
+
+        crashes.push(series);
+        if crashes.len() > CRASH_SERIES_KEPT {
+            crashes.remove(0);
+        }
     }
 
     /// Records an event.

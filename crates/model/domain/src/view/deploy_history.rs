@@ -11,7 +11,7 @@ use crate::{
         missing,
     },
 };
-use holdfast_types::{DeployId, EnvId, InstanceId, ReleaseId, Timestamp};
+use holdfast_types::{DeployId, EnvId, InstanceId, ReleaseId, Timestamp, plan::Change};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -72,6 +72,11 @@ impl View for DeployHistory {
 
         match &envelope.event {
             Event::DeployStarted { .. } => self.start(envelope),
+            Event::InstanceChanged { instance, change: Change::Crashed { reason, .. }, .. } => {
+                if let Some(placed) = self.placed.get(instance) {
+                    self.activity.list_crash(envelope, &placed.process, *reason);
+                }
+            }
             Event::DeployRolling { deploy } => self.add_step(envelope, *deploy, DeployState::Rolling)?,
             Event::DeployCutOver { deploy } => self.add_step(envelope, *deploy, DeployState::Cutover)?,
             Event::DeploySucceeded { deploy } => self.add_step(envelope, *deploy, DeployState::Succeeded)?,

@@ -13,7 +13,9 @@ mod config_history;
 mod deploy_history;
 mod deploy_timeline;
 
-pub use activity::{ACTIVITY_KEPT, ActivityIndex, DELETED_TOPICS_KEPT, Topic};
+pub use activity::{
+    ACTIVITY_KEPT, ActivityIndex, CRASH_SERIES_KEPT, CrashSeries, DELETED_TOPICS_KEPT, Topic,
+};
 pub use config_history::{
     ChangeRow, Configs, NamespaceRow, ProposedRow, Publication, ReviewBypasses, RolloutHistory, StepRow,
     VersionEffect, VersionRow,

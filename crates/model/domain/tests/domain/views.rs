@@ -5,7 +5,10 @@ use holdfast_domain::{
     Envelope, Event,
     view::{self, Checkpointed, Fault, View, Views},
 };
-use holdfast_types::{DeployId, EventId, OrgId, ReleaseId};
+use holdfast_types::{
+    DeployId, DurationMs, EventId, OrgId, ReleaseId,
+    plan::{Change, Reason},
+};
 
 fn log() -> Vec<Envelope> {
     let mut sim = SimCluster::new();
@@ -188,6 +191,37 @@ fn views_stop_growing_with_deploys() {
     assert_eq!(sizes[0], sizes[1]);
     assert_eq!(history.deploys.len(), view::DEPLOYS_KEPT + 1);
     assert!(history.deploys.contains_key(&serving), "the last deploy that succeeded stays");
+}
+
+#[test]
+fn crashes_are_folded_and_push_no_deploy_out() {
+    let log = log();
+    let mut history = folded(&log).deploys().clone();
+    let ready = log.iter().rfind(|envelope| envelope.event.kind() == "instance.ready").expect("an instance");
+    let Event::InstanceChanged { instance, seen, .. } = ready.event else { unreachable!("it is a change") };
+    let mut last = log.last().expect("a log").clone();
+    let entries_before = history.activity.newest(last.id, usize::MAX, |_, _| true).len();
+
+    // First come lone crashes, and then a loop in which two reasons alternate.
+    let mut crashes = vec![(Reason::Killed, 2 * 3600); view::ACTIVITY_KEPT];
+    crashes.extend([(Reason::Exited, 30), (Reason::OomKilled, 30)].repeat(view::ACTIVITY_KEPT));
+    for (reason, seconds) in crashes {
+        let change = Change::Crashed { reason, detail: String::new(), restarts: 1 };
+        let event = Event::InstanceChanged { instance, report: 9, seen, change };
+        let at = last.at.plus(DurationMs::from_secs(seconds));
+        last = Envelope { id: last.id.next(), at, event, ..ready.clone() };
+        history.apply(&last).expect("it fits");
+    }
+
+    let entries = history.activity.newest(last.id, usize::MAX, |_, _| true);
+    assert_eq!(entries.len(), entries_before + view::CRASH_SERIES_KEPT);
+    let mut newest = Vec::new();
+    for (event, topic) in history.activity.newest(last.id, 3, |_, _| true) {
+        let series = history.activity.crash_series(topic, event).expect("a crash");
+        newest.push((series.reason, series.count));
+    }
+    assert_eq!(newest, [(Reason::OomKilled, 100), (Reason::Exited, 100), (Reason::Killed, 1)]);
+    assert!(history.activity.newest(last.id, 3, |_, _| false).is_empty());
 }
 
 #[test]

@@ -58,7 +58,10 @@ fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Pag
     let mut rows = Vec::new();
     let started = Instant::now();
     for (event, topic) in entries.iter().take(limit) {
-        let row = row(read, catalog, *event, topic).map_err(|error| unreadable(&error))?;
+        let mut row = row(read, catalog, *event, topic).map_err(|error| unreadable(&error))?;
+        if let Some(series) = catalog.history.activity.crash_series(topic, *event) {
+            sentences::describe_crashes(&mut row, series);
+        }
         rows.push(row);
         if started.elapsed() > READ_TIMEOUT {
             break;

@@ -8,7 +8,7 @@ use holdfast_domain::{
     config::ConfigEvent,
     runs::RunEvent,
     secrets::{SecretEvent, VersionDetails},
-    view::{VersionEffect, VersionRow},
+    view::{CrashSeries, VersionEffect, VersionRow},
     volumes::VolumeEvent,
 };
 use holdfast_server_core::{Core, truncated};
@@ -103,6 +103,7 @@ pub(super) fn row(
     let detail = match event {
         Event::DeployFailed { failure, .. } => Some(failure.description()),
         Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
+        Event::InstanceChanged { change: Change::Crashed { detail, .. }, .. } => Some(detail.clone()),
         // The sentence of a publication names only the keys, so the detail names the namespace. An emergency
         // publication ("break glass") takes its detail from its fields, in the next arm.
         Event::Config(ConfigEvent::Published { break_glass: None, .. }) => Some(name),
@@ -121,6 +122,16 @@ pub(super) fn row(
         problem: problem_label(event).map(str::to_owned),
         subject: ResourceRef::default(),
     })
+}
+
+/// Makes the row of a crash tell of the whole series that ends with it.
+pub(super) fn describe_crashes(row: &mut ActivityRow, series: &CrashSeries) {
+    row.text = format!("saw that {} {}", series.process, series.reason.predicate(""));
+    row.problem = Some("crashed".to_owned());
+    if series.count > 1 {
+        let span = row.at.since(series.began).roughly();
+        row.text.push_str(&format!(", {} times in {span}", series.count));
+    }
 }
 
 /// The word with which a row is marked as a problem.
