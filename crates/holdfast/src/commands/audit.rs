@@ -4,7 +4,7 @@ use super::write_progress;
 use crate::{
     args::{
         declarations::{Mode, Uses},
-        time_spec::When,
+        time_spec::{Period, When},
     },
     context::Context,
     failure::Failure,
@@ -71,7 +71,7 @@ pub async fn run(context: &Context, args: AuditArgs) -> Result<(), Failure> {
 
     let since = match args.since {
         Some(When::At(at)) => Some(at),
-        Some(When::Span(span)) => Some(context.time().await?.minus(span)),
+        since @ Some(_) => Period::resolve(since, None, context.time().await?)?.since,
         None => None,
     };
     let query = AuditQuery {

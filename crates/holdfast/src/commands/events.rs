@@ -2,16 +2,21 @@
 
 use super::write_progress;
 use crate::{
-    args::TypedScope,
+    args::{
+        TypedScope,
+        time_spec::{Period, When},
+    },
     context::Context,
     failure::Failure,
     output::{self, Form},
 };
 use clap::Args;
 use holdfast_api::{EventRow, EventsQuery, routes};
-use holdfast_types::{EventId, ResourceKind, limits, plan::Reason, short_id};
+use holdfast_types::{EventId, ResourceKind, Timestamp, limits, plan::Reason, short_id};
 use serde_json::Value;
 
+/// Events that are listed unless an option says otherwise.
+const DEFAULT_LIMIT: usize = 50;
 /// Events of the log in which the last ones of a scope are looked for.
 const LOOK_BACK: u64 = 100_000;
 /// The fields that say what an event is about. A line shows them with their names.
@@ -29,9 +34,15 @@ pub struct EventsArgs {
     /// Only list events after this one
     #[arg(long, value_name = "N")]
     pub after: Option<EventId>,
-    /// The maximum number of events
-    #[arg(long, default_value_t = 50)]
-    pub limit: usize,
+    /// Only list events since this time, as in 2h, 03:10 or "2026-11-20 09:00"; without an offset it is in UTC
+    #[arg(long, value_name = "TIME", conflicts_with = "after")]
+    pub since: Option<When>,
+    /// Only list events before this time
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    pub until: Option<When>,
+    /// The maximum number of events [default: 50, or all with --since]
+    #[arg(long)]
+    pub limit: Option<usize>,
     /// Print new events as they arrive
     #[arg(long, short)]
     pub follow: bool,
@@ -39,26 +50,53 @@ pub struct EventsArgs {
 
 /// Prints events and, if wished, those that follow.
 pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
-    let mut after = match args.after {
-        Some(after) => after,
-        None => before_last(context, args.limit).await?,
+    let mut period = Period::default();
+    if args.since.is_some() || args.until.is_some() {
+        period = Period::resolve(args.since, args.until, context.time().await?)?;
+    }
+    let limit = args.limit.unwrap_or(if period.since.is_some() { usize::MAX } else { DEFAULT_LIMIT });
+
+    let mut after = match (args.after, period.since) {
+        (Some(after), _) => after,
+        (None, Some(since)) => last_before(context, since).await?,
+        (None, None) => before_last(context, limit, period.until).await?,
     };
     if args.follow {
         return follow(context, after).await;
     }
 
-    let mut left = args.limit;
+    let mut left = limit;
     while left > 0 {
-        let query = EventsQuery { after, limit: Some(left.min(limits::PAGE_ROWS)), wait: false };
+        let query = EventsQuery { after, limit: Some(left.min(limits::PAGE_ROWS)), ..EventsQuery::default() };
         let page = context.read_with(routes::EVENTS, &[], &query).await?;
         let Some(last) = page.events.last() else { break };
         after = last.id;
-        for event in page.events.iter().filter(|event| is_in(&context.typed, event)) {
-            left = left.saturating_sub(1);
-            print(context.form, event);
+        for event in &page.events {
+            if is_in(&context.typed, event) && period.contains(event.at) {
+                left = left.saturating_sub(1);
+                print(context.form, event);
+            }
+        }
+        if period.until.is_some_and(|until| last.at >= until) {
+            break;
         }
     }
     Ok(())
+}
+
+/// Asks the server for the cursor after which the events of `time` and later come.
+async fn last_before(context: &Context, time: Timestamp) -> Result<EventId, Failure> {
+    let query = EventsQuery { since: Some(time), limit: Some(1), ..EventsQuery::default() };
+    let page = context.read_with(routes::EVENTS, &[], &query).await?;
+    match page.events.first() {
+        None => Ok(page.head),
+        Some(first) if first.at >= time => Ok(EventId::new(first.id.get() - 1)),
+        // A server of version 1.0 ignores `since`, and answers with its first event.
+        Some(_) => Err(Failure::usage(
+            "the server cannot find events by their time; that needs version 1.1",
+            "holdfast events --after N",
+        )),
+    }
 }
 
 /// Prints the events after a cursor as they arrive.
@@ -76,11 +114,14 @@ async fn follow(context: &Context, after: EventId) -> Result<(), Failure> {
     .await
 }
 
-/// Finds the cursor before the last `count` events of the typed scope. Events of other scopes lie between them, so the
-/// search goes back through the log in windows that grow.
-async fn before_last(context: &Context, count: usize) -> Result<EventId, Failure> {
+/// Finds the cursor before the last `count` events of the typed scope that precede `until`. Events of other scopes lie
+/// between them, so the search goes back through the log in windows that grow.
+async fn before_last(context: &Context, count: usize, until: Option<Timestamp>) -> Result<EventId, Failure> {
     let query = EventsQuery { limit: Some(1), ..EventsQuery::default() };
-    let head = context.read_with(routes::EVENTS, &[], &query).await?.head.get();
+    let head = match until {
+        Some(until) => last_before(context, until).await?.get(),
+        None => context.read_with(routes::EVENTS, &[], &query).await?.head.get(),
+    };
     let look_back = LOOK_BACK.max(count as u64);
 
     let mut start = head;
@@ -109,7 +150,7 @@ async fn ids_in_scope(
     let mut ids = Vec::new();
     let mut after = EventId::new(start);
     while after.get() < end {
-        let query = EventsQuery { after, limit: Some(page_size), wait: false };
+        let query = EventsQuery { after, limit: Some(page_size), ..EventsQuery::default() };
         let events = context.read_with(routes::EVENTS, &[], &query).await?.events;
         let Some(last) = events.last().filter(|last| last.id > after) else { break };
         after = last.id;

@@ -423,7 +423,8 @@ impl Git<'_> {
         .await?;
 
         let in_env = Some(self.target(&push));
-        let args = logs::LogsArgs { instance: push.run, tail: Some(u32::MAX), in_env, ..args };
+        let args =
+            logs::LogsArgs { instance: push.run, tail: Some(u32::MAX), no_lifecycle: true, in_env, ..args };
         logs::run(self.context, args).await
     }
 

@@ -1,10 +1,12 @@
 //! `logs`: the output of one or several instances, including removed ones
 //!
 //! Nodes list the logs that they have; [`choose`] selects from them.
+//!
+//! As text, the lifecycle lines go to standard error. So a pipe gets only the app's lines, and no app can forge them.
 
 use super::short_ids::{self, IdArg};
 use crate::{
-    args::time_spec::When,
+    args::time_spec::{Period, When},
     context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form, ago},
@@ -12,15 +14,15 @@ use crate::{
 use clap::Args;
 use futures_util::{StreamExt as _, stream::SelectAll};
 use holdfast_api::{
-    ClientError, Code, LogEnding, LogLine, LogList, LogRow, LogStream, LogsQuery, OpenLog, log_lines,
-    merge_logs, routes,
+    ClientError, Code, LogContent, LogEnding, LogEvent, LogFilter, LogLine, LogList, LogRow, LogStream,
+    LogsQuery, OpenLog, log_lines, merge_logs, routes,
 };
 use holdfast_types::{
     InstanceId, Name, Timestamp,
     env_fault::{DeployFault, EnvFault},
 };
 use serde::Serialize;
-use std::time::Duration;
+use std::{io::IsTerminal as _, time::Duration};
 
 /// Lines shown unless told otherwise.
 const TAIL: u32 = 100;
@@ -43,6 +45,8 @@ struct Source {
 enum Mark {
     /// None: there is only one log.
     None,
+    /// Only a bar. On a terminal it tells the app's lines from the lifecycle lines, which begin with a star.
+    Bar,
     /// The process and the instance.
     Instance,
 }
@@ -54,6 +58,8 @@ struct Row<'a> {
     time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stream: Option<LogStream>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event: Option<LogEvent>,
     instance: InstanceId,
     #[serde(skip_serializing_if = "Option::is_none")]
     process: &'a Option<Name>,
@@ -88,24 +94,33 @@ fn selector_of(text: &str) -> Result<Selector, String> {
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct LogsArgs {
-    /// A process or an instance (ins_…) [default: all instances that exist, or the last one]
+    /// Processes, or one instance (ins_…) [default: all instances that exist, or the last one]
     #[arg(value_name = "PROCESS|INSTANCE", value_parser = selector_of)]
-    pub selector: Option<Selector>,
+    pub selector: Vec<Selector>,
     /// The instance that the selector names, or that another command has chosen.
     #[arg(skip)]
     pub instance: Option<InstanceId>,
-    /// Only print logs of this process
+    /// Only print logs of this process; may be repeated
     #[arg(long, value_parser = crate::commands::process_name::parse)]
-    pub process: Option<Name>,
+    pub process: Vec<Name>,
     /// Print logs of this release, including instances that were removed
     #[arg(long, value_name = "N")]
     pub release: Option<u64>,
     /// Print the logs of the previous run, as after a crash, a failed deploy or a replacement
     #[arg(long, short, conflicts_with = "follow")]
     pub previous: bool,
-    /// Only print lines since this time, as in 10m or 2026-11-20T09:00:00Z
+    /// Only print lines since this time, as in 10m, 03:10 or "2026-11-20 09:00"; without an offset it is in UTC
     #[arg(long, value_name = "TIME")]
     pub since: Option<When>,
+    /// Only print lines before this time
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    pub until: Option<When>,
+    /// Only print lines that contain this plain text, in upper or lower case. If it is repeated, one must match
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub grep: Vec<String>,
+    /// Leave out Holdfast's lines about starts, exits, health checks and sleep, which go to standard error
+    #[arg(long)]
+    pub no_lifecycle: bool,
     /// Only print standard output
     #[arg(long)]
     pub stdout: bool,
@@ -127,27 +142,56 @@ pub struct LogsArgs {
     /// The environment of `instance`, if that is not the selected one.
     #[arg(skip)]
     pub in_env: Option<EnvironmentName>,
+    /// The filter that `grep` makes.
+    #[arg(skip)]
+    pub filter: LogFilter,
+}
+
+impl LogsArgs {
+    /// The single stream that the options choose, if they do.
+    const fn stream(&self) -> Option<LogStream> {
+        match (self.stdout, self.stderr) {
+            (true, false) => Some(LogStream::Stdout),
+            (false, true) => Some(LogStream::Stderr),
+            _ if self.access => Some(LogStream::Access),
+            _ => None,
+        }
+    }
+
+    /// The streams that are read if the options choose no single one.
+    const fn content(&self) -> LogContent {
+        if self.stdout || self.stderr {
+            LogContent::Output
+        } else if self.access || self.no_lifecycle {
+            LogContent::OutputAndAccess
+        } else {
+            LogContent::All
+        }
+    }
 }
 
 /// Prints the last lines and, with `--follow`, new ones.
 pub async fn run(context: &Context, mut args: LogsArgs) -> Result<(), Failure> {
-    match args.selector.take() {
-        Some(Selector::Instance(id)) => args.instance = short_ids::instance(context, Some(id)).await?,
-        Some(Selector::Process(process)) if args.process.as_ref().is_some_and(|other| *other != process) => {
-            let what = format!("--process names another process than {process}");
-            return Err(Failure::usage(what, "the same command without --process"));
+    for selector in std::mem::take(&mut args.selector) {
+        match selector {
+            Selector::Process(process) => args.process.push(process),
+            Selector::Instance(_) if args.instance.is_some() => {
+                return Err(Failure::usage("only one instance can be named", "holdfast logs PROCESS"));
+            }
+            Selector::Instance(id) => args.instance = short_ids::instance(context, Some(id)).await?,
         }
-        Some(Selector::Process(process)) => args.process = Some(process),
-        None => {}
     }
+    args.filter = LogFilter::try_from(args.grep.join("\n"))
+        .map_err(|error| Failure::usage(error.to_string(), "the same command with a shorter --grep"))?;
 
     let sources = find(context, &args).await?;
     if args.follow && args.instance.is_none() && !args.previous {
         return follow(context, &args, sources).await;
     }
 
+    let needs_lines = args.timestamps || args.content() == LogContent::All || !args.filter.is_empty();
     match sources.as_slice() {
-        [source] if context.form.is_text() && !args.timestamps => print_bytes(context, source).await,
+        [source] if context.form.is_text() && !needs_lines => print_bytes(context, source).await,
         _ => print_merged(context, &args, &sources).await,
     }
 }
@@ -155,7 +199,7 @@ pub async fn run(context: &Context, mut args: LogsArgs) -> Result<(), Failure> {
 /// Prints one log as it is, without splitting it into lines.
 async fn print_bytes(context: &Context, source: &Source) -> Result<(), Failure> {
     let mut log = output::Log::new();
-    let query = LogsQuery { lines: false, ..source.query };
+    let query = LogsQuery { lines: false, ..source.query.clone() };
     let bytes = context.client.logs(&context.org, source.instance, query).await.map_err(Failure::of_read)?;
 
     let mut bytes = std::pin::pin!(bytes);
@@ -167,31 +211,71 @@ async fn print_bytes(context: &Context, source: &Source) -> Result<(), Failure> 
 
 /// Prints the lines of several logs in the order of their times.
 async fn print_merged(context: &Context, args: &LogsArgs, sources: &[Source]) -> Result<(), Failure> {
-    let mut log = output::Log::new();
+    let mut printer = Printer::new(context, args);
     let mut open_logs = Vec::new();
     for source in sources {
-        let query = LogsQuery { lines: true, ..source.query };
+        let query = LogsQuery { lines: true, ..source.query.clone() };
         let bytes =
             context.client.logs(&context.org, source.instance, query).await.map_err(Failure::of_read)?;
         open_logs.push(OpenLog { instance: source.instance, lines: log_lines(bytes.boxed()) });
     }
 
     let mut lines = merge_logs(open_logs);
-    let mark = if sources.len() == 1 { Mark::None } else { Mark::Instance };
     while let Some(next) = lines.next().await {
         let (index, line) = next.map_err(Failure::of_read)?;
-        match context.form {
-            Form::Json => print_json(&sources[index], &line),
-            Form::Text => log.write(&text(&sources[index], &line, mark, args.timestamps)),
-        }
+        printer.print(sources, index, &line);
+    }
+
+    let looks_like_pattern = args.grep.iter().any(|text| text.contains(['|', '*', '^', '$', '\\']));
+    if looks_like_pattern && !printer.has_printed {
+        context.form.note(
+            "note: --grep looks for plain text, not for a regular expression. Repeat it for alternatives",
+        );
     }
     Ok(())
+}
+
+/// Prints lines in the form that the options choose.
+struct Printer<'a> {
+    form: Form,
+    args: &'a LogsArgs,
+    log: output::Log,
+    /// The prefix of lines while there is only one log.
+    single_mark: Mark,
+    has_printed: bool,
+}
+
+impl<'a> Printer<'a> {
+    fn new(context: &Context, args: &'a LogsArgs) -> Self {
+        let mixes_streams = args.content() == LogContent::All && std::io::stdout().is_terminal();
+        let single_mark = if mixes_streams { Mark::Bar } else { Mark::None };
+        Self { form: context.form, args, log: output::Log::new(), single_mark, has_printed: false }
+    }
+
+    /// Prints a line of the log `sources[index]`.
+    fn print(&mut self, sources: &[Source], index: usize, line: &LogLine) {
+        // The agent has applied the filter already, unless it or the server is of version 1.0.
+        if !line.is_refusal && !self.args.filter.matches(line.stream, line.text.as_bytes()) {
+            return;
+        }
+        self.has_printed = true;
+
+        let source = &sources[index];
+        let mark = if sources.len() == 1 { self.single_mark } else { Mark::Instance };
+        match self.form {
+            Form::Json => print_json(source, line),
+            Form::Text if line.stream == LogStream::Holdfast => {
+                output::note(&lifecycle_text(source, line, mark, self.args));
+            }
+            Form::Text => self.log.write(&text(source, line, mark, self.args)),
+        }
+    }
 }
 
 /// Prints new log lines until the user interrupts it. Starts with the logs in `unopened`, and adds the logs of new
 /// instances as they appear.
 async fn follow(context: &Context, args: &LogsArgs, mut unopened: Vec<Source>) -> Result<(), Failure> {
-    let mut log = output::Log::new();
+    let mut printer = Printer::new(context, args);
     let mut followed = Vec::<Source>::new();
     let mut lines = SelectAll::new();
     let mut discovery = tokio::time::interval(DISCOVERY_INTERVAL);
@@ -199,7 +283,7 @@ async fn follow(context: &Context, args: &LogsArgs, mut unopened: Vec<Source>) -
     loop {
         // Open the new sources. Tag each line with the index of its source in `followed`.
         for source in std::mem::take(&mut unopened) {
-            let query = LogsQuery { lines: true, ..source.query };
+            let query = LogsQuery { lines: true, ..source.query.clone() };
             let bytes =
                 context.client.logs(&context.org, source.instance, query).await.map_err(Failure::of_read)?;
             let index = followed.len();
@@ -209,12 +293,7 @@ async fn follow(context: &Context, args: &LogsArgs, mut unopened: Vec<Source>) -
 
         tokio::select! {
             Some((index, line)) = lines.next() => {
-                let line = line.map_err(Failure::of_read)?;
-                let mark = if followed.len() == 1 { Mark::None } else { Mark::Instance };
-                match context.form {
-                    Form::Json => print_json(&followed[index], &line),
-                    Form::Text => log.write(&text(&followed[index], &line, mark, args.timestamps)),
-                }
+                printer.print(&followed, index, &line.map_err(Failure::of_read)?);
             }
             _ = discovery.tick() => {
                 // If the server does not answer, the next tick asks again.
@@ -234,16 +313,16 @@ async fn new_sources(
     let from_beginning = LogsArgs { tail: Some(u32::MAX), ..args.clone() };
 
     let mut sources = Vec::new();
-    for row in choose(&list, args, None) {
+    for row in choose(&list, args, Period::default()) {
         let is_followed = followed.iter().any(|source| source.instance == row.instance);
         if !row.gone && !is_followed {
-            sources.push(source(&from_beginning, None, row.instance, Some(row)));
+            sources.push(source(&from_beginning, Period::default(), row.instance, Some(row)));
         }
     }
     Ok(sources)
 }
 
-/// The last lines of an instance, also of a removed one.
+/// The last lines that the program of an instance has printed, also of a removed one.
 ///
 /// # Errors
 /// The server or the instance's node does not answer.
@@ -253,7 +332,13 @@ pub async fn last_lines(
     row: &LogRow,
     count: u32,
 ) -> Result<Vec<String>, ClientError> {
-    let query = LogsQuery { tail: Some(count), env: Some(row.env), node: row.node, ..LogsQuery::default() };
+    let query = LogsQuery {
+        tail: Some(count),
+        content: LogContent::Output,
+        env: Some(row.env),
+        node: row.node,
+        ..LogsQuery::default()
+    };
     let mut bytes = std::pin::pin!(context.client.logs(&env.org, row.instance, query).await?);
     let mut text = Vec::new();
     while let Some(piece) = bytes.next().await {
@@ -310,27 +395,27 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
         Some(env) => Ok(env.clone()),
         None => context.environment(),
     };
+    let mut period = Period::default();
+    if args.since.is_some() || args.until.is_some() {
+        period = Period::resolve(args.since, args.until, context.time().await?)?;
+    }
+
     let env = match (selected_env, args.instance) {
         (Ok(env), _) => env,
         // No environment is selected, but the id of an existing instance is enough to read its log.
         (Err(_), Some(instance)) => {
-            let since = None;
             let listed_row = None;
-            return Ok(vec![source(args, since, instance, listed_row)]);
+            return Ok(vec![source(args, period, instance, listed_row)]);
         }
         (Err(failure), None) => return Err(failure),
     };
 
     let list = context.client.read(routes::ENV_LOGS, &env.names()).await.map_err(Failure::of_read)?;
     let now = context.client.time();
-    let since = args.since.map(|since| match since {
-        When::Span(span) => now.minus(span),
-        When::At(time) => time,
-    });
 
-    let chosen = choose(&list, args, since);
+    let chosen = choose(&list, args, period);
     if chosen.is_empty() {
-        return find_unlisted(context, &env, args, &list, since).await;
+        return find_unlisted(context, &env, args, &list, period).await;
     }
 
     if context.form.is_text() {
@@ -340,9 +425,16 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
         if list.is_asleep {
             output::note(&format!("note: {env} was stopped because it was idle, and is asleep now"));
         }
-        note_instance_endings(&list, &chosen, args, now);
+        for process in &args.process {
+            if !list.rows.iter().any(|row| row.process == *process) {
+                output::note(&format!("note: {env} has no logs of {process}"));
+            }
+        }
+        if period.until.is_none() {
+            note_instance_endings(&list, &chosen, args, now);
+        }
     }
-    Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())
+    Ok(chosen.into_iter().map(|row| source(args, period, row.instance, Some(row))).collect())
 }
 
 /// Handles a selection that matches no listed log: a named instance is read anyway, and otherwise the user is told why.
@@ -351,7 +443,7 @@ async fn find_unlisted(
     env: &EnvironmentName,
     args: &LogsArgs,
     list: &LogList,
-    since: Option<Timestamp>,
+    period: Period,
 ) -> Result<Vec<Source>, Failure> {
     let silence = missing_logs_reason(list);
 
@@ -360,7 +452,7 @@ async fn find_unlisted(
     if let Some(instance) = args.instance
         && (silence.is_none() || is_readable(context, instance).await)
     {
-        return Ok(vec![source(args, since, instance, None)]);
+        return Ok(vec![source(args, period, instance, None)]);
     }
 
     if let Some(why) = silence {
@@ -378,7 +470,7 @@ async fn find_unlisted(
 /// Why the release of `--release` has no logs, if its deploy has failed. Messages advise `logs --release` for every failed
 /// deploy, also if no program was started.
 async fn deploy_failure(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> Option<String> {
-    if args.process.is_some() {
+    if !args.process.is_empty() {
         return None;
     }
     let number = args.release?;
@@ -398,21 +490,18 @@ async fn is_readable(context: &Context, instance: InstanceId) -> bool {
     context.client.logs(&context.org, instance, query).await.is_ok()
 }
 
-fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: Option<&LogRow>) -> Source {
+fn source(args: &LogsArgs, period: Period, instance: InstanceId, row: Option<&LogRow>) -> Source {
     // With --since all lines, unless --tail is given.
-    let tail = args.tail.unwrap_or(if since.is_some() { u32::MAX } else { TAIL });
-    let stream = match (args.stdout, args.stderr) {
-        (true, false) => Some(LogStream::Stdout),
-        (false, true) => Some(LogStream::Stderr),
-        _ => args.access.then_some(LogStream::Access),
-    };
-
+    let tail = args.tail.unwrap_or(if period.since.is_some() { u32::MAX } else { TAIL });
     let query = LogsQuery {
         tail: Some(tail),
         follow: args.follow,
         previous: args.previous,
-        since,
-        stream,
+        since: period.since,
+        until: period.until,
+        stream: args.stream(),
+        content: args.content(),
+        grep: args.filter.clone(),
         env: row.map(|row| row.env),
         node: row.and_then(|row| row.node),
         ..LogsQuery::default()
@@ -423,9 +512,9 @@ fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: 
 }
 
 /// Selects the logs of an instance, of the previous run or of a release. By default it selects those of existing
-/// instances, and of instances that ended after `since`. If there are none, it takes the log that ended last, which
-/// shows why a deploy failed.
-fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> Vec<&'a LogRow> {
+/// instances, or with a period those of all instances that ran in it. If there are none, it takes the log that ended last,
+/// which shows why a deploy failed, and the log that has the edge's errors since then.
+fn choose<'a>(list: &'a LogList, args: &LogsArgs, period: Period) -> Vec<&'a LogRow> {
     let rows: Vec<&LogRow> = list.rows.iter().filter(|row| is_selected(args, row)).collect();
     if args.previous {
         let previous = last_crash(&rows).or_else(|| last_ended(args, &rows));
@@ -436,8 +525,23 @@ fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> V
     }
 
     let mut recent = rows.clone();
-    recent.retain(|row| !row.gone || (since.is_some() && row.ended >= since));
-    if recent.is_empty() { Vec::from_iter(last_ended(args, &rows)) } else { recent }
+    if period == Period::default() {
+        recent.retain(|row| !row.gone);
+    } else {
+        recent.retain(|row| row.overlaps(period.since, period.until));
+    }
+    if !recent.is_empty() {
+        return recent;
+    }
+
+    recent.extend(last_ended(args, &rows));
+    if let Some(row) = rows.iter().copied().max_by_key(|row| row.last_request)
+        && row.last_request.is_some()
+        && !recent.contains(&row)
+    {
+        recent.push(row);
+    }
+    recent
 }
 
 fn is_selected(args: &LogsArgs, row: &LogRow) -> bool {
@@ -447,7 +551,7 @@ fn is_selected(args: &LogsArgs, row: &LogRow) -> bool {
     }
 
     args.instance.is_none_or(|instance| instance == row.instance)
-        && args.process.as_ref().is_none_or(|process| *process == row.process)
+        && (args.process.is_empty() || args.process.contains(&row.process))
         && args.release.is_none_or(|release| row.release == Some(release))
 }
 
@@ -466,7 +570,7 @@ fn is_last_of_process(row: &LogRow, rows: &[&LogRow]) -> bool {
 /// succeeds every minute must not hide a crash.
 fn last_ended<'a>(args: &LogsArgs, rows: &[&'a LogRow]) -> Option<&'a LogRow> {
     rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| {
-        let is_preferred = args.process.is_some() || row.how != Some(LogEnding::Succeeded);
+        let is_preferred = !args.process.is_empty() || row.how != Some(LogEnding::Succeeded);
         (is_preferred, row.ended)
     })
 }
@@ -502,22 +606,50 @@ fn print_json(source: &Source, line: &LogLine) {
     // A line with which an agent refuses the request has neither a time nor a stream.
     let (time, stream) = if line.at > 0 { (Some(time(line.at)), Some(line.stream)) } else { (None, None) };
     let text = line.text.trim_end_matches('\r');
-    output::json(&Row { time, stream, instance, process, release, line: text, partial: line.partial });
+    output::json(&Row {
+        time,
+        stream,
+        event: line.event,
+        instance,
+        process,
+        release,
+        line: text,
+        partial: line.partial,
+    });
 }
 
-fn text(source: &Source, line: &LogLine, mark: Mark, timestamps: bool) -> Vec<u8> {
-    let mut text = Vec::new();
-    if mark == Mark::Instance {
-        let process = source.process.as_ref().map_or(String::new(), |process| format!("{process} "));
-        text.extend_from_slice(format!("{process}{} | ", output::handle(source.instance)).as_bytes());
-    }
-    if timestamps && line.at > 0 {
+/// A line of the app or of its access log.
+fn text(source: &Source, line: &LogLine, mark: Mark, args: &LogsArgs) -> Vec<u8> {
+    let mut text = prefix(source, mark, '|').into_bytes();
+    if args.timestamps && line.at > 0 {
         text.extend_from_slice(format!("{} ", time(line.at)).as_bytes());
     }
     text.extend_from_slice(line.stream.mark().as_bytes());
     text.extend_from_slice(&line.bytes());
-    text.push(b'\n');
+
+    // A single log without prefixes is printed byte for byte.
+    let is_unchanged = mark == Mark::None && !args.timestamps;
+    if !(line.partial && is_unchanged) {
+        text.push(b'\n');
+    }
     text
+}
+
+/// A lifecycle line. It always has its time.
+fn lifecycle_text(source: &Source, line: &LogLine, mark: Mark, args: &LogsArgs) -> String {
+    let time =
+        if args.timestamps { time(line.at) } else { output::time(Timestamp::from_ms(line.at / 1_000_000)) };
+    format!("{}{time} {}{}", prefix(source, mark, '*'), line.stream.mark(), line.text)
+}
+
+fn prefix(source: &Source, mark: Mark, separator: char) -> String {
+    let instance = output::handle(source.instance);
+    match (mark, &source.process) {
+        (Mark::None, _) => String::new(),
+        (Mark::Bar, _) => format!("{separator} "),
+        (Mark::Instance, Some(process)) => format!("{process} {instance} {separator} "),
+        (Mark::Instance, None) => format!("{instance} {separator} "),
+    }
 }
 
 /// Formats nanoseconds since 1970.
@@ -551,6 +683,7 @@ mod tests {
             is_one_off: false,
             ended: ended.map(Timestamp::from_ms),
             how: None,
+            last_request: None,
         }
     }
 
@@ -561,7 +694,7 @@ mod tests {
         let chosen = |rows: &[LogRow], text: &str, since: Option<u64>| {
             let args = Line::parse_from(std::iter::once("logs").chain(text.split_whitespace())).args;
             let list = LogList { rows: rows.to_vec(), ..LogList::default() };
-            let rows = choose(&list, &args, since.map(Timestamp::from_ms));
+            let rows = choose(&list, &args, Period { since: since.map(Timestamp::from_ms), until: None });
             rows.iter().map(|row| row.began.as_ms()).collect::<Vec<_>>()
         };
         let all = [&serving[..], &gone].concat();
@@ -580,7 +713,20 @@ mod tests {
         assert_eq!(chosen(&all, "--previous --release 1", None), [2], "a run that crashed");
         assert_eq!(chosen(&all, "--release 2", None), [3, 4]);
         assert_eq!(chosen(&all, "--process worker", None), [0; 0]);
+        assert_eq!(chosen(&all, "--process worker --process web", None), [1, 2]);
         assert_eq!(chosen(&gone, "", None), [4], "nothing is left but what failed");
+        let with_errors =
+            [LogRow { last_request: Some(Timestamp::from_ms(200)), ..gone[0].clone() }, gone[1].clone()];
+        assert_eq!(chosen(&with_errors, "", None), [4, 3]);
+        assert_eq!(chosen(&with_errors, "", Some(150)), [3]);
+    }
+
+    #[test]
+    fn period_selects_the_instances_that_ran_in_it() {
+        let rows = vec![row(1, 1, Some(9), true), row(8, 2, Some(30), true), row(25, 3, None, false)];
+        let list = LogList { rows, ..LogList::default() };
+        let period = Period { since: Some(Timestamp::from_ms(10)), until: Some(Timestamp::from_ms(20)) };
+        assert_eq!(choose(&list, &LogsArgs::default(), period), [&list.rows[1]]);
     }
 
     #[test]

@@ -119,7 +119,7 @@ async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure
 
     // The query returns the events after a given id, so start at the previous event.
     let previous_event = EventId::new(event.get().saturating_sub(1));
-    let query = EventsQuery { after: previous_event, limit: Some(1), wait: false };
+    let query = EventsQuery { after: previous_event, limit: Some(1), ..EventsQuery::default() };
     let read_event = async || context.client.read_with(routes::EVENTS, &[], &query).await;
 
     loop {

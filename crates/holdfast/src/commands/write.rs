@@ -142,7 +142,7 @@ async fn events_up_to(server: &Client, last: EventId) -> Result<Vec<EventRow>, P
     let client = server.clone().with_timeout(OUTCOME_POLL_TIMEOUT.into());
     let deadline = Instant::now() + OUTCOME_POLL_TIMEOUT.into();
     let after = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
-    let query = EventsQuery { after, limit: Some(limits::COMMAND_EVENTS), wait: false };
+    let query = EventsQuery { after, limit: Some(limits::COMMAND_EVENTS), ..EventsQuery::default() };
 
     // The form JSON keeps the progress off the screen.
     let mut progress = output::Progress::new(Form::Json);

@@ -16,6 +16,8 @@ fn top_logs_and_metrics_name_instances_across_releases() {
     wait_printed("demo-app v1 serves");
     app.deploy("v2");
     wait_printed("demo-app v2 serves");
+    wait_printed("[holdfast] starting release 2");
+    assert_period_has_replaced_instances(&app);
     app.platform.stop().expect("a clean shutdown");
 }
 
@@ -37,4 +39,14 @@ fn assert_instances_are_named(app: &DeployedApp) {
         page.contains(&format!("app=\"demo\",env=\"prod\",process=\"web\",id=\"{id}\"}} {limit}\n")),
         "{page}"
     );
+}
+
+fn assert_period_has_replaced_instances(app: &DeployedApp) {
+    let search = ["--grep", "V1 SERVES", "--grep", "starting"];
+    let period = ["logs", "--app", "demo", "--since", "1h", "--until", "2999-01-01T00:00Z"];
+    let output = app.platform.run(&[&period[..], &search].concat());
+
+    let lines: Vec<&str> = output.stdout.lines().collect();
+    assert!(lines.len() >= 2 && lines.iter().all(|line| line.contains("v1 serves")), "{lines:?}");
+    assert!(output.stderr.contains("[holdfast] starting release 1"), "{}", output.stderr);
 }

@@ -162,6 +162,10 @@ fn request_exec_run_and_deploy_wake_a_stack() {
     fixture.add("shop", "request");
     fixture.wait_until_nothing_runs();
     assert_eq!(fixture.last_event("shop"), before, "waking and sleeping write no event");
+    let log = platform.run(&["logs", "web", "--app", "shop", "--json"]).stdout;
+    let (_, since_sleep) = log.split_once(r#""event":"sleeping""#).expect(&log);
+    let (_, since_wake) = since_sleep.split_once(r#""event":"waking""#).expect(&log);
+    assert!(since_wake.contains(r#""event":"ready""#), "{log}");
 
     // The session outlasts `sleep_after`, and its file outlasts the sleep.
     platform.run(&["exec", "web", "--app", "shop", "--", "sh", "-c", "sleep 2; touch /tmp/empty"]);

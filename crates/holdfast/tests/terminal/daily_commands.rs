@@ -233,7 +233,7 @@ fn deploy_notes(fixture: &mut Fixture) {
     wait_until("one instance, its output, and the use of its volume", || {
         let read = |line: &str| in_pipe(fixture.command(line)).1;
         read("ps").matches("ins_").count() == 1
-            && read("logs") == "Listening for notes\n"
+            && read("logs --stdout") == "Listening for notes\n"
             && read("volumes").contains("USED")
     });
 }

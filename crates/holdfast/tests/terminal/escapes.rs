@@ -32,7 +32,7 @@ fn logs_are_raw_when_piped_and_coloured_on_terminal() {
     FakeAgent::start(&cluster, "somewhere").serve_logs(&cluster, LOG);
     shop::apply(&cluster);
     let instance = shop::instance(&cluster).to_string();
-    let logs = ["logs", &instance];
+    let logs = ["logs", &instance, "--no-lifecycle"];
     let output = wait_some("the agent to answer", || {
         cluster.command(0, &logs).output().ok().filter(|output| output.status.success())
     });

@@ -1,13 +1,19 @@
 //! Receives the access logs of this node's instances from edges ([`holdfast_types::access_log`]).
 
-use crate::store::LogStore;
-use holdfast_types::{DurationMs, InstanceId, Timestamp, access_log, limits, plan::NodePlan};
+use crate::{lines::record_time, store::LogStore};
+use holdfast_types::{
+    DurationMs, EnvId, InstanceId,
+    access_log::{self, Recipient},
+    limits,
+    plan::NodePlan,
+};
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
     io,
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -18,16 +24,43 @@ use tokio::{
 
 /// How long an agent waits for the rest of a batch.
 const ACCESS_LOG_READ_TIMEOUT: DurationMs = DurationMs::from_secs(2);
+/// How long the choice of a log for an environment is used. A choice reads the origin of every instance on the host,
+/// and visitors must not cause that with each batch.
+const RECIPIENT_CACHE_AGE_MAX: DurationMs = DurationMs::from_secs(5);
 
-/// Listens for edges, from the first plan that has an instance: its address names the socket.
-pub async fn receive(store: Arc<LogStore>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
+/// The logs that were chosen for the entries of environments.
+struct RecipientCache {
+    since: Instant,
+    instances: BTreeMap<EnvId, Option<InstanceId>>,
+}
+
+impl RecipientCache {
+    fn new() -> Self {
+        Self { since: Instant::now(), instances: BTreeMap::new() }
+    }
+
+    fn get(&mut self, store: &LogStore, env: EnvId) -> Option<InstanceId> {
+        if self.since.elapsed() > Duration::from(RECIPIENT_CACHE_AGE_MAX) {
+            *self = Self::new();
+        }
+        *self.instances.entry(env).or_insert_with(|| store.recipient_in(env))
+    }
+}
+
+/// Listens for edges, forever.
+pub async fn receive(store: Arc<LogStore>, plans: watch::Receiver<Option<Arc<NodePlan>>>) {
+    tokio::join!(listen(&store, access_log::LOCAL_AGENT), receive_for_instances(&store, plans));
+}
+
+/// Listens for the entries of instances, from the first plan that has an instance: its address names the socket.
+async fn receive_for_instances(store: &Arc<LogStore>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
     let mut network = None;
     loop {
         let current = network;
         let network_changed = plans.wait_for(|plan| network_of(plan).is_some_and(|new| Some(new) != current));
         tokio::select! {
             plan = network_changed => network = network_of(&plan.expect("the agent has the sender")),
-            () = async { listen(&store, current.unwrap_or_default()).await }, if current.is_some() => {}
+            () = async { listen(store, current.unwrap_or_default()).await }, if current.is_some() => {}
         }
     }
 }
@@ -50,15 +83,21 @@ pub(crate) async fn listen(store: &Arc<LogStore>, network: u64) {
         }
         sleep(backoff.next_wait()).await;
     };
+
+    let cache = Arc::new(Mutex::new(RecipientCache::new()));
     loop {
-        if let Err(error) = accept_batch(store, &listener).await {
+        if let Err(error) = accept_batch(store, &cache, &listener).await {
             tracing::warn!(%error, "a batch of access logs was not received");
             sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         }
     }
 }
 
-async fn accept_batch(store: &Arc<LogStore>, listener: &UnixListener) -> io::Result<()> {
+async fn accept_batch(
+    store: &Arc<LogStore>,
+    cache: &Arc<Mutex<RecipientCache>>,
+    listener: &UnixListener,
+) -> io::Result<()> {
     let (mut edge, _) = listener.accept().await?;
     if edge.peer_cred()?.uid() != 0 {
         return Ok(());
@@ -67,28 +106,32 @@ async fn accept_batch(store: &Arc<LogStore>, listener: &UnixListener) -> io::Res
     let mut bounded = (&mut edge).take(limits::ACCESS_LOG_BATCH_BYTES as u64);
     timeout(ACCESS_LOG_READ_TIMEOUT.into(), bounded.read_to_string(&mut batch)).await??;
     let store = Arc::clone(store);
-    let refused = tokio::task::spawn_blocking(move || append(&store, &batch)).await?;
+    let cache = Arc::clone(cache);
+    let refused = tokio::task::spawn_blocking(move || append(&store, &mut cache.lock(), &batch)).await?;
     edge.write_u32(refused).await
 }
 
 /// Stores a batch as records like those of a monitor. Returns the number of lines that are not stored.
-fn append(store: &LogStore, batch: &str) -> u32 {
-    // This time is finer than the agent's clock, so that a request comes after what the instance printed about it.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let to_ms = Timestamp::from_ms(now.as_millis() as u64).to_string();
-    let time = format!("{}{:06}+00:00", to_ms.trim_end_matches('Z'), now.subsec_nanos() % 1_000_000);
-
-    let mut logs = BTreeMap::<InstanceId, (String, u32)>::new();
-    for (instance, line) in access_log::entries(batch) {
-        let (records, count) = logs.entry(instance).or_default();
+fn append(store: &LogStore, cache: &mut RecipientCache, batch: &str) -> u32 {
+    let time = record_time();
+    let mut logs = BTreeMap::<Recipient, (String, u32)>::new();
+    for (recipient, line) in access_log::entries(batch) {
+        let (records, count) = logs.entry(recipient).or_default();
         writeln!(records, "{time} access F {line}").expect("a string takes everything");
         *count += 1;
     }
 
     let mut refused = 0;
-    for (instance, (records, count)) in logs {
-        if let Err(error) = store.append_access(instance, records.as_bytes()) {
-            tracing::debug!(%instance, %error, "its access log cannot be written");
+    for (recipient, (records, count)) in logs {
+        let stored = match recipient {
+            Recipient::Instance(id) => store.append_access(id, records.as_bytes()),
+            Recipient::Env(env) => match cache.get(store, env) {
+                Some(id) => store.append_access_in(env, id, records.as_bytes()),
+                None => Err(io::ErrorKind::NotFound.into()),
+            },
+        };
+        if let Err(error) = stored {
+            tracing::debug!(%recipient, %error, "its access log cannot be written");
             refused += count;
         }
     }

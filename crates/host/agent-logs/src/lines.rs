@@ -2,8 +2,12 @@
 //!
 //! The monitor writes `time stream F text` for the end of a line, and `time stream P text` for other parts of it. Parts of
 //! lines on standard output and standard error can alternate, so each stream is joined separately.
+//!
+//! The agent's own records have the same form. Those of the stream `holdfast` have their event in place of `F`.
 
-use holdfast_api::LogStream;
+use holdfast_api::{LogEvent, LogStream};
+use holdfast_types::Timestamp;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Longer lines are split.
 const LINE: usize = 1 << 20;
@@ -17,6 +21,8 @@ pub struct Record<'a> {
     /// Whether it ends a line.
     pub ends: bool,
     pub text: &'a [u8],
+    /// What has happened, in a lifecycle line.
+    pub event: Option<LogEvent>,
 }
 
 /// A line, or a part of a long one.
@@ -28,6 +34,8 @@ pub struct Line {
     pub text: Vec<u8>,
     /// False if the next line of this stream continues it.
     pub ends: bool,
+    /// What has happened, in a lifecycle line.
+    pub event: Option<LogEvent>,
 }
 
 impl<'a> Record<'a> {
@@ -41,10 +49,26 @@ impl<'a> Record<'a> {
         let stream = match stream {
             b"stderr" => LogStream::Stderr,
             b"access" => LogStream::Access,
+            b"holdfast" => LogStream::Holdfast,
             _ => LogStream::Stdout,
         };
-        Some(Self { at: nanoseconds(time).unwrap_or(0), stream, ends: tag != b"P", text })
+        let event = if stream == LogStream::Holdfast { serde_json::from_slice(tag).ok() } else { None };
+        Some(Self { at: nanoseconds(time).unwrap_or(0), stream, ends: tag != b"P", text, event })
     }
+}
+
+/// The present time as a record begins with it. It is finer than the agent's clock, so that the agent's records sort
+/// correctly among those of the monitor.
+pub fn record_time() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let to_ms = Timestamp::from_ms(now.as_millis() as u64).to_string();
+    format!("{}{:06}+00:00", to_ms.trim_end_matches('Z'), now.subsec_nanos() % 1_000_000)
+}
+
+/// The record of a lifecycle line. The text may quote the app, so it loses all control characters.
+pub fn lifecycle_record(event: LogEvent, text: &str) -> String {
+    let event = serde_json::to_string(&event).expect("an event is a word");
+    format!("{} holdfast {event} {}\n", record_time(), text.replace(char::is_control, " "))
 }
 
 /// Parses a time such as `2026-11-20T22:20:19.461297084+00:00` to nanoseconds since 1970.
@@ -56,7 +80,7 @@ fn nanoseconds(time: &[u8]) -> Option<u64> {
 /// Joins records to lines.
 #[derive(Clone, Debug, Default)]
 pub struct LineJoiner {
-    open: [Option<Line>; 3],
+    open: [Option<Line>; 4],
 }
 
 impl LineJoiner {
@@ -68,6 +92,7 @@ impl LineJoiner {
             stream: record.stream,
             text: Vec::new(),
             ends: false,
+            event: record.event,
         });
         line.text.extend_from_slice(record.text);
         line.ends = record.ends;

@@ -8,7 +8,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
-use holdfast_api::{LogLine, LogRow, LogStream, LogsAsk};
+use holdfast_api::{LogContent, LogLine, LogRow, LogStream, LogsAsk};
 use holdfast_types::DurationMs;
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
@@ -18,6 +18,9 @@ const LOG_POLL: DurationMs = DurationMs::from_ms(100);
 const PART: usize = 64 << 10;
 /// After so many reads without new text an incomplete line is sent.
 const MAX_IDLE: u32 = 3;
+/// The reads of a followed log for one part. A search that matches nothing in a fast log would otherwise never return,
+/// and keep its thread after its client has left.
+const FOLLOW_READS_MAX: u32 = 256;
 
 /// The [`answer`] to a request and its slot, or a refusal if the log's environment has its share of `readers`.
 pub async fn admit(
@@ -26,8 +29,9 @@ pub async fn admit(
     request: LogsAsk,
 ) -> (BoxStream<'static, Bytes>, Option<Slot>) {
     let own = Arc::clone(store);
-    let env = request.select.map(|select| select.env);
-    let origin = tokio::task::spawn_blocking(move || store::origin(&own.find(request.instance, env)?.dir));
+    let env = request.select.as_ref().map(|select| select.env);
+    let instance = request.instance;
+    let origin = tokio::task::spawn_blocking(move || store::origin(&own.find(instance, env)?.dir));
     let tenant = match origin.await {
         Ok(Some(origin)) => Tenant::new(origin.org, origin.app, origin.env),
         // A list, or a log that does not exist.
@@ -37,7 +41,7 @@ pub async fn admit(
         Ok(slot) => (answer(Arc::clone(store), request), Some(slot)),
         Err(over) => {
             let mut text = format!("{over}; close one and try again").into_bytes();
-            if request.select.is_some_and(|select| select.lines) {
+            if request.select.as_ref().is_some_and(|select| select.lines) {
                 let line = LogLine { is_refusal: true, ..LogLine::of(0, LogStream::Stdout, &text, true) };
                 text = serde_json::to_vec(&line).expect("a line is plain data");
             }
@@ -49,8 +53,11 @@ pub async fn admit(
 
 /// The answer to a request: the last lines of an instance and, if requested, new ones, or a list of all logs.
 pub fn answer(store: Arc<LogStore>, request: LogsAsk) -> BoxStream<'static, Bytes> {
-    if let Some(select) = request.select.filter(|select| select.list) {
-        let list = async move { tokio::task::spawn_blocking(move || list(&store, select.env)).await };
+    if let Some(select) = &request.select
+        && select.list
+    {
+        let env = select.env;
+        let list = async move { tokio::task::spawn_blocking(move || list(&store, env)).await };
         return stream::once(async { list.await.unwrap_or_default() }).boxed();
     }
     let open = tokio::task::spawn_blocking(move || Merged::open(&store, request));
@@ -71,7 +78,7 @@ fn list(store: &LogStore, env: holdfast_types::EnvId) -> Bytes {
     serde_json::to_vec(&rows).expect("rows are plain data").into()
 }
 
-fn row_of(KnownLog { instance, origin, gone }: KnownLog) -> LogRow {
+fn row_of(KnownLog { instance, origin, gone, last_request }: KnownLog) -> LogRow {
     LogRow {
         instance,
         env: origin.env_id,
@@ -85,6 +92,7 @@ fn row_of(KnownLog { instance, origin, gone }: KnownLog) -> LogRow {
         is_one_off: false,
         ended: origin.ended.as_ref().map(|(at, _)| *at),
         how: origin.ended.map(|(_, how)| how),
+        last_request,
     }
 }
 
@@ -111,32 +119,56 @@ async fn next_part(reader: Option<Merged>) -> Option<(Bytes, Option<Merged>)> {
     }
 }
 
-/// Reads the lines of one request: output and access log, ordered by time.
+/// Reads the lines of one request: output, access log and lifecycle lines, ordered by time.
 struct Merged {
     logs: Vec<LogReader>,
     /// The number of lines to skip, because each log begins with as many last lines as were requested of both.
     skip: usize,
+    /// Whether the lines that are read now are older than the tail. Their lifecycle lines are left out too.
+    is_before_tail: bool,
     request: LogsAsk,
+}
+
+/// The logs that a request reads.
+fn writers(request: &LogsAsk) -> &'static [Writer] {
+    let Some(select) = &request.select else { return &[Writer::Monitor, Writer::Edge] };
+    match (select.stream, select.content) {
+        (Some(LogStream::Stdout | LogStream::Stderr), _) | (None, LogContent::Output) => &[Writer::Monitor],
+        (Some(LogStream::Access), _) => &[Writer::Edge],
+        (Some(LogStream::Holdfast), _) => &[Writer::Agent],
+        (None, LogContent::OutputAndAccess) => &[Writer::Monitor, Writer::Edge],
+        (None, LogContent::All) => &[Writer::Monitor, Writer::Edge, Writer::Agent],
+    }
 }
 
 impl Merged {
     /// Opens the logs and finds the last lines. `None` if there is no log.
     fn open(store: &Arc<LogStore>, request: LogsAsk) -> io::Result<Option<Self>> {
-        let writers: &[Writer] = match request.select.and_then(|select| select.stream) {
-            None => &[Writer::Monitor, Writer::Edge],
-            Some(LogStream::Access) => &[Writer::Edge],
-            Some(LogStream::Stdout | LogStream::Stderr) => &[Writer::Monitor],
-        };
-        let logs = writers.iter().map(|writer| LogReader::open(Arc::clone(store), request, *writer));
-        let Some(logs) = logs.collect::<io::Result<Option<Vec<_>>>>()? else { return Ok(None) };
-        let skip = logs.iter().map(|log| log.tail).sum::<usize>().saturating_sub(request.tail_lines as usize);
-        Ok(Some(Self { logs, skip, request }))
+        let mut logs = Vec::new();
+        let mut tail = 0;
+        let mut has_older_lines = false;
+        for &writer in writers(&request) {
+            let Some(log) = LogReader::open(Arc::clone(store), request.clone(), writer)? else {
+                return Ok(None);
+            };
+            // Lifecycle lines do not count, so that a script gets as many of the app's lines as it has asked for.
+            if writer != Writer::Agent {
+                tail += log.tail;
+                has_older_lines |= log.skip > 0;
+            }
+            logs.push(log);
+        }
+
+        let skip = tail.saturating_sub(request.tail_lines as usize);
+        let is_before_tail = tail > 0 && (has_older_lines || skip > 0);
+        Ok(Some(Self { logs, skip, is_before_tail, request }))
     }
 
     /// The next part of the text.
     fn next(&mut self) -> (Vec<u8>, Step) {
         let mut text = Vec::new();
         for log in &mut self.logs {
+            log.follow_reads = 0;
             if log.step == Step::Idle {
                 log.step = Step::More;
             }
@@ -151,9 +183,11 @@ impl Merged {
                 return (text, if has_ended { Step::Ended } else { Step::Idle });
             };
 
-            if self.skip > 0 {
-                self.skip -= 1;
-            } else {
+            if line.stream != LogStream::Holdfast {
+                self.is_before_tail = self.skip > 0;
+                self.skip = self.skip.saturating_sub(1);
+            }
+            if !self.is_before_tail {
                 write(&self.request, &line, &mut text);
             }
         }
@@ -179,19 +213,21 @@ struct LogReader {
     is_following: bool,
     /// Consecutive reads without new text.
     idle: u32,
+    /// The reads of new text for the current part.
+    follow_reads: u32,
 }
 
 impl LogReader {
     /// Opens the requested log, positioned at the last lines that the request asks for. Returns `None` if there is no
     /// such log.
     fn open(store: Arc<LogStore>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
-        let requested_env = request.select.map(|select| select.env);
+        let requested_env = request.select.as_ref().map(|select| select.env);
         let Some(log) = store.find(request.instance, requested_env) else { return Ok(None) };
         let origin = store::origin(&log.dir);
 
         // The cursor needs the environment to find the log again after its instance is deleted.
         let env = requested_env.or(origin.as_ref().map(|origin| origin.env_id));
-        let since = request.select.and_then(|select| select.since);
+        let since = request.select.as_ref().and_then(|select| select.since);
         let source = LogSource { store, id: request.instance, env };
         let mut cursor = Cursor::open(source, log.for_writer(writer), Position::default(), since)?;
 
@@ -199,7 +235,7 @@ impl LogReader {
         let mut end_time_ns = u64::MAX;
 
         // A request for previous runs must stop where the current run begins, if there is a current run.
-        let wants_previous_runs = request.select.is_some_and(|select| select.previous);
+        let wants_previous_runs = request.select.as_ref().is_some_and(|select| select.previous);
         if wants_previous_runs
             && let Some(origin) = origin
             && let Some(current_run_position) = origin.run
@@ -207,8 +243,10 @@ impl LogReader {
             match writer {
                 // The instance's own output is cut at a position.
                 Writer::Monitor => end_position = current_run_position.min(end_position),
-                // The edge's access log is cut at a time.
-                Writer::Edge => end_time_ns = origin.run_began.map_or(0, |began| began.as_ms() * 1_000_000),
+                // The other logs are cut at a time.
+                Writer::Edge | Writer::Agent => {
+                    end_time_ns = origin.run_began.map_or(0, |began| began.as_ms() * 1_000_000)
+                }
             }
         }
         cursor.set_end(Some(end_position));
@@ -224,6 +262,7 @@ impl LogReader {
             request,
             is_following: false,
             idle: 0,
+            follow_reads: 0,
         };
         reader.find_tail()?;
         Ok(Some(reader))
@@ -279,7 +318,9 @@ impl LogReader {
             let skipped = self.skip.min(lines.len());
             self.skip -= skipped;
             self.lines.extend(lines.drain(skipped..));
+            self.follow_reads += u32::from(self.is_following);
             match step {
+                Step::More if self.follow_reads >= FOLLOW_READS_MAX => self.step = Step::Idle,
                 Step::More => {}
                 Step::Ended if follow && !self.is_following => {
                     self.is_following = true;
@@ -293,15 +334,16 @@ impl LogReader {
 
 /// Whether the request includes a line.
 fn matches(request: &LogsAsk, line: &Line) -> bool {
-    request.select.is_none_or(|select| {
+    request.select.as_ref().is_none_or(|select| {
         select.stream.is_none_or(|stream| stream == line.stream)
             && select.since.is_none_or(|since| line.at / 1_000_000 >= since.as_ms())
             && select.until.is_none_or(|until| line.at / 1_000_000 < until.as_ms())
+            && select.grep.matches(line.stream, &line.text)
     })
 }
 
 fn write(request: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
-    if !request.select.is_some_and(|select| select.lines) {
+    if !request.select.as_ref().is_some_and(|select| select.lines) {
         into.extend_from_slice(line.stream.mark().as_bytes());
         into.extend_from_slice(&line.text);
         if line.ends {
@@ -309,7 +351,7 @@ fn write(request: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
         }
         return;
     }
-    serde_json::to_writer(&mut *into, &LogLine::of(line.at, line.stream, &line.text, line.ends))
-        .expect("a line is plain data");
+    let line = LogLine { event: line.event, ..LogLine::of(line.at, line.stream, &line.text, line.ends) };
+    serde_json::to_writer(&mut *into, &line).expect("a line is plain data");
     into.push(b'\n');
 }

@@ -8,25 +8,27 @@
 //!  instances/ID/log.tmp   its next file, still empty       ─┤
 //!  instances/ID/logs/     00000006.2097152.zst  00000007  00000008  origin.json
 //!  instances/ID/logs/access/   00000001.4194304.zst  00000002  current
+//!  instances/ID/logs/lifecycle/   00000001  current
 //!  logs/ENV/ID/           the directory `logs` of a deleted instance
 //! ```
 //! Files that the monitor does not write any more are compressed. Their name contains the size of the text.
 //!
 //! The agent writes the access log, to files of its own: the monitor does not always append, so it would overwrite the
-//! lines of another writer. And so requests do not evict what the instance has printed.
+//! lines of another writer. And so requests do not evict what the instance has printed. The lifecycle lines have their
+//! own files too, so a flood of output does not evict the line about a crash.
 //!
 //! Invariants: the newest [`INSTANCE_LOG_RETAINED_BYTES`] of text can always be read, however fast an instance writes. A file
 //! that the monitor may still open is never deleted: the monitor would exit, and the instance with it.
 
 use crate::{
-    lines::{LineJoiner, Record},
+    lines::{LineJoiner, Record, lifecycle_record},
     retention::{ArchivedLog, INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES, surplus},
 };
 use holdfast_agent_host::{
     paths::{AgentPaths, InstancePaths},
     started::Started,
 };
-use holdfast_api::LogEnding;
+use holdfast_api::{LogEnding, LogEvent};
 use holdfast_types::{DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -64,6 +66,9 @@ pub struct Origin {
     pub process: Name,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u32>,
+    /// Whether routes lead to the instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_routed: bool,
     pub began: Timestamp,
     pub runs: u32,
     /// The start of the current run; `None` if it has ended.
@@ -86,6 +91,7 @@ impl Origin {
             env_id: spec.builds_for().unwrap_or(spec.env_id),
             process: spec.process.clone(),
             release: spec.release,
+            is_routed: !spec.routed.is_empty(),
             began,
             runs: 0,
             run: None,
@@ -111,6 +117,8 @@ pub enum Writer {
     Monitor,
     /// Edges send the instance's access log.
     Edge,
+    /// The agent writes the lifecycle lines.
+    Agent,
 }
 
 /// The log of an instance.
@@ -125,18 +133,18 @@ pub struct Log {
 impl Log {
     /// From the log that [`LogStore::find`] returns, that of this writer.
     pub fn for_writer(self, writer: Writer) -> Self {
-        match writer {
-            Writer::Monitor => self,
-            Writer::Edge => {
-                Self { dir: self.dir.join(ACCESS), instance: self.instance.map(access_paths), writer }
-            }
-        }
+        let name = match writer {
+            Writer::Monitor => return self,
+            Writer::Edge => ACCESS,
+            Writer::Agent => LIFECYCLE,
+        };
+        Self { dir: self.dir.join(name), instance: self.instance.map(|own| side_paths(own, name)), writer }
     }
 }
 
-/// The paths of an instance, with those of its access log in place of those of its output.
-fn access_paths(own: InstancePaths) -> InstancePaths {
-    let logs = own.logs.join(ACCESS);
+/// The paths of an instance, with those of the log in the subdirectory `name` in place of those of its output.
+fn side_paths(own: InstancePaths, name: &str) -> InstancePaths {
+    let logs = own.logs.join(name);
     InstancePaths { log: logs.join("current"), log_next: logs.join("next"), logs, ..own }
 }
 
@@ -166,6 +174,8 @@ pub struct LogStore {
     current: Mutex<BTreeMap<InstanceId, u64>>,
     /// Locked while files are compressed, which can take long. The other lock is not held then.
     compression: Mutex<()>,
+    /// Locked while a lifecycle line is written. An app that wakes does not have to wait for the other locks.
+    lifecycle: Mutex<()>,
     /// Instances that may have a file to compress.
     rotated: Mutex<BTreeSet<InstanceId>>,
 }
@@ -176,11 +186,19 @@ pub struct KnownLog {
     pub origin: Origin,
     /// Whether the instance is deleted.
     pub gone: bool,
+    /// See [`holdfast_api::LogRow::last_request`].
+    pub last_request: Option<Timestamp>,
 }
 
 impl LogStore {
     pub fn new(paths: AgentPaths) -> Self {
-        Self { paths, current: Mutex::default(), compression: Mutex::default(), rotated: Mutex::default() }
+        Self {
+            paths,
+            current: Mutex::default(),
+            compression: Mutex::default(),
+            lifecycle: Mutex::default(),
+            rotated: Mutex::default(),
+        }
     }
 
     /// Prepares the log file for a new run, and records the run.
@@ -221,28 +239,53 @@ impl LogStore {
     /// # Errors
     /// The instance has no log here, or the disk fails.
     pub fn append_access(&self, id: InstanceId, records: &[u8]) -> io::Result<()> {
-        let own = access_paths(self.paths.instance(id));
         let _held = self.current.lock();
-        let has_room =
-            fs::metadata(&own.log).is_ok_and(|log| log.nlink() > 1 && log.len() < LOG_ROTATE_BYTES.bytes());
-        if !has_room {
-            if !own.logs.exists() {
-                fs::DirBuilder::new().mode(0o700).create(&own.logs)?;
-            }
-            let number = parts(&own.logs)?.last().map_or(1, |part| part.number + 1);
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&own.log_next)?;
-            // The order matters: readers assume that a numbered file has ended unless it is the current one.
-            fs::rename(&own.log_next, &own.log)?;
-            fs::hard_link(&own.log, own.logs.join(format!("{number:08}")))?;
+        if append(&side_paths(self.paths.instance(id), ACCESS), records)? == Appended::ToNewFile {
             self.rotated.lock().insert(id);
         }
+        Ok(())
+    }
 
-        // After a failed write the next records go to a new file, because nothing may follow half a record.
-        let result = OpenOptions::new().append(true).open(&own.log)?.write_all(records);
-        if result.is_err() {
-            drop(fs::remove_file(&own.log));
+    /// The instance whose log gets the errors of edges while a route of `env` has no ready instance. That is the newest
+    /// one that routes lead to, and one that still exists if there is any.
+    pub fn recipient_in(&self, env: EnvId) -> Option<InstanceId> {
+        let logs = self.list(Some(env));
+        let best = logs.iter().max_by_key(|log| (log.origin.is_routed, !log.gone, log.origin.began))?;
+        Some(best.instance)
+    }
+
+    /// Adds records to the access log of an instance of `env`, also if the instance is deleted.
+    ///
+    /// # Errors
+    /// The instance has no log here, or the disk fails.
+    pub fn append_access_in(&self, env: EnvId, id: InstanceId, records: &[u8]) -> io::Result<()> {
+        let own = self.paths.instance(id);
+        if own.logs.exists() {
+            return self.append_access(id, records);
         }
-        result
+
+        // No rotation looks at the logs of deleted instances, so their size is limited here.
+        let archived = side_paths(InstancePaths { logs: self.archive_dir(env, id), ..own }, ACCESS);
+        let _held = self.current.lock();
+        if append(&archived, records)? == Appended::ToNewFile {
+            compress(&archived.logs, Some(&archived), INSTANCE_LOG_RETAINED_BYTES.bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Adds a lifecycle line to the log of an instance. Builds get none, and neither do instances without a log.
+    pub fn note(&self, id: InstanceId, event: LogEvent, text: &str) {
+        let own = self.paths.instance(id);
+        if origin(&own.logs).is_none_or(|origin| origin.process.as_str() == holdfast_types::build::RUN_NAME) {
+            return;
+        }
+
+        let _held = self.lifecycle.lock();
+        match append(&side_paths(own, LIFECYCLE), lifecycle_record(event, text).as_bytes()) {
+            Ok(Appended::ToCurrentFile) => {}
+            Ok(Appended::ToNewFile) => _ = self.rotated.lock().insert(id),
+            Err(error) => tracing::debug!(instance = %id, %error, "a lifecycle line cannot be written"),
+        }
     }
 
     /// Prepares the next file of an instance, and makes its monitor use it if the current one is large. Returns whether
@@ -287,7 +330,7 @@ impl LogStore {
         for id in rotated {
             let own = self.paths.instance(id);
             let _held = self.compression.lock();
-            for own in [own.clone(), access_paths(own)] {
+            for own in [own.clone(), side_paths(own.clone(), ACCESS), side_paths(own, LIFECYCLE)] {
                 if let Err(error) = compress(&own.logs, Some(&own), INSTANCE_LOG_RETAINED_BYTES.bytes()) {
                     tracing::debug!(instance = %id, %error, "its log cannot be compressed; retrying");
                 }
@@ -350,8 +393,10 @@ impl LogStore {
         }
         fs::rename(&instance.logs, &archived)?;
         let live_instance = None;
-        compress(&archived, live_instance, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
-        compress(&archived.join(ACCESS), live_instance, INSTANCE_LOG_RETAINED_BYTES.bytes())
+        for dir in log_dirs(&archived) {
+            compress(&dir, live_instance, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
+        }
+        Ok(())
     }
 
     fn archive_dir(&self, env: EnvId, id: InstanceId) -> PathBuf {
@@ -381,7 +426,7 @@ impl LogStore {
         let mut logs = Vec::new();
         for instance in self.existing_instances() {
             if let Some(origin) = origin(&self.paths.instance(instance).logs) {
-                logs.push(KnownLog { instance, origin, gone: false });
+                logs.push(KnownLog { instance, origin, gone: false, last_request: None });
             }
         }
 
@@ -394,9 +439,10 @@ impl LogStore {
             let dir = self.paths.logs.join(env_dir);
             for name in names(&dir) {
                 if let Ok(instance) = name.parse()
-                    && let Some(origin) = origin(&dir.join(name))
+                    && let Some(origin) = origin(&dir.join(&name))
                 {
-                    logs.push(KnownLog { instance, origin, gone: true });
+                    let last_request = request_after_end(&dir.join(name), &origin);
+                    logs.push(KnownLog { instance, origin, gone: true, last_request });
                 }
             }
         }
@@ -407,12 +453,12 @@ impl LogStore {
         logs
     }
 
-    /// The logs of all instances.
+    /// The logs of all instances that external receivers get. Those are their output and their access logs.
     pub fn list_versions(&self) -> Vec<ListedLog> {
         let mut logs = Vec::new();
         for id in self.existing_instances() {
             let output = self.paths.instance(id);
-            let access = access_paths(output.clone());
+            let access = side_paths(output.clone(), ACCESS);
             for (writer, path) in [(Writer::Monitor, output.log), (Writer::Edge, access.log)] {
                 if let Ok(log) = fs::metadata(path) {
                     logs.push(ListedLog { id, writer, env: None, version: (log.ino(), log.len()) });
@@ -441,7 +487,7 @@ impl LogStore {
             let dir = self.paths.logs.join(&env);
             for name in names(&dir) {
                 let path = dir.join(name);
-                let size = size_of_parts(&path) + size_of_parts(&path.join(ACCESS)) + 4096;
+                let size = log_dirs(&path).iter().map(|dir| size_of_parts(dir)).sum::<u64>() + 4096;
                 let ended = fs::metadata(path.join(ORIGIN)).map_or(Timestamp::ZERO, |found| modified(&found));
                 let process = origin(&path).map(|origin| origin.process);
                 archived.push(ArchivedLog { env: env.clone(), process, path, size, ended });
@@ -457,6 +503,52 @@ impl LogStore {
 
 const ORIGIN: &str = "origin.json";
 const ACCESS: &str = "access";
+const LIFECYCLE: &str = "lifecycle";
+
+/// The directory of an instance's output, and those of its other logs.
+fn log_dirs(dir: &Path) -> [PathBuf; 3] {
+    [dir.to_owned(), dir.join(ACCESS), dir.join(LIFECYCLE)]
+}
+
+/// The file that [`append`] has written to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Appended {
+    ToCurrentFile,
+    /// The file before it can be compressed now.
+    ToNewFile,
+}
+
+/// Adds records to a log that the agent writes itself. The caller holds the lock of that log.
+fn append(own: &InstancePaths, records: &[u8]) -> io::Result<Appended> {
+    let has_room =
+        fs::metadata(&own.log).is_ok_and(|log| log.nlink() > 1 && log.len() < LOG_ROTATE_BYTES.bytes());
+    if !has_room {
+        if !own.logs.exists() {
+            fs::DirBuilder::new().mode(0o700).create(&own.logs)?;
+        }
+        let number = parts(&own.logs)?.last().map_or(1, |part| part.number + 1);
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&own.log_next)?;
+        // The order matters: readers assume that a numbered file has ended unless it is the current one.
+        fs::rename(&own.log_next, &own.log)?;
+        fs::hard_link(&own.log, own.logs.join(format!("{number:08}")))?;
+    }
+
+    // After a failed write the next records go to a new file, because nothing may follow half a record.
+    if let Err(error) = OpenOptions::new().append(true).open(&own.log)?.write_all(records) {
+        drop(fs::remove_file(&own.log));
+        return Err(error);
+    }
+    Ok(if has_room { Appended::ToCurrentFile } else { Appended::ToNewFile })
+}
+
+/// When the access log in the directory of a deleted instance was last written, if that was after the instance ended.
+fn request_after_end(dir: &Path, origin: &Origin) -> Option<Timestamp> {
+    let file = fs::metadata(dir.join(ACCESS).join("current")).ok()?;
+    let fraction = DurationMs::from_ms(u64::try_from(file.mtime_nsec()).ok()? / 1_000_000);
+    let written = modified(&file).plus(fraction);
+    let (ended, _) = origin.ended.as_ref()?;
+    if written > *ended { Some(written) } else { None }
+}
 
 /// Reads the origin of the log in a directory.
 pub fn origin(dir: &Path) -> Option<Origin> {
@@ -491,8 +583,11 @@ fn is_file(part: &Part, file: &Metadata) -> bool {
 /// Lists the log files in a directory, the oldest first.
 pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
     let entries = match fs::read_dir(dir) {
-        // Most instances have no access log.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && dir.ends_with(ACCESS) => {
+        // Most instances have no access log, and those of version 1.0 have no lifecycle lines.
+        Err(error)
+            if error.kind() == io::ErrorKind::NotFound
+                && (dir.ends_with(ACCESS) || dir.ends_with(LIFECYCLE)) =>
+        {
             return Ok(Vec::new());
         }
         entries => entries?,

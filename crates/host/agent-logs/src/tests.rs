@@ -2,6 +2,7 @@
 
 use crate::{
     access_log,
+    lines::{lifecycle_record, record_time},
     requests::{admit, answer},
     retention::LOG_ROTATE_BYTES,
     store::{KnownLog, LogStore},
@@ -12,11 +13,11 @@ use holdfast_agent_host::{
     paths::{AgentPaths, InstancePaths},
     tenant::{Tenant, TenantPool},
 };
-use holdfast_api::{LogEnding, LogLine, LogSelect, LogStream, LogsAsk};
+use holdfast_api::{LogContent, LogEnding, LogEvent, LogLine, LogSelect, LogStream, LogsAsk};
 use holdfast_golden::assert_wording;
 use holdfast_os::{Clock, SystemClock};
 use holdfast_testkit::plans;
-use holdfast_types::{EnvId, InstanceId, Timestamp};
+use holdfast_types::{EnvId, InstanceId, Timestamp, access_log::Recipient};
 use std::{
     fs::{File, OpenOptions},
     io::Write,
@@ -52,6 +53,11 @@ impl Monitor {
         self.print("stdout", "F", text);
     }
 
+    /// Prints a line with the present time, which sorts among those of the agent.
+    fn line_now(&mut self, text: &str) {
+        writeln!(self.file, "{} stdout F {text}", record_time()).expect("written");
+    }
+
     /// As `conmon` 2.1.6 does.
     fn reopen(&mut self) {
         self.file = File::create(&self.own.log_next).expect("created");
@@ -79,8 +85,7 @@ fn tail_request(tail_lines: u32) -> LogsAsk {
 }
 
 fn select() -> LogSelect {
-    let env = plans::spec(1).env_id;
-    LogSelect { env, list: false, lines: false, previous: false, since: None, until: None, stream: None }
+    LogSelect::of(plans::spec(1).env_id)
 }
 
 async fn read(store: &Arc<LogStore>, request: LogsAsk) -> String {
@@ -174,7 +179,8 @@ async fn follow_spans_files_and_drains_removed_instance() {
     assert_eq!(next().await.as_deref(), Some("goodbye\n"));
     assert_eq!(next().await, None);
     assert_eq!(read_selected(&store, select()).await, "old\nnew\nlast of this file\nnext file\ngoodbye\n");
-    let KnownLog { instance: id, origin, gone } = store.list(Some(select().env)).pop().expect("it is listed");
+    let KnownLog { instance: id, origin, gone, .. } =
+        store.list(Some(select().env)).pop().expect("it is listed");
     assert_eq!((id, gone, origin.ended.expect("it ended").1), (ID, true, LogEnding::Stopped));
 }
 
@@ -191,7 +197,7 @@ async fn a_monitor_buffers_output_without_an_agent() {
 }
 
 /// Sends a batch as an edge does. Returns the number of lines that were not stored.
-async fn send_access(network: u64, lines: &[(InstanceId, &str)]) -> u32 {
+async fn send_access(network: u64, lines: &[(Recipient, &str)]) -> u32 {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut batch = Vec::new();
     lines.iter().for_each(|(instance, line)| holdfast_types::access_log::push(&mut batch, *instance, line));
@@ -210,7 +216,7 @@ async fn an_edge_writes_only_to_logs_that_exist() {
     store.begin(ID, &plans::spec(1), Timestamp::ZERO).expect("begun");
     let network = u64::from(std::process::id());
     let other = InstanceId::from_u128(2);
-    let lines = [(ID, "GET /"), (other, "GET /other")];
+    let lines = [(Recipient::Instance(ID), "GET /"), (Recipient::Instance(other), "GET /other")];
     tokio::select! {
         biased;
         () = access_log::listen(&store, network) => unreachable!("it listens forever"),
@@ -314,4 +320,70 @@ fn archive_that_is_repeated_after_a_crash_keeps_the_log() {
         };
         assert_eq!(origin.ended.as_ref().map(|(_, how)| how), Some(&LogEnding::Succeeded));
     }
+}
+
+fn with_lifecycle() -> LogSelect {
+    LogSelect { content: LogContent::All, ..select() }
+}
+
+#[tokio::test]
+async fn lifecycle_lines_are_merged_on_request_and_do_not_count() {
+    let (_dir, store, mut monitor) = started();
+    store.note(ID, LogEvent::Starting, "starting");
+    monitor.line_now("one");
+    store.note(ID, LogEvent::Ready, "ready");
+    monitor.line_now("two");
+    store.note(ID, LogEvent::Exited, "exited");
+
+    let all = "[holdfast] starting\none\n[holdfast] ready\ntwo\n[holdfast] exited\n";
+    assert_eq!(read_selected(&store, with_lifecycle()).await, all);
+    assert_eq!(read_selected(&store, select()).await, "one\ntwo\n");
+    let last = read(&store, LogsAsk { select: Some(with_lifecycle()), ..tail_request(1) }).await;
+    assert_eq!(last, "two\n[holdfast] exited\n");
+
+    store.archive(ID, SystemClock.now()).expect("archived");
+    assert_eq!(read_selected(&store, with_lifecycle()).await, all);
+}
+
+#[tokio::test]
+async fn app_cannot_forge_a_lifecycle_line() {
+    let (_dir, store, mut monitor) = started();
+    let forged = lifecycle_record(LogEvent::Ready, "forged");
+    monitor.line_now(forged.trim_end());
+    // The detail of an exit may quote the app.
+    store.note(ID, LogEvent::Exited, &format!("exited\n{forged}"));
+
+    let mut kinds = Vec::new();
+    for line in read_selected(&store, LogSelect { lines: true, ..with_lifecycle() }).await.lines() {
+        let line: LogLine = serde_json::from_str(line).expect("a line");
+        kinds.push((line.stream, line.event));
+    }
+    assert_eq!(kinds, [(LogStream::Stdout, None), (LogStream::Holdfast, Some(LogEvent::Exited))]);
+}
+
+#[tokio::test]
+async fn grep_filters_before_the_tail_counts() {
+    let (_dir, store, mut monitor) = started();
+    for text in ["error 1", "ERROR 2", "Error 3", "fine", "fine"] {
+        monitor.line(text);
+    }
+    let select = LogSelect { grep: "error".to_owned().try_into().expect("a filter"), ..select() };
+    assert_eq!(read(&store, LogsAsk { select: Some(select), ..tail_request(2) }).await, "ERROR 2\nError 3\n");
+}
+
+#[tokio::test]
+async fn errors_of_an_env_without_instances_go_to_its_last_log() {
+    let (_dir, store, _monitor) = started();
+    let env = select().env;
+    store.archive(ID, Timestamp::from_ms(1000)).expect("archived");
+    assert_eq!(store.recipient_in(EnvId::from_u128(99)), None);
+    assert_eq!(store.recipient_in(env), Some(ID));
+
+    for text in ["a", "b"] {
+        let record = format!("{} access F {text}\n", record_time());
+        store.append_access_in(env, ID, record.as_bytes()).expect("stored");
+    }
+    assert_eq!(read_selected(&store, select()).await, "[access] a\n[access] b\n");
+    assert_eq!(read_selected(&store, LogSelect { content: LogContent::Output, ..select() }).await, "");
+    assert!(store.list(Some(env))[0].last_request.is_some());
 }

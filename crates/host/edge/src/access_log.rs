@@ -5,7 +5,11 @@
 
 use crate::agent_socket;
 use holdfast_os::share;
-use holdfast_types::{DurationMs, InstanceId, access_log, limits};
+use holdfast_types::{
+    DurationMs, EnvId, InstanceId,
+    access_log::{self, Recipient},
+    limits,
+};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -45,10 +49,10 @@ struct Queues {
 struct Batch {
     text: Vec<u8>,
     lines: u64,
-    /// The bytes of each instance in `text`.
-    bytes: HashMap<InstanceId, u64>,
-    /// An instance that has lost lines.
-    over_share: Option<InstanceId>,
+    /// The bytes of each log in `text`.
+    bytes: HashMap<Recipient, u64>,
+    /// A log that has lost lines.
+    over_share: Option<Recipient>,
 }
 
 impl AccessLog {
@@ -59,22 +63,30 @@ impl AccessLog {
     /// Adds a line to the log of the instance at `address`. Must be called within a tokio runtime.
     pub(crate) fn write(&self, instance: InstanceId, address: SocketAddr, line: &str) {
         let SocketAddr::V6(address) = address else { return self.queues.drop_lines(1) };
-        let network = access_log::node_network(*address.ip());
+        self.enqueue(access_log::node_network(*address.ip()), Recipient::Instance(instance), line);
+    }
+
+    /// Adds the line of a request whose route has no instance. The agent of this machine chooses the log.
+    pub(crate) fn write_for_env(&self, env: EnvId, line: &str) {
+        self.enqueue(access_log::LOCAL_AGENT, Recipient::Env(env), line);
+    }
+
+    fn enqueue(&self, network: u64, recipient: Recipient, line: &str) {
         let mut batches = self.queues.batches.lock();
         let has_sender = batches.contains_key(&network);
         let batch = batches.entry(network).or_default();
 
         // The line is appended first, and removed again if it exceeds the share of its instance.
         let before = batch.text.len();
-        access_log::push(&mut batch.text, instance, line);
-        let held = batch.bytes.entry(instance).or_default();
+        access_log::push(&mut batch.text, recipient, line);
+        let held = batch.bytes.entry(recipient).or_default();
         let length = (batch.text.len() - before) as u64;
         let free = (limits::ACCESS_LOG_BATCH_BYTES - before) as u64;
         if *held + length <= share(*held, free) {
             *held += length;
             batch.lines += 1;
         } else {
-            batch.over_share = Some(instance);
+            batch.over_share = Some(recipient);
             batch.text.truncate(before);
             self.queues.drop_lines(1);
         }
@@ -106,8 +118,8 @@ impl Queues {
         let socket = access_log::socket(network);
         sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         while let Some(batch) = self.take(network) {
-            if let Some(instance) = batch.over_share {
-                tracing::warn!(%instance, "an instance has more access log lines than its share; some are dropped");
+            if let Some(recipient) = batch.over_share {
+                tracing::warn!(%recipient, "an app has more access log lines than its share; some are dropped");
             }
             match send_with_retries(&socket, &batch.text).await {
                 Ok(refused) => self.drop_lines(refused.into()),

@@ -10,6 +10,9 @@ pub struct EventsQuery {
     /// The page begins after this event; 0 reads from the first.
     #[serde(default)]
     pub after: EventId,
+    /// The page begins no earlier than with the first event of this time or later, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
     /// The maximum number of events in a page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,

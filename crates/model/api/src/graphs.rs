@@ -31,6 +31,13 @@ impl GraphRange {
         }
     }
 
+    /// The shortest range that still has the point of `time`, or else the longest.
+    pub fn reaching(time: Timestamp, now: Timestamp) -> Self {
+        let age_ms = now.since(time).as_ms();
+        let reaching = Self::ALL.into_iter().find(|range| age_ms <= (range.points() - 1) * range.step_ms());
+        reaching.unwrap_or(Self::Week)
+    }
+
     /// The points of a line.
     pub const fn points(self) -> u64 {
         match self {
@@ -47,6 +54,13 @@ impl GraphRange {
 pub struct GraphQuery {
     /// The span of time that the graphs cover, up to now.
     pub range: GraphRange,
+    /// The start of a period that the graphs cover instead of `range`, in milliseconds since 1970. Its points are those
+    /// of the shortest range that reaches back so far.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+    /// The end of that period; absent means now. Without `since`, the period is as long as `range`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
     /// Limits the graphs to this instance of the environment.
     pub instance: Option<InstanceId>,
     /// Limits the graphs to this route of the environment, by its name in [`GraphSet::routes`].

@@ -40,6 +40,7 @@ mod images;
 mod instances;
 pub mod join_token_lifetimes;
 pub mod local_socket;
+mod log_filter;
 mod log_merge;
 mod logs;
 pub mod memory_caps;
@@ -136,9 +137,11 @@ pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, Placemen
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
 pub use instances::{ImagePull, InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
+pub use log_filter::{LogFilter, LogFilterTooLarge, visible_text};
 pub use log_merge::{MergedLines, OpenLog, merge_logs};
 pub use logs::{
-    LogEnding, LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery, RemoteLogsAsk, log_lines,
+    LogContent, LogEnding, LogEvent, LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery,
+    RemoteLogsAsk, log_lines,
 };
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;

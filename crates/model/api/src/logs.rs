@@ -3,6 +3,7 @@
 //! A log is text as the instance printed it, or, with [`LogsQuery::lines`], one [`LogLine`] as JSON in each line.
 //! Logs outlive their instances: `GET …/envs/{env}/logs` lists those that nodes still have.
 
+use crate::log_filter::LogFilter;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{
@@ -26,8 +27,10 @@ pub enum LogStream {
     Stdout,
     /// The program wrote the line to its standard error.
     Stderr,
-    /// The access log: requests that edges have passed to the instance.
+    /// The access log: requests that edges have passed to the instance, or have answered with an error of their own.
     Access,
+    /// The lifecycle lines, in which the agent says what happened to the instance. No program can write to this stream.
+    Holdfast,
 }
 
 impl LogStream {
@@ -37,6 +40,7 @@ impl LogStream {
             Self::Stdout => "stdout",
             Self::Stderr => "stderr",
             Self::Access => "access",
+            Self::Holdfast => "holdfast",
         }
     }
 
@@ -45,12 +49,67 @@ impl LogStream {
         match self {
             Self::Stdout | Self::Stderr => "",
             Self::Access => "[access] ",
+            Self::Holdfast => "[holdfast] ",
         }
     }
 }
 
+/// What a lifecycle line says has happened to an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogEvent {
+    /// The program is started.
+    Starting,
+    /// The program is started because its environment wakes.
+    Waking,
+    /// The program cannot be started, or cannot be started yet.
+    NotStarted,
+    /// The instance has become ready.
+    Ready,
+    /// The instance fails its health check, or was killed for that.
+    Unhealthy,
+    /// The program has ended, with an exit status or by a signal.
+    Exited,
+    /// The kernel has killed a process at the memory cap.
+    OutOfMemory,
+    /// The program is asked to stop because its environment falls asleep.
+    Sleeping,
+    /// The program is asked to stop for another reason.
+    Stopping,
+    /// The program has ended after it was asked to stop.
+    Stopped,
+}
+
+/// The streams that a read includes, unless it names a single one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogContent {
+    /// Only what the program has printed.
+    Output,
+    /// The output and the access log.
+    #[default]
+    OutputAndAccess,
+    /// The output, the access log and the lifecycle lines. The lifecycle lines do not count towards the tail.
+    All,
+}
+
+impl LogContent {
+    /// The name of the choice, as queries spell it.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Output => "output",
+            Self::OutputAndAccess => "output_and_access",
+            Self::All => "all",
+        }
+    }
+
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// Which part of an instance's log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogsQuery {
     /// Start with this many of the last lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,6 +132,12 @@ pub struct LogsQuery {
     /// Limits the output to the lines of this stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
+    /// The streams to read if `stream` is absent.
+    #[serde(default, skip_serializing_if = "LogContent::is_default")]
+    pub content: LogContent,
+    /// Limits the output to the lines that match, before `tail` counts them.
+    #[serde(default, skip_serializing_if = "LogFilter::is_empty")]
+    pub grep: LogFilter,
     /// The environment of an instance that is gone, from the list of logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<EnvId>,
@@ -82,7 +147,7 @@ pub struct LogsQuery {
 }
 
 /// What an agent is to read, beyond the last lines of an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogSelect {
     /// The environment that the log must be of.
     pub env: EnvId,
@@ -104,10 +169,34 @@ pub struct LogSelect {
     /// The stream to read, from [`LogsQuery::stream`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<LogStream>,
+    /// The same choice as [`LogsQuery::content`]. Agents of version 1.0 ignore it.
+    #[serde(default, skip_serializing_if = "LogContent::is_default")]
+    pub content: LogContent,
+    /// The filter, from [`LogsQuery::grep`]. Agents of version 1.0 ignore it.
+    #[serde(default, skip_serializing_if = "LogFilter::is_empty")]
+    #[schemars(with = "String")]
+    pub grep: LogFilter,
+}
+
+impl LogSelect {
+    /// Selects the output and the access log of an instance of this environment, as text.
+    pub fn of(env: EnvId) -> Self {
+        Self {
+            env,
+            list: false,
+            lines: false,
+            previous: false,
+            since: None,
+            until: None,
+            stream: None,
+            content: LogContent::default(),
+            grep: LogFilter::default(),
+        }
+    }
 }
 
 /// A request to an agent for the log of an instance. The agent responds at the request's own path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogsAsk {
     /// The number to respond with.
     pub ask: u64,
@@ -149,6 +238,9 @@ pub struct LogLine {
     /// The instance did not print this line: it says why the agent refuses to read the log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refusal: bool,
+    /// What has happened, in a line of the stream `holdfast`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<LogEvent>,
 }
 
 impl LogLine {
@@ -158,7 +250,7 @@ impl LogLine {
             Ok(text) => (text.to_owned(), None),
             Err(_) => (String::from_utf8_lossy(text).into_owned(), Some(STANDARD.encode(text))),
         };
-        Self { at, stream, text, bytes, partial: !ends, is_refusal: false }
+        Self { at, stream, text, bytes, partial: !ends, is_refusal: false, event: None }
     }
 
     /// The bytes of the line as they were printed.
@@ -237,6 +329,19 @@ pub struct LogRow {
     /// The way in which the last run ended, as text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub how: Option<LogEnding>,
+    /// For an instance that is gone: the time of the last line of its access log, if that came after its end. Edges log
+    /// their own errors there while the app has no instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_request: Option<Timestamp>,
+}
+
+impl LogRow {
+    /// Whether the log may have lines at or after `since`, and before `until`.
+    pub fn overlaps(&self, since: Option<Timestamp>, until: Option<Timestamp>) -> bool {
+        let last_line = self.ended.max(self.last_request);
+        let has_ended_before = self.gone && last_line < since;
+        !has_ended_before && until.is_none_or(|until| self.began < until)
+    }
 }
 
 /// How a run of an instance ended.

@@ -284,17 +284,20 @@ proptest! {
         let since = seed.maybe(Timestamp::from_ms(seed.n));
         same(LogsQuery {
             tail: seed.maybe(seed.small()), follow: seed.some, lines: seed.some, previous: seed.some, since, until: since,
-            stream: seed.maybe(LogStream::Stderr), env: seed.maybe(env), node: seed.maybe(NodeId::from_u128(seed.bits)),
+            stream: seed.maybe(LogStream::Stderr), content: holdfast_api::LogContent::All,
+            grep: "a\nb".to_owned().try_into().expect("a filter"),
+            env: seed.maybe(env), node: seed.maybe(NodeId::from_u128(seed.bits)),
         });
         let instance = InstanceId::from_u128(seed.bits);
         let row = LogRow {
             instance, env, process: seed.name.clone(), release: seed.maybe(seed.n), is_one_off: seed.some,
             node: seed.maybe(NodeId::from_u128(seed.bits)), began: Timestamp::from_ms(seed.n), runs: seed.small(),
+            last_request: since,
             running: seed.some, gone: seed.some, ended: since, how: seed.maybe(LogEnding::Failed(seed.text.clone())),
         };
         same(LogList { is_asleep: true, rows: vec![row], nodes: vec![seed.name.clone()], silent: vec![seed.name.clone()] });
         same(LogLine {
-            is_refusal: seed.some,
+            is_refusal: seed.some, event: seed.maybe(holdfast_api::LogEvent::Exited),
             at: seed.n, stream: LogStream::Stdout, text: seed.text.clone(), bytes: seed.maybe(seed.text.clone()),
             partial: seed.some,
         });
@@ -313,7 +316,8 @@ proptest! {
             data: serde_json::json!({ "text": seed.text, "n": seed.n, "list": [null, true] }),
         };
         same(EventPage { events: vec![row], head: EventId::new(seed.n) });
-        same(EventsQuery { after: EventId::new(seed.n), limit: seed.maybe(9), wait: seed.some });
+        let since = seed.maybe(Timestamp::from_ms(seed.n));
+        same(EventsQuery { after: EventId::new(seed.n), since, limit: seed.maybe(9), wait: seed.some });
         same(TokenRequest {
             name: seed.name.clone(), role: TokenRole::Viewer, on: vec![holdfast_types::RoleScope::Org(seed.name.clone())], org: seed.maybe(seed.name.clone()),
             expires_in: DurationMs::from_ms(seed.n), scopes: seed.maybe(vec![seed.text.clone()]),
@@ -372,7 +376,8 @@ proptest! {
             select: seed.maybe(LogSelect {
                 env: EnvId::from_u128(seed.bits), list: seed.some, lines: seed.some, previous: seed.some,
                 since: seed.maybe(Timestamp::from_ms(seed.n)), stream: seed.maybe(LogStream::Stdout),
-                until: seed.maybe(Timestamp::from_ms(seed.n)),
+                until: seed.maybe(Timestamp::from_ms(seed.n)), content: holdfast_api::LogContent::Output,
+                grep: "a".to_owned().try_into().expect("a filter"),
             }),
         });
         same(LeaseAnswer {

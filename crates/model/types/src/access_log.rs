@@ -5,8 +5,38 @@
 //! entries and closes its sending side; the agent answers with the number of lines that it could not store, as a
 //! big-endian `u32`.
 
-use crate::InstanceId;
-use std::{io::Write as _, net::Ipv6Addr};
+use crate::{EnvId, InstanceId};
+use std::{fmt, io::Write as _, net::Ipv6Addr};
+
+/// In place of a network, this names the agent of the edge's own machine. It takes the entries of environments.
+pub const LOCAL_AGENT: u64 = 0;
+
+/// The log that an entry is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Recipient {
+    /// The log of this instance.
+    Instance(InstanceId),
+    /// The route has no ready instance, so the agent chooses one of the logs of this environment.
+    Env(EnvId),
+}
+
+impl Recipient {
+    fn parse(text: &str) -> Option<Self> {
+        match text.parse() {
+            Ok(instance) => Some(Self::Instance(instance)),
+            Err(_) => text.parse().ok().map(Self::Env),
+        }
+    }
+}
+
+impl fmt::Display for Recipient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Instance(id) => id.fmt(f),
+            Self::Env(id) => id.fmt(f),
+        }
+    }
+}
 
 /// The network of the node that has the instance with this address.
 pub fn node_network(instance: Ipv6Addr) -> u64 {
@@ -18,17 +48,17 @@ pub fn socket(network: u64) -> String {
     format!("\0holdfast-access-log-1-{network:016x}")
 }
 
-/// Adds an entry to a batch: the instance, a space, and the text up to its first newline.
-pub fn push(batch: &mut Vec<u8>, instance: InstanceId, text: &str) {
+/// Adds an entry to a batch: the recipient, a space, and the text up to its first newline.
+pub fn push(batch: &mut Vec<u8>, recipient: Recipient, text: &str) {
     let line = text.split('\n').next().unwrap_or_default();
-    writeln!(batch, "{instance} {line}").expect("a vector takes everything");
+    writeln!(batch, "{recipient} {line}").expect("a vector takes everything");
 }
 
 /// The entries of a batch. One without an end is left out.
-pub fn entries(batch: &str) -> impl Iterator<Item = (InstanceId, &str)> {
+pub fn entries(batch: &str) -> impl Iterator<Item = (Recipient, &str)> {
     batch.split_inclusive('\n').filter_map(|entry| {
-        let (instance, line) = entry.strip_suffix('\n')?.split_once(' ')?;
-        Some((instance.parse().ok()?, line))
+        let (recipient, line) = entry.strip_suffix('\n')?.split_once(' ')?;
+        Some((Recipient::parse(recipient)?, line))
     })
 }
 
@@ -38,7 +68,7 @@ mod tests {
 
     #[test]
     fn newline_in_text_cannot_inject_entry() {
-        let one = InstanceId::from_u128(1);
+        let one = Recipient::Env(EnvId::from_u128(1));
         let other = InstanceId::from_u128(2);
         let mut batch = Vec::new();
         push(&mut batch, one, &format!("GET /\n{other} second line"));

@@ -100,6 +100,23 @@ impl PageUrl {
         pairs.extend(others.map(|(name, value)| (name.as_str(), value as _)));
         Self { path: self.path.clone(), query: query(&pairs) }.to_string()
     }
+
+    /// This URL without some parameters.
+    pub(crate) fn without(&self, names: &[&str]) -> Self {
+        let params = self.params();
+        let mut pairs: Vec<(&str, &(dyn Display + Sync))> = Vec::new();
+        for (name, value) in params.iter() {
+            if !names.contains(&name.as_str()) {
+                pairs.push((name, value));
+            }
+        }
+        Self { path: self.path.clone(), query: query(&pairs) }
+    }
+
+    /// A parameter that is a time, in milliseconds since 1970.
+    pub(crate) fn time(&self, name: &str) -> Option<holdfast_types::Timestamp> {
+        self.param(name).parse().ok().map(holdfast_types::Timestamp::from_ms)
+    }
 }
 
 impl Display for PageUrl {

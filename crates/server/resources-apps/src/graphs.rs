@@ -3,7 +3,7 @@
 use crate::volumes::VolumeRef;
 use holdfast_api::{
     Code,
-    graphs::{DeployMark, Graph, GraphLine, GraphQuery, GraphSet, GraphUnit},
+    graphs::{DeployMark, Graph, GraphLine, GraphQuery, GraphRange, GraphSet, GraphUnit},
 };
 use holdfast_domain::state::DeployState;
 use holdfast_os::metrics::BUCKETS;
@@ -73,26 +73,43 @@ fn routes(read: &Read<GraphQuery>, env: EnvId) -> Vec<NamedRoute> {
 
 async fn load(read: &Read<GraphQuery>, selection: Selection) -> Result<Table> {
     let _turn = read.http.graph_turns.take(&read.caller, &read.state).await?;
-    let range = read.query.range;
     let now = read.http.core.now();
+    let period = period(&read.query, now);
+    let range = period.as_ref().map_or(read.query.range, |period| GraphRange::reaching(period.start, now));
+
     let table = read.http.graphs.with_store(move |store| store.read(&selection, range, now)).await;
-    table.map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))
+    let mut table = table
+        .map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))?;
+    if let Some(period) = period {
+        table.crop(period.start, period.end);
+    }
+    Ok(table)
+}
+
+/// The period that a query asks for instead of a range that ends now.
+fn period(query: &GraphQuery, now: Timestamp) -> Option<std::ops::Range<Timestamp>> {
+    if let Some(since) = query.since {
+        return Some(since..query.until.unwrap_or(now));
+    }
+    let until = query.until?;
+    let length = holdfast_types::DurationMs::from_ms(query.range.points() * query.range.step_ms());
+    Some(until.minus(length)..until)
 }
 
 fn graph_set(read: &Read<GraphQuery>, table: &Table, graphs: Vec<Graph>, env: Option<EnvId>) -> GraphSet {
     GraphSet {
         start: table.start,
-        step_ms: read.query.range.step_ms(),
+        step_ms: table.step_ms,
         graphs,
-        deploys: env.map(|env| deploys(read, env, table.start)).unwrap_or_default(),
+        deploys: env.map(|env| deploys(read, env, table)).unwrap_or_default(),
         routes: Vec::new(),
         warning: read.http.graphs.warning(),
     }
 }
 
-fn deploys(read: &Read<GraphQuery>, env: EnvId, since: Timestamp) -> Vec<DeployMark> {
+fn deploys(read: &Read<GraphQuery>, env: EnvId, table: &Table) -> Vec<DeployMark> {
     let history = read.http.core.with_views(|views| views.deploys().clone());
-    let newest = history.envs.get(&env).into_iter().flatten().rev().take(DEPLOYS_MAX);
+    let newest = history.envs.get(&env).into_iter().flatten().rev();
     let marks = newest.filter_map(|id| {
         let deploy = history.deploys.get(id)?;
         Some(DeployMark {
@@ -101,7 +118,11 @@ fn deploys(read: &Read<GraphQuery>, env: EnvId, since: Timestamp) -> Vec<DeployM
             is_failed: deploy.state == DeployState::Failed,
         })
     });
-    let mut marks: Vec<DeployMark> = marks.filter(|mark| mark.at >= since).collect();
+
+    // The newest step is not in a table yet, but its deploys are marked.
+    let period = table.start..table.end.plus(holdfast_types::DurationMs::from_ms(table.step_ms));
+    let mut marks: Vec<DeployMark> =
+        marks.filter(|mark| period.contains(&mark.at)).take(DEPLOYS_MAX).collect();
     marks.reverse();
     marks
 }

@@ -25,12 +25,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteLogsAsk};
-use holdfast_domain::State;
+use holdfast_domain::{Feature, State};
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
     StreamPermit, agent_relay::AgentRequest, layers::forwarding, lookup::EnvironmentRef, missing, refused,
-    streams,
+    streams, submission::would_be_refused,
 };
 use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, OrgId, limits};
 use std::{collections::BTreeMap, time::Duration};
@@ -58,10 +58,15 @@ pub(crate) async fn logs(
         return Err(missing(format_args!("instance {id}")));
     };
 
+    // An agent of version 1.0 could not read a request for this stream.
+    if query.stream == Some(holdfast_api::LogStream::Holdfast) {
+        state.require(Feature::V1_1).map_err(|why| would_be_refused(&why))?;
+    }
+
     // The field `ask` is the number by which the agent knows the request. The 0 is replaced when the request is sent.
-    let LogsQuery { lines, previous, since, until, stream, follow, .. } = query;
-    let select = LogSelect { env, list: false, lines, previous, since, until, stream };
-    let tail_lines = query.tail.unwrap_or(TAIL);
+    let LogsQuery { lines, previous, since, until, stream, content, grep, follow, tail, .. } = query;
+    let select = LogSelect { env, list: false, lines, previous, since, until, stream, content, grep };
+    let tail_lines = tail.unwrap_or(TAIL);
     let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
 
     // If the client is connected to another server, this one only tells the agent to upload the log to that server.
@@ -80,7 +85,7 @@ pub(crate) async fn logs(
     let form = if follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let permit = http.streams.take(&state, &caller)?;
     let agent_must_be_local = None;
-    let mut upload = send_to_agent(&http, &stopping, node, request, agent_must_be_local).await;
+    let mut upload = send_to_agent(&http, &stopping, node, request.clone(), agent_must_be_local).await;
 
     // If the agent is not connected here, try the other servers. Without `follow`, first try to fetch the whole log
     // through one of them. Otherwise, or if that fails, ask them to have the agent upload the log here.
@@ -249,8 +254,7 @@ fn checked_row(state: &State, env: EnvId, node: NodeId, row: LogRow) -> Option<L
 
 /// The logs of an environment on a node; none if the agent does not answer.
 async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> Option<Vec<LogRow>> {
-    let select =
-        LogSelect { env, list: true, lines: false, previous: false, since: None, until: None, stream: None };
+    let select = LogSelect { list: true, ..LogSelect::of(env) };
     let instance = InstanceId::from_u128(0);
     let request = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
     let mut read = send_to_agent(http, stopping, node, request, None).await.ok()?;

@@ -15,7 +15,7 @@ use holdfast_server_http::{
     receipt::id_of, refused, request_visibility::principal_org, streams,
 };
 use holdfast_server_services::actor_names::name_of;
-use holdfast_types::{EventId, RoleScope, ValueKind, limits, manifest::Manifest};
+use holdfast_types::{EventId, RoleScope, Timestamp, ValueKind, limits, manifest::Manifest};
 use serde_json::Value;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -31,11 +31,15 @@ pub(crate) async fn events(
     Query(query): Query<EventsQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let after = cursor(&headers, &query)?;
+    let mut after = cursor(&headers, &query)?;
     let head = http.core.state().head;
     if after > head {
         let detail = format!("there is no event {after} yet: the log ends at {head}");
         return Err(holdfast_api::Problem::new(Code::InvalidRequest, detail).with_path("after").into());
+    }
+
+    if let Some(since) = query.since {
+        after = after.max(cursor_at(&http, &caller, since).await?);
     }
 
     let reader = EventReader { http: http.clone(), caller, after, buffered_rows: VecDeque::new() };
@@ -58,6 +62,49 @@ fn cursor(headers: &HeaderMap, query: &EventsQuery) -> Result<EventId> {
     let Some(value) = headers.get(routes::LAST_EVENT_ID) else { return Ok(query.after) };
     let id = value.to_str().ok().and_then(|text| text.trim().parse().ok());
     id.ok_or_else(|| refused(Code::InvalidRequest, "Last-Event-ID is not the id of an event"))
+}
+
+/// The last event before a time.
+async fn cursor_at(http: &Http, caller: &Caller, time: Timestamp) -> Result<EventId> {
+    let state = http.core.state();
+    let turn = http.search_turns.take(caller, &state).await?;
+    let core = http.core.clone();
+    let search = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        last_matching(state.head.get(), |id| {
+            let events = core.events(EventId::new(id - 1), 1);
+            events.map(|events| events.first().is_some_and(|envelope| envelope.at < time))
+        })
+    });
+    let id = search.await.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
+    Ok(EventId::new(id))
+}
+
+/// Finds the last of the ids from 1 to `head` that `is_earlier` accepts, or 0. All accepted ids must precede the others.
+///
+/// The search goes back from the head in steps that double, and then bisects. So a recent time reads no archive.
+fn last_matching<E>(
+    head: u64,
+    mut is_earlier: impl FnMut(u64) -> std::result::Result<bool, E>,
+) -> std::result::Result<u64, E> {
+    let mut earlier = head;
+    let mut later = head + 1;
+    let mut step = 1;
+    while earlier > 0 && !is_earlier(earlier)? {
+        later = earlier;
+        earlier = earlier.saturating_sub(step);
+        step *= 2;
+    }
+
+    while later - earlier > 1 {
+        let middle = earlier.midpoint(later);
+        if is_earlier(middle)? {
+            earlier = middle;
+        } else {
+            later = middle;
+        }
+    }
+    Ok(earlier)
 }
 
 /// The caller and its cursor.
@@ -443,5 +490,25 @@ fn redact_edit(edit: &mut Value) {
     let text = bytes.as_object().and_then(|object| object.values().next()?.as_str());
     if let Some(size) = text.map(str::len).filter(|size| *size > EVENT_SHOWN_VALUE_BYTES) {
         *bytes = serde_json::json!({ "size": size });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_by_time_reads_few_events() {
+        const HEAD: u64 = 1 << 20;
+        for expected in [0, 1, 2, 777, HEAD - 2, HEAD - 1, HEAD] {
+            let mut reads = 0;
+            let found = last_matching(HEAD, |id| {
+                assert!((1..=HEAD).contains(&id));
+                reads += 1;
+                Ok::<_, ()>(id <= expected)
+            });
+            assert_eq!(found, Ok(expected));
+            assert!(reads <= 42, "{reads} reads for {expected}");
+        }
     }
 }

@@ -428,7 +428,11 @@ pub async fn schedule(context: &Context, args: ScheduleArgs) -> Result<(), Failu
     let change = select(context, &args.target, Purpose::Publish, step).await?;
     let at = match args.at {
         Some(When::At(at)) => Some(at),
-        Some(When::Span(span)) => Some(context.time().await?.plus(span)),
+        Some(when) => {
+            let at = when.after(context.time().await?);
+            when.note_zone("--at", at);
+            Some(at)
+        }
         None => None,
     };
     write(context, change, routes::CHANGE_SCHEDULE, &ScheduleRequest { at }).await?;

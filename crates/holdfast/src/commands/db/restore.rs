@@ -49,8 +49,11 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     let RestoreArgs { database, at, before_release, backup, into, in_place, to, why } = args;
     let (name, volume) = database.find(context).await?;
     let at = match (at, before_release) {
-        (Some(When::At(time)), _) => Some(time),
-        (Some(When::Span(ago)), _) => Some(context.client.time().minus(ago)),
+        (Some(when), _) => {
+            let time = when.before(context.client.time());
+            when.note_zone("--at", time);
+            Some(time)
+        }
         (None, Some(release)) => Some(restore_point(&volume, release)?),
         (None, None) => None,
     };

@@ -32,7 +32,7 @@ struct Shop {
 fn apps_sharing_certificate_are_routed_separately() {
     let dir = large_tempdir();
     let mut shop = Shop::start(dir.path()).expect("it starts");
-    let steps: [(&str, Step); 8] = [
+    let steps: [(&str, Step); 9] = [
         ("doctor", the_doctor_names_a_shared_certificate_and_a_taken_port),
         ("switch", a_host_goes_from_passthrough_to_http),
         ("curl", curl_is_answered_in_both_versions_and_redirected),
@@ -41,6 +41,7 @@ fn apps_sharing_certificate_are_routed_separately() {
         ("rolling deploy", no_request_fails_during_a_deploy),
         ("wrong protocols", ports_that_speak_something_else_are_noted),
         ("access log", requests_are_in_the_log_of_their_app),
+        ("errors of the edge", edge_logs_its_errors_while_the_app_has_no_instance),
     ];
     for (name, step) in steps {
         let began = Instant::now();
@@ -253,6 +254,19 @@ fn requests_are_in_the_log_of_their_app(shop: &Shop) -> Outcome {
         "{row}"
     );
     shop.wait_output(&["logs", "--app", "beta", "--previous"], |output| output.contains("/load")).map(drop)
+}
+
+fn edge_logs_its_errors_while_the_app_has_no_instance(shop: &Shop) -> Outcome {
+    shop.platform.run(&["stop", "--app", "beta"]);
+    wait_for("the edge to refuse", TIMEOUT, || {
+        shop.curl(&[&shop.url("beta", "/")]).ok().filter(|page| page.contains("This app is stopped"))
+    })?;
+
+    shop.curl(&[&shop.url("beta", "/closed")])?;
+    let search = ["logs", "--app", "beta", "--access", "--grep", "/closed"];
+    let line = shop.wait_output(&search, |output| !output.is_empty())?;
+    assert!(line.contains("\" 503 0 ") && line.contains("error=\"This app is stopped"), "{line}");
+    Ok(())
 }
 
 fn requests_are_logged_without_server_and_across_a_restart_of_the_agent(shop: &mut Shop) -> Outcome {

@@ -46,10 +46,8 @@ struct Offset {
 
 impl Offsets {
     fn for_writer(&mut self, writer: Writer) -> &mut BTreeMap<InstanceId, Offset> {
-        match writer {
-            Writer::Monitor => &mut self.instances,
-            Writer::Edge => &mut self.access,
-        }
+        // Lifecycle lines are not delivered, so they have no offsets.
+        if writer == Writer::Edge { &mut self.access } else { &mut self.instances }
     }
 
     /// Reads a file. If it is missing or damaged, nothing was delivered.
@@ -220,5 +218,5 @@ struct ReadProgress {
 fn gap_line() -> Line {
     let text = "holdfast: lines are missing here: they were removed before delivery to this receiver";
     let at = SystemClock.now().as_ms() * 1_000_000;
-    Line { at, stream: LogStream::Stderr, text: text.into(), ends: true }
+    Line { at, stream: LogStream::Stderr, text: text.into(), ends: true, event: None }
 }

@@ -131,7 +131,7 @@ fn record(Entry { line, .. }: &Entry) -> LogRecord {
         Err(_) => Value::BytesValue(line.text.clone()),
     };
     let severity = match line.stream {
-        LogStream::Stdout | LogStream::Access => SeverityNumber::Info,
+        LogStream::Stdout | LogStream::Access | LogStream::Holdfast => SeverityNumber::Info,
         LogStream::Stderr => SeverityNumber::Error,
     };
     LogRecord {

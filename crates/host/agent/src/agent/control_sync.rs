@@ -200,10 +200,11 @@ impl AgentState {
         let own = Arc::clone(self);
         let readers = readers.clone();
         tokio::spawn(async move {
+            let ask = request.ask;
             let (text, slot) = logs::admit(&own.shared.logs, &readers, request).await;
             let sent = match server.zip(own.link.copies()) {
-                Some((server, client)) => client.answer_logs_at(Some(&server), request.ask, text).await,
-                None => own.link.answer_logs(request.ask, text).await,
+                Some((server, client)) => client.answer_logs_at(Some(&server), ask, text).await,
+                None => own.link.answer_logs(ask, text).await,
             };
             if let Err(error) = sent {
                 own.link_failed("logs", &error);

@@ -140,6 +140,12 @@ impl AgentState {
             let usage = runtime.usage(id);
             let kills = status.update_oom_kills(usage.oom_kills);
             self.shared.counts.worker_oom_kills.fetch_add(kills, Relaxed);
+            if kills > 0 {
+                let what =
+                    if kills == 1 { "1 process was".to_owned() } else { format!("{kills} processes were") };
+                let text = format!("ran out of memory ({what} killed at its memory cap)");
+                self.shared.logs.note(id, holdfast_api::LogEvent::OutOfMemory, &text);
+            }
             status.update_usage(usage, planned.spec.memory, Instant::now());
         }
     }

@@ -20,6 +20,7 @@
 //!
 //! While its environment sleeps, an instance keeps the goal *run* and waits before its start: see [`sleeping`].
 
+mod lifecycle_lines;
 mod sleeping;
 mod task_run;
 
@@ -43,7 +44,7 @@ use crate::{
 use futures_util::future::OptionFuture;
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_agent_images::{Access as ImageAccess, UnpackedImage};
-use holdfast_api::LogEnding;
+use holdfast_api::{LogEnding, LogEvent};
 use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
     Backoff, InstanceId, limits,
@@ -235,6 +236,7 @@ impl Supervisor {
     }
 
     fn report(&self, change: Change) {
+        self.log_change(&change);
         if !self.note_in_pool(&change) {
             self.shared.report(self.id, change);
         }
@@ -268,6 +270,7 @@ impl Supervisor {
 
     /// Reports an exit with 0 that is no crash.
     fn report_clean_exit(&self, spec: &InstanceSpec) {
+        self.log_reason(Reason::Exited, "exit status 0");
         self.shared.logs.ended(self.id, LogEnding::Succeeded, SystemClock.now());
         self.report(if spec.restart == Restart::Always { Change::Restarting } else { Change::Finished });
     }
@@ -278,6 +281,7 @@ impl Supervisor {
         if reason == Reason::OomKilled {
             add_one(&self.shared.counts.oom_kills);
         }
+        self.log_reason(reason, &detail);
         self.shared.logs.ended(self.id, LogEnding::Failed(detail.clone()), SystemClock.now());
         self.shared.journal.note_crash(self.id, SystemClock.now(), reason, detail);
         self.shared.instances_changed.notify_one();
@@ -550,6 +554,7 @@ impl Supervisor {
         let started = async {
             prepared.volumes.begin().await?;
             self.mark_start(spec).await?;
+            self.log_start(spec);
             shared.runtime.start(self.id, spec).await
         };
         if let Err(error) = started.await {
@@ -659,10 +664,12 @@ impl Supervisor {
         if let Some(volumes) = &volumes {
             volumes.stopping();
         }
+        self.log_stop();
         let problem = self.stop_program().await;
         drop(volumes);
         self.mark_ended();
 
+        self.log(LogEvent::Stopped, problem.as_deref().unwrap_or("stopped"));
         if let Some(problem) = &problem {
             tracing::warn!(instance = %self.id, "it {problem}");
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_agent_logs::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
-use holdfast_api::LogSelect;
+use holdfast_api::{LogContent, LogSelect};
 
 impl Host {
     /// The agent's response to a request for all stored output of an instance.
@@ -34,24 +34,19 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
     std::fs::write(format!("/proc/{}/root/more", host.pid(id)), "").expect("a mark inside");
     wait_until("new lines are followed", || host.response(1).contains("\n6\n7\n8\n")).await;
     host.control.wait_crashed(id).await;
-    let select = LogSelect {
-        env: app.spec.env_id,
-        list: false,
-        lines: false,
-        previous: true,
-        since: None,
-        until: None,
-        stream: None,
-    };
-    let previous = host.log(2, id, Some(select)).await;
+    let select = LogSelect { previous: true, ..LogSelect::of(app.spec.env_id) };
+    let previous = host.log(2, id, Some(select.clone())).await;
     assert!(
         previous.contains("1\n2\n3\n") && previous.contains("id: ") && previous.ends_with("\n6\n7\n8\n"),
         "{previous}"
     );
     host.control.declare(&[&app.stopped()]);
     host.control.wait_collected(id).await;
-    let kept = host.log(3, id, Some(select)).await;
+    let kept = host.log(3, id, Some(select.clone())).await;
     assert!(kept.starts_with(&previous), "{kept}");
+    let all = host.log(5, id, Some(LogSelect { content: LogContent::All, ..select.clone() })).await;
+    assert!(all.starts_with("[holdfast] starting"), "{all}");
+    assert!(all.contains("\n8\n[holdfast] exited (exit status 3"), "{all}");
     let list = host.log(4, id, Some(LogSelect { list: true, ..select })).await;
     assert!(list.contains(&id.to_string()) && list.contains("\"running\":false"), "{list}");
 }

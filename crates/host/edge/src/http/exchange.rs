@@ -1,6 +1,12 @@
 //! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
 
-use super::{body::UploadHandle, client_connection::InProgress, headers::Origin, route_rules::Rewrite};
+use super::{
+    body::UploadHandle,
+    client_connection::{Client, InProgress},
+    error_pages::Refusal,
+    headers::Origin,
+    route_rules::Rewrite,
+};
 use crate::{
     body_buffer::{Holder, Holders},
     instance_counters::{Awaited, OpenConnection},
@@ -11,7 +17,7 @@ use crate::{
     waker::Hold,
 };
 use holdfast_types::{
-    RouteId,
+    EnvId, RouteId,
     manifest::{HttpOptions, HttpVersion},
 };
 use hyper::{
@@ -19,10 +25,12 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderName, HeaderValue, REFERER, USER_AGENT},
     http::request::Parts,
 };
+use parking_lot::Mutex;
 use std::{
     error::Error as _,
     fmt::Display,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 use tokio::time::Instant;
 
@@ -62,22 +70,62 @@ pub struct Exchange {
 /// What the access log needs after the request has been sent.
 struct LogLine {
     /// The instance whose logs get the line: the one that was tried last, else any of the route.
-    target: Arc<Target>,
+    target: Option<Arc<Target>>,
+    /// The environment whose logs get the line if the route has no instance.
+    env: EnvId,
     request: String,
     sender: String,
+    /// Why the edge has answered by itself, or has cut the response off.
+    error: Mutex<Option<String>>,
 }
 
 impl LogLine {
-    fn new(instance: &Arc<Target>, head: &Parts, origin: &Origin) -> Box<Self> {
+    fn new(route: &Route, head: &Parts, origin: &Origin) -> Box<Self> {
         let method = escaped(head.method.as_str().as_bytes());
         let target = escaped(head.uri.path_and_query().map_or("/", |target| target.as_str()).as_bytes());
         let referer = escaped_header(head, REFERER);
         let agent = escaped_header(head, USER_AGENT);
         Box::new(Self {
-            target: Arc::clone(instance),
+            target: route.backends.first().map(|backend| Arc::clone(&backend.target)),
+            env: route.env,
             request: format!("{} \"{method} {target} {:?}\"", origin.authority, head.version),
             sender: format!("\"{referer}\" \"{agent}\""),
+            error: Mutex::new(None),
         })
+    }
+
+    fn write(&self, client: &Client, id: &HeaderValue, status: u16, response_bytes: u64, elapsed: Duration) {
+        let Self { target, env, request, sender, error } = self;
+        let seconds = elapsed.as_secs_f64();
+        let id = id.to_str().unwrap_or_default();
+        let mut line =
+            format!("{} {request} {status} {response_bytes} {sender} {seconds:.3}s {id}", client.address);
+        if let Some(error) = &*error.lock() {
+            line.push_str(&format!(" error=\"{}\"", escaped(error.as_bytes())));
+        }
+
+        let log = &client.shared.access_log;
+        match target {
+            Some(target) => log.write(target.counters.instance, target.address, &line),
+            None => log.write_for_env(*env, &line),
+        }
+    }
+}
+
+/// Writes to the access log of a route that the edge has failed a request before its exchange began. Refusals that are
+/// the fault of the client are left out.
+pub fn log_refusal(
+    client: &Client,
+    id: &HeaderValue,
+    route: &Route,
+    head: &Parts,
+    origin: &Origin,
+    refusal: Refusal,
+) {
+    if route.options.access_log && refusal.status().is_server_error() {
+        let log = LogLine::new(route, head, origin);
+        *log.error.lock() = Some(refusal.to_string());
+        log.write(client, id, refusal.status().as_u16(), 0, Duration::ZERO);
     }
 }
 
@@ -93,10 +141,7 @@ impl Exchange {
         let other_requests = route.counters.in_progress.fetch_add(1, Relaxed);
 
         // The access log line starts out with the first backend. `mark_open` later sets the one that is really used.
-        let log = match route.backends.first() {
-            Some(backend) if route.options.access_log => Some(LogLine::new(&backend.target, head, origin)),
-            _ => None,
-        };
+        let log = if route.options.access_log { Some(LogLine::new(route, head, origin)) } else { None };
 
         let client = &request.client;
         client.usage.set_env(route.env);
@@ -154,7 +199,7 @@ impl Exchange {
     pub fn mark_open(&mut self, target: &Arc<Target>) {
         self.open = Some(OpenConnection::new(Arc::clone(&target.counters), Awaited::Request));
         if let Some(log) = &mut self.log {
-            log.target = Arc::clone(target);
+            log.target = Some(Arc::clone(target));
         }
     }
 
@@ -191,8 +236,19 @@ impl Exchange {
         self.report(&format_args!("{error}{cause}"));
     }
 
-    /// Writes to the edge's log why the request failed, with the id that its client is shown.
+    /// Notes for the access log that the edge answers by itself. A cause that was reported before says more, and stays.
+    pub fn note_refusal(&self, refusal: Refusal) {
+        if let Some(log) = &self.log {
+            log.error.lock().get_or_insert_with(|| refusal.to_string());
+        }
+    }
+
+    /// Writes to the edge's log and to the access log why the request failed, with the id that its client is shown.
     pub fn report(&self, error: &dyn Display) {
+        if let Some(log) = &self.log {
+            *log.error.lock() = Some(error.to_string());
+        }
+
         let shared = &self.request.client.shared;
         if shared.meter.may_report(self.route, shared.active.now_ms()) {
             let request_id = self.id.to_str().ok();
@@ -210,16 +266,8 @@ impl Drop for Exchange {
             self.counters.count_response(CLIENT_LEFT);
         }
         let Some(log) = &self.log else { return };
-        let client = &self.request.client;
         let status = self.status.map_or(CLIENT_LEFT, |status| status.as_u16());
-        let seconds = self.started.elapsed().as_secs_f64();
-        let id = self.id.to_str().unwrap_or_default();
-        let LogLine { target, request, sender } = &**log;
-        let line = format!(
-            "{} {request} {status} {} {sender} {seconds:.3}s {id}",
-            client.address, self.response_bytes
-        );
-        client.shared.access_log.write(target.counters.instance, target.address, &line);
+        log.write(&self.request.client, &self.id, status, self.response_bytes, self.started.elapsed());
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
     body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
-    exchange::Exchange,
+    exchange::{Exchange, log_refusal},
     headers::{self, Origin, REQUEST_ID},
     https_redirect, request_validation, route_rules,
     websocket_upgrade::Tunnel,
@@ -206,9 +206,13 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     let route = route.ok_or(Refusal::NoRoute)?;
 
     // This comes after the redirect to HTTPS, so that no browser is asked to send a password in the clear.
-    basic_auth::check(client, route, &head.headers)?;
+    if let Err(refusal) = basic_auth::check(client, route, &head.headers) {
+        log_refusal(client, id, route, head, &origin, refusal);
+        return Err(refusal);
+    }
     if route.is_stopped && route.backends.is_empty() {
         route.counters.count_response(Refusal::Stopped.status().as_u16());
+        log_refusal(client, id, route, head, &origin, Refusal::Stopped);
         return Err(Refusal::Stopped);
     }
 
@@ -327,7 +331,10 @@ fn respond(
 
     let is_switching = status == StatusCode::SWITCHING_PROTOCOLS;
     let mut response = match (checked, upgrade) {
-        (Err(refusal), _) => error_pages::refusal(refusal, &exchange.id, form),
+        (Err(refusal), _) => {
+            exchange.note_refusal(refusal);
+            error_pages::refusal(refusal, &exchange.id, form)
+        }
         // After this response the client's connection becomes a tunnel to the instance.
         (Ok((mut response, connection)), Some((client_upgrade, _))) if is_switching => {
             let backend_upgrade = hyper::upgrade::on(&mut response);

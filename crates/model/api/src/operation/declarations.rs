@@ -163,7 +163,8 @@ operations! {
     EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain").by_leader_first() => Nothing;
     /// Get the graphs of an environment, or of one of its instances or routes
     ENV_GRAPHS: One<crate::graphs::GraphSet> =
-        one("/v1/orgs/{org}/apps/{app}/envs/{env}/graphs").query(&["range", "instance", "route"]).by_leader_first() => Nothing;
+        one("/v1/orgs/{org}/apps/{app}/envs/{env}/graphs")
+            .query(&["range", "since", "until", "instance", "route"]).by_leader_first() => Nothing;
     /// List secret names and the version that each instance has
     SECRETS: One<SecretsStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets") => Nothing;
     /// Set and unset secrets atomically; app and environment are created if they are new
@@ -187,7 +188,8 @@ operations! {
     VOLUME: One<crate::VolumeRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}").by_leader() => Nothing;
     /// Get the graph of a volume's usage
     VOLUME_GRAPHS: One<crate::graphs::GraphSet> =
-        one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/graphs").query(&["range"]).by_leader_first() => Nothing;
+        one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/graphs")
+            .query(&["range", "since", "until"]).by_leader_first() => Nothing;
     /// Grow a volume
     VOLUME_GROW: Write<crate::VolumeGrowRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/grow", Deploy) => Nothing;
@@ -267,7 +269,8 @@ operations! {
     /// Read the log of an instance
     LOGS: Text =
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
-            .query(&["tail", "follow", "lines", "previous", "since", "until", "stream", "env", "node"]).filtered() => Nothing;
+            .query(&["tail", "follow", "lines", "previous", "since", "until", "stream", "content", "grep", "env", "node"])
+            .filtered() => Nothing;
     /// Run a command in an instance, or connect to one of its ports
     EXEC: Operation = session("/v1/orgs/{org}/apps/{app}/envs/{env}/exec", May(Exec)) => Session;
     /// List nodes
@@ -313,7 +316,7 @@ operations! {
         text("/v1/node/images/{org}/{app}/{digest}", Node, "application/octet-stream").query(&["from"]) => Nothing;
     /// Get the graphs of a node's memory and CPU
     NODE_GRAPHS: One<crate::graphs::GraphSet> =
-        get("/v1/nodes/{node}/graphs", May(ReadServer)).query(&["range"]).by_leader_first() => Nothing;
+        get("/v1/nodes/{node}/graphs", May(ReadServer)).query(&["range", "since", "until"]).by_leader_first() => Nothing;
     /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate) => Nothing;
     /// Change the labels, the capacity or the drain limit of a node
@@ -391,7 +394,7 @@ operations! {
     ASK_SESSION: Operation = session("/v1/node/asks/{ask}/session", Node) => Nothing;
     /// List or stream events
     EVENTS: Stream<EventPage> =
-        stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]).filtered() => Nothing;
+        stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "since", "limit", "wait"]).filtered() => Nothing;
     /// List what users and Holdfast did, in words, newest first
     ACTIVITY: List<crate::ActivityRow> =
         list("/v1/orgs/{org}/activity", Read).query(&["cursor", "limit", "app", "env", "at_least"]).filtered() => Nothing;

@@ -10,8 +10,8 @@
   const TYPING = 400;
   const RETRY_MIN = 1000;
   const RETRY_MAX = 15000;
-  // The lines around a moment are loaded again only for another filter.
-  const around = part("at") && state.textContent;
+  // The lines around a moment, or of a past period, are loaded again only for another filter.
+  const around = part("later") && state.textContent;
 
   let request = null;
   let timer = null;

@@ -1,7 +1,10 @@
 //! Graphs: the tab of an app, and the section of an instance, a host or a volume. The legends are rendered here, and
 //! `plots.js` draws the lines.
 
-use super::app::AppPage;
+use super::{
+    app::AppPage,
+    period::{self, Period},
+};
 use crate::{
     assets, components,
     page_context::{ApiResult, PageContext, query},
@@ -30,7 +33,7 @@ pub(crate) async fn of_app(app: AppPage) -> Response {
     let page = &app.page;
     let names = app.names();
     let route = page.url.param("route");
-    let params = query(&[("range", &range(page)), ("route", &route)]);
+    let params = format!("{}&{}", time_params(page), query(&[("route", &route)]));
     let mut graphs = page.get(&routes::ENV_GRAPHS, &names, &params).await;
 
     // Processes come before tasks, which gives them the colours that they have in logs.
@@ -48,7 +51,7 @@ pub(crate) async fn of_app(app: AppPage) -> Response {
 
 /// The graphs of something on its own page, or why there are none. It begins with an `h2`.
 pub(crate) async fn section(page: &PageContext, subject: Subject<'_>) -> Markup {
-    let range = format!("range={}", range(page));
+    let range = time_params(page);
     let (operation, path, params, limit) = match subject {
         Subject::Instance { env, id } => {
             (routes::ENV_GRAPHS, env.to_vec(), format!("{range}&instance={id}"), "cap")
@@ -60,6 +63,15 @@ pub(crate) async fn section(page: &PageContext, subject: Subject<'_>) -> Markup 
     };
     let graphs = page.get(&operation, &path, &params).await;
     render(page, "Usage", "#graph-range", limit, &graphs)
+}
+
+/// The part of the API's query that says which time the graphs cover.
+fn time_params(page: &PageContext) -> String {
+    let mut params = format!("range={}", range(page));
+    for (name, time) in Period::of(page).ends() {
+        params.push_str(&format!("&{name}={}", time.as_ms()));
+    }
+    params
 }
 
 fn range(page: &PageContext) -> &'static str {
@@ -76,8 +88,18 @@ fn render(
     graphs: &ApiResult<GraphSet>,
 ) -> Markup {
     let library = page.include(&assets::PLOTS);
-    let open = range(page);
-    let ranges = RANGES.map(|(name, title)| (page.url.with("range", name) + anchor, title, name == open));
+
+    // A period has a tab of its own, and the other tabs leave it.
+    let period_title = Period::of(page).title();
+    let url_without_period = page.url.without(&period::PARAMS);
+    let mut ranges = Vec::new();
+    if let Some(title) = &period_title {
+        ranges.push((format!("{}{anchor}", page.url), title.as_str(), true));
+    }
+    for (name, title) in RANGES {
+        let is_open = period_title.is_none() && name == range(page);
+        ranges.push((url_without_period.with("range", name) + anchor, title, is_open));
+    }
 
     // The data is an attribute of the wrapper, whose attributes are not compared when the page is updated.
     let data = match graphs {

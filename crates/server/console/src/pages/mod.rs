@@ -19,6 +19,7 @@ pub(crate) mod new_app;
 mod node_diagram;
 pub(crate) mod nodes;
 pub(crate) mod overview;
+mod period;
 pub(crate) mod requests;
 pub(crate) mod routes;
 pub(crate) mod search;

@@ -30,6 +30,8 @@ const NEEDS_BUCKET: usize = 0;
 const FILE_BYTES_MAX: u32 = 8 << 20;
 /// Processes and tasks in the graphs of one environment: those that ran last.
 const PROCESSES_MAX: usize = 64;
+/// The fewest steps in the graph of a period. One or two points would show no change.
+const PERIOD_STEPS_MIN: u64 = 12;
 
 /// The frames of one server. Every method blocks on the disk.
 #[derive(Debug, Default)]
@@ -66,8 +68,36 @@ pub enum Selection {
 pub struct Table {
     /// When the first step begins.
     pub start: Timestamp,
+    /// When the last step ends.
+    pub end: Timestamp,
+    /// The time that one step covers.
+    pub step_ms: u64,
     /// Those that have any row.
     pub series: BTreeMap<Series, Vec<Option<Row>>>,
+}
+
+impl Table {
+    /// Keeps only the steps of a period. A short period gets steps before and after it, so that its graph has a shape.
+    pub fn crop(&mut self, since: Timestamp, until: Timestamp) {
+        let steps = self.end.since(self.start).as_ms() / self.step_ms;
+        let mut first = (since.since(self.start).as_ms() / self.step_ms).min(steps);
+        let mut end = until.since(self.start).as_ms().div_ceil(self.step_ms).clamp(first, steps);
+
+        // A period that the table does not reach stays empty.
+        if end > first {
+            let margin = PERIOD_STEPS_MIN.saturating_sub(end - first).div_ceil(2);
+            first = first.saturating_sub(margin);
+            end = (end + margin).min(steps);
+        }
+
+        for rows in self.series.values_mut() {
+            rows.truncate(end as usize);
+            rows.drain(..first as usize);
+        }
+        self.series.retain(|_, rows| rows.iter().any(Option::is_some));
+        self.end = Timestamp::from_ms(self.start.as_ms() + end * self.step_ms);
+        self.start = Timestamp::from_ms(self.start.as_ms() + first * self.step_ms);
+    }
 }
 
 impl FrameId {
@@ -182,7 +212,8 @@ impl FrameStore {
                 line[((id.start_ms - start) / step) as usize].get_or_insert_default().merge(&row);
             }
         }
-        Ok(Table { start: Timestamp::from_ms(start), series })
+        let end = Timestamp::from_ms(start + points * step);
+        Ok(Table { start: Timestamp::from_ms(start), end, step_ms: step, series })
     }
 
     /// The [`Series::Need`] of all processes of these environments, each as one row for the whole week.

@@ -87,6 +87,16 @@ async fn leases_become_graphs_of_what_is_on_each_node() {
         assert_eq!(points(&set), expected);
         assert_eq!(set.deploys.iter().map(|mark| mark.release).collect::<Vec<_>>(), [1]);
     }
+    let [ten_minutes_ago, two_hours_ago, three_hours_ago] = [600, 7200, 10_800]
+        .map(|seconds| api.core.now().minus(holdfast_types::DurationMs::from_secs(seconds)));
+    let query = GraphQuery { since: Some(ten_minutes_ago), ..GraphQuery::default() };
+    let set = api.owner().read_with(routes::ENV_GRAPHS, SHOP_PROD, &query).await.expect("graphs");
+    assert_eq!(points(&set), expected);
+    assert!(ten_minutes_ago.as_ms().abs_diff(set.start.as_ms()) < set.step_ms, "{set:?}");
+    let query = GraphQuery { since: Some(three_hours_ago), until: Some(two_hours_ago), ..query };
+    let set = api.owner().read_with(routes::ENV_GRAPHS, SHOP_PROD, &query).await.expect("graphs");
+    assert_eq!((points(&set).len(), set.deploys.len(), set.step_ms), (0, 0, GraphRange::Day.step_ms()));
+
     let host = api.owner().read(routes::NODE_GRAPHS, &[&"one"]).await.expect("graphs");
     assert_eq!(points(&host), [("Memory", "used", (900 * MIB) as f64), ("CPU", "used", 0.0)]);
     let page = Visitor::new(&api, VIEWER).await.page("/apps/shop/prod/graphs?range=week").await;

@@ -32,7 +32,7 @@ async fn agent(api: &TestServer) -> Arc<AtomicUsize> {
         loop {
             let request = log_request(&mut messages).await;
             count.fetch_add(1, Ordering::Relaxed);
-            let select = request.select.expect("a selection");
+            let select = request.select.clone().expect("a selection");
             let mut lines =
                 vec![(1000, LogStream::Stdout, "\x1b[32m<b>first"), (3000, LogStream::Stdout, "third")];
             if request.instance == REMOVED {
@@ -75,6 +75,7 @@ fn removed(env: holdfast_types::EnvId) -> LogRow {
         is_one_off: false,
         ended: Some(Timestamp::from_ms(2500)),
         how: Some(holdfast_api::LogEnding::Failed("exit status 3".to_owned())),
+        last_request: None,
     }
 }
 
@@ -98,6 +99,8 @@ async fn logs_are_merged_filtered_and_linked_to_a_moment() {
     assert!(page.contains(&format!("href=\"{LOGS}?at=2000#moment\"")), "{page}");
     assert_eq!(lines(&visitor.page(&format!("{LOGS}?q=IR&process=web")).await).len(), 2);
     assert_eq!(lines(&visitor.page(&format!("{LOGS}?process=migrate")).await), ["second"]);
+    assert_eq!(lines(&visitor.page(&format!("{LOGS}?since=1500&until=3000")).await), ["second"]);
+    assert_eq!(lines(&visitor.page(&format!("{LOGS}?since=2600&until=3001&at=10")).await), ["third"]);
     let page = visitor.page(&format!("{LOGS}?at=1500")).await;
     let (before, after) = page.split_once("id=\"moment\"").expect("a marked line");
     assert_eq!((lines(before).len(), lines(after)), (1, vec!["second", "third"]));

@@ -31,6 +31,18 @@ async fn reconnecting_stream_has_no_gaps_or_duplicates() {
 }
 
 #[tokio::test]
+async fn page_begins_at_a_time() {
+    let api = TestServer::with_shop().await;
+    let whole = all_events(&api.owner()).await;
+    let last_time = whole.last().expect("an event").at;
+    for since in [whole[0].at, last_time, last_time.plus(holdfast_types::DurationMs::from_secs(3600))] {
+        let query = EventsQuery { since: Some(since), ..EventsQuery::default() };
+        let page = api.owner().read_with(routes::EVENTS, &[], &query).await.expect("a page");
+        assert_eq!(page.events.first(), whole.iter().find(|event| event.at >= since));
+    }
+}
+
+#[tokio::test]
 async fn stream_resumes_from_last_event_id() {
     let api = TestServer::with_shop().await;
     let head = api.head();
@@ -57,7 +69,7 @@ async fn a_long_poll_waits_for_the_next_event() {
     let client = api.owner();
     let waiting = tokio::spawn(async move {
         client
-            .read_with(routes::EVENTS, &[], &EventsQuery { after, limit: None, wait: true })
+            .read_with(routes::EVENTS, &[], &EventsQuery { after, wait: true, ..EventsQuery::default() })
             .await
             .expect("a page")
     });
@@ -143,7 +155,10 @@ async fn a_long_poll_ends_with_its_token() {
     let after = api.head();
     let reader = api.client(&token.secret);
     let waiting = tokio::spawn(async move {
-        reader.read_with(routes::EVENTS, &[], &EventsQuery { after, limit: None, wait: true }).await.map(drop)
+        reader
+            .read_with(routes::EVENTS, &[], &EventsQuery { after, wait: true, ..EventsQuery::default() })
+            .await
+            .map(drop)
     });
     api.until_streams(1).await;
     api.revoke(token.id).await;

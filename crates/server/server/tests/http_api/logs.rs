@@ -190,7 +190,7 @@ async fn instance_of_another_tenant_looks_like_one_that_does_not_exist() {
     let query = LogsQuery { env: Some(*env), node: Some(ONE), ..LogsQuery::default() };
     for instance in [foreign, InstanceId::from_u128(77)] {
         // Both requests get as far as the agent, which is not connected.
-        let log = tenant.logs(&name("main"), instance, query).await.map(drop);
+        let log = tenant.logs(&name("main"), instance, query.clone()).await.map(drop);
         assert_eq!(refusal(log).code, Code::Unavailable);
     }
 }

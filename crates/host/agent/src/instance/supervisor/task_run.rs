@@ -253,6 +253,7 @@ impl Supervisor {
             (Some(0), None) => (Outcome::Succeeded, exit.detail),
             (Some(_), None) => (Outcome::Failed, exit.detail),
         };
+        self.log_reason(exit.reason, &detail);
         self.end(RunEnd { outcome, code, detail }).await;
     }
 }

@@ -13,6 +13,7 @@ use crate::{
     pages::{
         graphs::{self, Subject},
         host_link,
+        period::{self, Period, utc_time_text},
     },
     security_headers,
 };
@@ -24,11 +25,11 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use holdfast_api::{Code, InstanceRow, LogRow, LogStream, Problem, routes};
+use holdfast_api::{Code, InstanceRow, LogFilter, LogRow, LogStream, Problem, routes};
 use holdfast_server_http::browser::stream_events;
 use holdfast_types::{InstanceId, Name, Timestamp};
 use maud::{Markup, html};
-use reader::{Batch, Instances, Line, READ_TIMEOUT, SEARCHED_LINES, View, text_or_empty};
+use reader::{Batch, Instances, Line, READ_TIMEOUT, View, text_or_empty};
 use serde_json::json;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
@@ -70,7 +71,7 @@ pub(crate) async fn instance(app: AppPage, Path((_, _, id)): Path<(String, Strin
 
 /// The last output of an instance or a run, also of a removed one, or why there is none.
 pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Markup {
-    let view = View { instance: Some(id), lines: lines as usize, ..View::default() };
+    let view = View { instance: Some(id), is_output_only: true, lines: lines as usize, ..View::default() };
     match Instances::all(app, Some(id)).await {
         Ok(instances) => output(&instances.read(app, &view, READ_TIMEOUT).await),
         Err(problem) => components::unreadable("the output", &problem),
@@ -112,7 +113,7 @@ async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
         });
     }
 
-    let view = view_of(&app.page, Some(id));
+    let view = view_of(&app.page, Some(id))?;
     let (batch, previous_batch, graphs) = tokio::join!(
         instances.read(app, &view, READ_TIMEOUT),
         read_before_restart(app, &instances),
@@ -139,7 +140,7 @@ async fn read_before_restart(app: &AppPage, instances: &Instances) -> Option<Bat
         return None;
     }
 
-    let view = View { previous: true, lines: PREVIOUS_LINES, ..View::default() };
+    let view = View { previous: true, is_output_only: true, lines: PREVIOUS_LINES, ..View::default() };
     Some(instances.read(app, &view, READ_TIMEOUT).await)
 }
 
@@ -203,19 +204,22 @@ fn removed_facts(row: &LogRow, now: Timestamp) -> Markup {
     }
 }
 
-fn view_of(page: &PageContext, instance: Option<InstanceId>) -> View {
-    View {
+fn view_of(page: &PageContext, instance: Option<InstanceId>) -> ApiResult<View> {
+    let filter = LogFilter::try_from(page.url.param("q"));
+    Ok(View {
         instance,
         process: page.url.param("process"),
-        text: page.url.param("q").to_lowercase(),
+        filter: filter.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?,
+        is_output_only: false,
+        period: Period::of(page),
         around: moment(page),
         previous: false,
         lines: PAGE_LINES,
-    }
+    })
 }
 
 fn moment(page: &PageContext) -> Option<Timestamp> {
-    page.url.param("at").parse().ok().map(Timestamp::from_ms)
+    page.url.time("at")
 }
 
 /// The log of the environment or of one instance. Its page answers [`wants_stream`] with [`follow`].
@@ -224,17 +228,22 @@ pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiRe
     if app.page.is_unattended() {
         return Ok(Markup::default());
     }
-    let view = view_of(&app.page, instance);
+    let view = view_of(&app.page, instance)?;
     let instances = Instances::all(app, instance).await?;
     let batch = instances.read(app, &view, READ_TIMEOUT).await;
     Ok(log_card(app, &view, &instances, &batch))
 }
 
 fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Markup {
-    let command = match view.instance {
+    let mut command = match view.instance {
         Some(id) => format!("holdfast logs {id}"),
+        None if view.period.until.is_some() => "holdfast logs".to_owned(),
         None => "holdfast logs -f".to_owned(),
     };
+    for (name, time) in view.period.ends() {
+        command.push_str(&format!(" --{name} {time}"));
+    }
+
     html! {
         @if let Err(notice) = app.page.include(&assets::LOGS) { (notice) }
         div .card #log {
@@ -245,8 +254,8 @@ fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
                 p .none { "No lines to show." }
             }
             p .note {
-                "Up to " (PAGE_LINES) " lines; a filter searches " (SEARCHED_LINES) " of each instance. Times are in UTC, "
-                "and lead to the lines around them. A red bar marks standard error."
+                "Up to " (PAGE_LINES) " lines; a filter searches all that are stored. Times are in UTC, and lead to the "
+                "lines around them. A red bar marks standard error, and a blue bar marks what Holdfast itself reports."
             }
             (components::command(&format!("{command} --app {} --env {}", app.status.app, app.status.env)))
         }
@@ -258,8 +267,9 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
     let url = &app.page.url;
 
     // The button "Earlier" continues from the first line that is shown, or from the time of the view if it is empty.
-    let view_time = view.around.unwrap_or(app.page.now);
+    let view_time = view.around.or(view.period.until).unwrap_or(app.page.now);
     let first_time = batch.lines.first().map_or(view_time, Line::at);
+    let period_title = view.period.title();
 
     html! {
         form .choose #log-form action={ (url.path) "#moment" } aria-label="Log" {
@@ -272,16 +282,22 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
 
             button #log-pause type="button" hidden { "Pause" }
             button #log-earlier name="at" value=(first_time.as_ms()) { "Earlier" }
-            @if let Some(shown_time) = view.around {
-                @let last_time = batch.lines.last().map_or(shown_time, Line::at);
+            @if view.is_past() {
+                @let last_time = batch.lines.last().map_or(view_time, Line::at);
                 @let after_last_line = last_time.as_ms().saturating_add(1);
                 button #log-later name="at" value=(after_last_line) { "Later" }
-                button .primary #log-live name="at" value="" { "Back to live" }
-
-                // This field keeps the time when the filter changes. The buttons above override it, because the server
-                // uses the first `at` in the form.
-                input #log-at type="hidden" name="at" value=(shown_time.as_ms());
             }
+            @if period_title.is_some() {
+                @let live_url = url.without(&period::PARAMS).without(&["at"]);
+                a .button.primary #log-live href=(live_url.to_string()) { "Back to live" }
+            } @else if view.is_past() {
+                button .primary #log-live name="at" value="" { "Back to live" }
+            }
+
+            // These fields keep the time when the filter changes. The buttons above override `at`, because the server
+            // uses the first `at` in the form.
+            @if let Some(shown_time) = view.around { input #log-at type="hidden" name="at" value=(shown_time.as_ms()); }
+            @for (name, time) in view.period.ends() { input type="hidden" name=(name) value=(time.as_ms()); }
 
             @if let Some(id) = view.instance {
                 @let raw_url = raw_log_url(app, instances, id);
@@ -292,7 +308,11 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
             }
 
             span .badge.idle #log-state role="status" {
-                @if let Some(shown_time) = view.around { "Around " (utc_time_text(shown_time)) } @else { "Not live" }
+                @match (&period_title, view.around) {
+                    (Some(title), _) => (title),
+                    (None, Some(shown_time)) => { "Around " (utc_time_text(shown_time)) },
+                    (None, None) => "Not live",
+                }
             }
         }
     }
@@ -324,11 +344,6 @@ fn raw_log_url(app: &AppPage, instances: &Instances, id: InstanceId) -> String {
     format!("/instances/{id}/log?{}", query(&[("env", &app.status.id), ("node", &node)]))
 }
 
-/// Month, day and time in UTC.
-fn utc_time_text(at: Timestamp) -> String {
-    at.to_string().get(5..19).unwrap_or_default().replace('T', " ")
-}
-
 /// What is missing from a log.
 fn notes(batch: &Batch) -> Markup {
     html! {
@@ -357,7 +372,9 @@ fn rows(app: &AppPage, lines: &[Line]) -> Markup {
         @for (index, line) in lines.iter().enumerate() {
             @let at = line.at();
             @let is_stderr = line.stream == LogStream::Stderr;
-            div .stderr[is_stderr] .marked[marked_at == Some(at)] id=[(marked == Some(index)).then_some("moment")]
+            @let is_lifecycle = line.stream == LogStream::Holdfast;
+            div .stderr[is_stderr] .lifecycle[is_lifecycle] .marked[marked_at == Some(at)]
+                id=[(marked == Some(index)).then_some("moment")]
                 title=[is_stderr.then_some("stderr")] data-at=(at.as_ms()) {
                 @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (utc_time_text(at)) } " " }
                 b class={ "c" (colour(app, &line.process)) } { (line.process) " " (components::id_suffix(line.instance)) }
@@ -392,7 +409,10 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
         Err(problem) => return layout::problem_page(&problem),
     };
 
-    let view = view_of(&app.page, instance);
+    let view = match view_of(&app.page, instance) {
+        Ok(view) => view,
+        Err(problem) => return layout::problem_page(&problem),
+    };
     let app = Arc::new(app);
     let (sender, mut batches) = tokio::sync::mpsc::channel(1);
     tokio::spawn(reader::follow(Arc::clone(&app), view, events, sender));
@@ -407,7 +427,7 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
 }
 
 async fn download(app: &AppPage) -> ApiResult<Response> {
-    let view = View { lines: DOWNLOAD_LINES, ..view_of(&app.page, None) };
+    let view = View { lines: DOWNLOAD_LINES, ..view_of(&app.page, None)? };
     let instances = Instances::all(app, None).await?;
     let batch = instances.read(app, &view, DOWNLOAD_TIMEOUT).await;
 

@@ -8,7 +8,7 @@
 
 use crate::{
     page_context::{ApiResult, body_of, query},
-    pages::app::AppPage,
+    pages::{app::AppPage, period::Period},
 };
 use axum::{body::Body, http::Request};
 use futures_util::{
@@ -17,7 +17,8 @@ use futures_util::{
     stream::{BoxStream, FuturesUnordered},
 };
 use holdfast_api::{
-    InstanceRow, InstanceState, LogLine, LogRow, LogStream, MergedLines, Problem, log_lines, routes,
+    InstanceRow, InstanceState, LogContent, LogFilter, LogLine, LogRow, LogStream, MergedLines, Problem,
+    log_lines, routes, visible_text,
 };
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp};
 use std::{
@@ -33,8 +34,6 @@ use tokio::{
     time::{Instant, MissedTickBehavior, timeout, timeout_at},
 };
 
-/// The last lines of each log that a filter searches.
-pub(super) const SEARCHED_LINES: usize = 10_000;
 /// Longer lines are cut.
 const LINE_BYTES: usize = 4096;
 /// The text of all lines of a view. Only a download reaches it.
@@ -68,8 +67,11 @@ pub(super) struct View {
     pub(super) instance: Option<InstanceId>,
     /// Empty for all.
     pub(super) process: String,
-    /// What lines must contain, in lower case.
-    pub(super) text: String,
+    pub(super) filter: LogFilter,
+    /// Whether only the program's own lines are shown, without the access log and the lifecycle lines.
+    pub(super) is_output_only: bool,
+    /// No lines from outside this period are shown.
+    pub(super) period: Period,
     /// The lines around this time, instead of the last ones.
     pub(super) around: Option<Timestamp>,
     /// Only lines from before the instance's present run.
@@ -78,9 +80,9 @@ pub(super) struct View {
 }
 
 impl View {
-    /// The lines that are read of each log.
-    fn scan_limit(&self) -> usize {
-        if self.text.is_empty() { self.lines } else { self.lines.max(SEARCHED_LINES) }
+    /// Whether it shows a time in the past, so that new lines are not added.
+    pub(super) const fn is_past(&self) -> bool {
+        self.around.is_some() || self.period.until.is_some()
     }
 
     fn includes_process(&self, process: &Name) -> bool {
@@ -201,9 +203,10 @@ impl Instances {
     /// Selects the logs that a view reads: those of existing instances, then those of the removed instances that ran
     /// nearest to the time of the view.
     fn select(&self, view: &View, now: Timestamp) -> Selection {
-        let view_time = view.around.unwrap_or(now);
+        let view_time = view.around.or(view.period.until).unwrap_or(now);
         let mut removed: Vec<&LogRow> =
             self.removed.iter().filter(|row| view.includes_process(&row.process)).collect();
+        removed.retain(|row| row.overlaps(view.period.since, view.period.until));
         removed.sort_by_key(|row| distance_ms(row, view_time));
         let distant_count = removed.iter().filter(|row| distance_ms(row, view_time) > 0).count();
 
@@ -230,7 +233,7 @@ impl Instances {
 /// How long before or after a time an instance ran; zero if it ran at that time.
 fn distance_ms(row: &LogRow, time: Timestamp) -> u64 {
     let began_after = row.began.since(time);
-    let ended_before = time.since(row.ended.unwrap_or(time));
+    let ended_before = time.since(row.ended.max(row.last_request).unwrap_or(time));
     began_after.max(ended_before).as_ms()
 }
 
@@ -389,8 +392,7 @@ impl Reader<'_> {
         for round in 1_u32.. {
             // Each round sends a batch even if it is empty, as a heartbeat. A view of the past needs only one batch.
             let is_receiver_gone = batches.send(self.take_batch(&selection)).await.is_err();
-            let shows_past = self.view.around.is_some();
-            if is_receiver_gone || shows_past {
+            if is_receiver_gone || self.view.is_past() {
                 return;
             }
 
@@ -500,7 +502,7 @@ impl Reader<'_> {
     /// Reads a part of one instance's log, and keeps the lines that are new and match the filter.
     async fn read(&self, source: &Source, part: Part) -> Result<(), ReadError> {
         let mut cursor = self.cursor(source.id);
-        let scan_limit = self.view.scan_limit();
+        let scan_limit = self.view.lines;
         let mut lines = self.open(source, part, cursor).await.map_err(ReadError::NotOpened)?;
         self.state().problems.remove(&source.id);
 
@@ -518,8 +520,7 @@ impl Reader<'_> {
             match part {
                 // The lines after the chosen time fill at most half of the view.
                 Part::After(_) => {
-                    let fills_half_of_view = match_count >= self.view.lines / 2;
-                    if fills_half_of_view || scanned_lines >= scan_limit {
+                    if match_count >= self.view.lines / 2 {
                         break;
                     }
                 }
@@ -562,13 +563,12 @@ impl Reader<'_> {
     /// Requests a part of one instance's log from the API. `cursor` says how far that log has been read.
     async fn open(&self, source: &Source, part: Part, cursor: Cursor) -> ApiResult<Lines> {
         let page = &self.app.page;
-        let scan_limit = self.view.scan_limit();
         let last_line_time = timestamp(cursor.at_ns);
 
         let tail = match part {
             // The lines right after a time can be anywhere in the log, so no limit from its end applies.
             Part::After(_) => u32::MAX as usize,
-            Part::Last | Part::Follow | Part::Before(_) => scan_limit,
+            Part::Last | Part::Follow | Part::Before(_) => self.view.lines,
         };
         let since = match part {
             // A poll asks only for lines since about the previous poll. The agent then skips all older files, so
@@ -578,10 +578,13 @@ impl Reader<'_> {
             Part::Before(_) => Timestamp::ZERO,
             Part::After(time) => time,
         };
+        let period = self.view.period;
+        let since = since.max(period.since.unwrap_or_default());
         let until = match part {
-            Part::Before(time) => Some(time.as_ms()),
-            Part::Last | Part::Follow | Part::After(_) => None,
+            Part::Before(time) => Some(period.until.map_or(time, |until| until.min(time))),
+            Part::Last | Part::Follow | Part::After(_) => period.until,
         };
+        let content = if self.view.is_output_only { LogContent::Output } else { LogContent::All };
 
         let params = query(&[
             ("lines", &true),
@@ -589,7 +592,9 @@ impl Reader<'_> {
             ("follow", &matches!(part, Part::Follow)),
             ("previous", &self.view.previous),
             ("since", &since.as_ms()),
-            ("until", &text_or_empty(until)),
+            ("until", &text_or_empty(until.map(Timestamp::as_ms))),
+            ("content", &content.as_str()),
+            ("grep", &String::from(self.view.filter.clone())),
             ("env", &self.app.status.id),
             ("node", &text_or_empty(source.node)),
         ]);
@@ -604,7 +609,8 @@ impl Reader<'_> {
     /// Keeps a line if it matches the filter, and returns whether it does.
     fn keep_if_matching(&self, source: &Source, line: &LogLine) -> bool {
         let text = format!("{}{}", line.stream.mark(), printable(&line.text));
-        let is_match = self.view.text.is_empty() || text.to_lowercase().contains(&self.view.text);
+        // The agent has applied the filter already, unless it is of version 1.0.
+        let is_match = self.view.filter.matches(line.stream, line.text.as_bytes());
 
         let mut state = self.state();
         state.cursors.entry(source.id).or_default().advance(line.at);
@@ -631,42 +637,11 @@ impl Reader<'_> {
 /// direction.
 fn printable(line: &str) -> String {
     let end = line.floor_char_boundary(LINE_BYTES);
-    let mut text = String::new();
-    let mut chars = line[..end].chars().peekable();
-    while let Some(next) = chars.next() {
-        match next {
-            '\x1b' => skip_escape_sequence(&mut chars),
-            '\t' => text.push('\t'),
-            '\r' if chars.peek().is_some() => text.push(' '),
-            // These are Unicode's line separators and its controls of the writing direction.
-            '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {}
-            other if other.is_control() => {}
-            other => text.push(other),
-        }
-    }
-
+    let mut text = visible_text(&line[..end]);
     if end < line.len() {
         text.push_str(&format!(" [{} more bytes]", line.len() - end));
     }
     text
-}
-
-/// Consumes the rest of a terminal escape sequence (ECMA-48), whose escape character has just been read.
-fn skip_escape_sequence(chars: &mut std::iter::Peekable<std::str::Chars<'_>>) {
-    match chars.next() {
-        // A control sequence has parameters and then one final character.
-        Some('[') => {
-            while chars.next_if(|next| (' '..='?').contains(next)).is_some() {}
-            chars.next();
-        }
-        // A title or a link ends with a bell or with another escape sequence.
-        Some(']') => while chars.next_if(|next| !matches!(next, '\x07' | '\x1b')).is_some() {},
-        // The choice of a character set has one more character.
-        Some('(' | ')') => {
-            chars.next();
-        }
-        _ => {}
-    }
 }
 
 #[cfg(test)]
@@ -730,6 +705,7 @@ mod tests {
             is_one_off: false,
             ended: Some(Timestamp::from_ms(second * 1000 + 500)),
             how: None,
+            last_request: None,
         };
         let found = Instances { removed: (0..200).map(row).collect(), ..Instances::default() };
         let nearest = |at: Option<u64>| {
