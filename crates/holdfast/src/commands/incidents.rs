@@ -2,7 +2,10 @@
 
 use super::write_progress;
 use crate::{
-    args::{declarations::{GlobalFlag, Uses}, time_spec::When},
+    args::{
+        declarations::{GlobalFlag, Uses},
+        time_spec::When,
+    },
     context::Context,
     failure::Failure,
     output,

@@ -104,7 +104,9 @@ impl ChannelRow {
 
         let alerts = if self.alerts.is_empty() {
             "none".to_owned()
-        } else if missing.is_empty() || (self.app.is_some() && !missing.iter().any(|kind| kind.can_be_of_app())) {
+        } else if missing.is_empty()
+            || (self.app.is_some() && !missing.iter().any(|kind| kind.can_be_of_app()))
+        {
             "all".to_owned()
         } else if missing.iter().all(|kind| kind.is_of_cluster()) {
             "all of the org".to_owned()

@@ -137,7 +137,9 @@ pub use dns::{DnsEdge, DnsName, DnsQuery, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
-pub use incidents::{IncidentDetail, IncidentRow, IncidentState, IncidentsQuery, SilenceRequest, incident_figures};
+pub use incidents::{
+    IncidentDetail, IncidentRow, IncidentState, IncidentsQuery, SilenceRequest, incident_figures,
+};
 pub use instances::{ImagePull, InstanceRow, InstanceState, NodeInstances, PlacedInstance, percent};
 pub use log_filter::{LogFilter, LogFilterTooLarge, visible_text};
 pub use log_merge::{MergedLines, OpenLog, merge_logs};

@@ -172,9 +172,10 @@ impl State {
     /// The alert about an event that no incident stands for.
     fn single_event_alert(&self, event: &Event) -> Option<EventAlert> {
         match event {
-            Event::DeployFailed { failure: DeployFailure::Superseded { .. } | DeployFailure::Deleted, .. } => {
-                None
-            }
+            Event::DeployFailed {
+                failure: DeployFailure::Superseded { .. } | DeployFailure::Deleted,
+                ..
+            } => None,
             Event::DeployFailed { deploy, .. } => {
                 self.alert_about_env(AlertKind::DeployFailed, self.deploys.get(deploy)?.env)
             }

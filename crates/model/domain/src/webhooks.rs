@@ -678,13 +678,19 @@ fn check_alerts(state: &State, alerts: &[Arc<str>], app: Option<&Name>) -> Resul
     for name in alerts {
         let what = format!("the alert {name:?}");
         let Some(kind) = AlertKind::named(name) else {
-            return Err(Rejection::Invalid { what, why: "is unknown; holdfast help channels create lists the alerts" });
+            return Err(Rejection::Invalid {
+                what,
+                why: "is unknown; holdfast help channels create lists the alerts",
+            });
         };
         if kind.is_new_in_1_1() {
             state.require(Feature::V1_1)?;
         }
         if app.is_some() && !kind.can_be_of_app() {
-            return Err(Rejection::Invalid { what, why: "is about no app, so the channel of an app cannot get it" });
+            return Err(Rejection::Invalid {
+                what,
+                why: "is about no app, so the channel of an app cannot get it",
+            });
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ use holdfast_api::{
     Code, NodeCertificates, NodeCertificatesQuery, Page, PageQuery, Problem,
 };
 use holdfast_domain::{
-    Actor,    Command, State,
+    Actor, Command, State,
     certificates::{ACME_OFF, Age, Certificate, CertificateCommand, NO_ORG, Stored},
     state::NodeState,
 };

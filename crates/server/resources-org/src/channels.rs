@@ -94,7 +94,8 @@ async fn alert_channel_creation(
 
     // Alerts about nodes and servers can name the environments of other orgs, so only operators may subscribe.
     let is_operator = state.operates_cluster(caller.actor());
-    let has_cluster_alerts = alerts.iter().any(|name| AlertKind::named(name).is_some_and(AlertKind::is_of_cluster));
+    let has_cluster_alerts =
+        alerts.iter().any(|name| AlertKind::named(name).is_some_and(AlertKind::is_of_cluster));
     if has_cluster_alerts && !is_operator {
         let detail = "alerts about nodes and servers require the role operator on the cluster";
         let hint = "name no alert, to get all those of your org";
@@ -104,7 +105,8 @@ async fn alert_channel_creation(
     // A request that names no alert asks for all that the channel may get.
     if alerts.is_empty() {
         for kind in AlertKind::ALL {
-            let is_in_scope = if app.is_some() { kind.can_be_of_app() } else { is_operator || !kind.is_of_cluster() };
+            let is_in_scope =
+                if app.is_some() { kind.can_be_of_app() } else { is_operator || !kind.is_of_cluster() };
             if is_in_scope && (state.supports(Feature::V1_1) || !kind.is_new_in_1_1()) {
                 alerts.push(kind.as_str().to_owned());
             }
@@ -209,7 +211,7 @@ pub(crate) async fn delete(
     let effect = if channel.is_heartbeat() {
         "Its URL is no longer pinged, so its monitor will report Holdfast as down.".to_owned()
     } else {
-        format!("It gets no more notifications about {}.", channel.kinds.join(", "))
+        format!("It gets no more notifications about {}.", heard_alerts(channel).join(", "))
     };
     let mut will = vec![format!("This deletes the channel {name}. {effect}")];
     if !channel.waiting.is_empty() {

@@ -40,7 +40,8 @@ impl FromPath for IncidentRef {
         if let Ok(number) = text.parse::<u64>()
             && let Some(incident) = state.incidents.all.get(&number)
         {
-            let seen = visible_problems(state, &incident.problems, |scope| may_read(state, caller, org, scope));
+            let seen =
+                visible_problems(state, &incident.problems, |scope| may_read(state, caller, org, scope));
             if !seen.is_empty() {
                 return Ok(Self { org, number, incident: Arc::clone(incident), seen });
             }
@@ -60,7 +61,8 @@ pub(crate) async fn list(read: Read<IncidentsQuery>, org: OrgId) -> Result<Page<
             continue;
         }
 
-        let mut seen = visible_problems(state, &incident.problems, |scope| may_read(state, caller, org, scope));
+        let mut seen =
+            visible_problems(state, &incident.problems, |scope| may_read(state, caller, org, scope));
         if is_narrowed {
             for problem in &mut seen {
                 problem.envs.retain(|(_, scope)| is_selected(query, scope));
@@ -174,7 +176,8 @@ async fn changes_until(
     };
     let http = read.http.clone();
     let state = Arc::clone(&read.state);
-    let activity = activity::list(Read { http, caller: read.caller, state, path: PathParams::default(), query }, org);
+    let activity =
+        activity::list(Read { http, caller: read.caller, state, path: PathParams::default(), query }, org);
 
     // Holdfast itself starts the deploy of a Git push, and that is a change too.
     let mut changes = activity.await?.rows;

@@ -167,7 +167,9 @@ impl Caller {
     pub fn own_org(&self) -> Result<OrgId> {
         match self.who {
             Principal::Person { org, .. } => Ok(org),
-            Principal::Node(_) | Principal::Platform => Err(refused(Code::Forbidden, "a node belongs to no org")),
+            Principal::Node(_) | Principal::Platform => {
+                Err(refused(Code::Forbidden, "a node belongs to no org"))
+            }
         }
     }
 
@@ -175,7 +177,9 @@ impl Caller {
     pub fn node(&self) -> Result<NodeId> {
         match self.who {
             Principal::Node(node) => Ok(node),
-            Principal::Person { .. } | Principal::Platform => Err(refused(Code::Forbidden, "node credential required")),
+            Principal::Person { .. } | Principal::Platform => {
+                Err(refused(Code::Forbidden, "node credential required"))
+            }
         }
     }
 

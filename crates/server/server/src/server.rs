@@ -332,7 +332,8 @@ impl Server {
             console_host::run(core.clone(), config.console_host, certificates.clone(), stop.clone()).boxed(),
         );
         let (router, handler_state) = crate::router::with_state(core.clone(), options);
-        parts.spawn(holdfast_resources_cluster::incidents::watch(handler_state.clone(), stop.clone()).boxed());
+        parts
+            .spawn(holdfast_resources_cluster::incidents::watch(handler_state.clone(), stop.clone()).boxed());
         parts.spawn(holdfast_resources_apps::git::follow_all(handler_state, stop.clone()).boxed());
 
         // Start the tasks that maintain backups, images and graphs.

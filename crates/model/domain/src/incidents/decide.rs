@@ -30,12 +30,26 @@ pub(super) const REPORTED_PROBLEMS_MAX: usize = 64;
 pub enum IncidentCommand {
     /// Opens an incident, or reopens the recent one of the same root. The root is the first problem of the report.
     Open(Report),
-    Update { number: u64, report: Report, is_worse: bool },
-    Close { number: u64, ended: Timestamp, ending: Ending, failed_requests: Vec<(EnvId, u64)> },
+    Update {
+        number: u64,
+        report: Report,
+        is_worse: bool,
+    },
+    Close {
+        number: u64,
+        ended: Timestamp,
+        ending: Ending,
+        failed_requests: Vec<(EnvId, u64)>,
+    },
     /// Sends no message about an incident for this long. Zero ends a silence.
-    Silence { number: u64, duration: DurationMs },
+    Silence {
+        number: u64,
+        duration: DurationMs,
+    },
     /// Ends a silence whose time is over.
-    ExpireSilence { number: u64 },
+    ExpireSilence {
+        number: u64,
+    },
 }
 
 /// Decides a command about incidents.

@@ -243,8 +243,12 @@ impl Incidents {
         self.openings.clear();
         self.recent_exits.clear();
 
-        let late: Vec<u64> =
-            self.all.iter().filter(|(_, incident)| incident.reported > to).map(|(number, _)| *number).collect();
+        let late: Vec<u64> = self
+            .all
+            .iter()
+            .filter(|(_, incident)| incident.reported > to)
+            .map(|(number, _)| *number)
+            .collect();
         for number in late {
             let Some(incident) = self.all.get_mut(&number).map(Arc::make_mut) else { continue };
             incident.turned = incident.turned.min(to);

@@ -286,7 +286,13 @@ impl Watch {
         Some(IncidentCommand::Update { number, report, is_worse })
     }
 
-    fn close(&mut self, pass: Pass<'_>, number: u64, incident: &Incident, last: Timestamp) -> IncidentCommand {
+    fn close(
+        &mut self,
+        pass: Pass<'_>,
+        number: u64,
+        incident: &Incident,
+        last: Timestamp,
+    ) -> IncidentCommand {
         // An effect that has outlived its cause must last again, and then gets an incident of its own.
         for cause in &incident.active {
             if pass.survey.findings.contains_key(cause) {
@@ -513,7 +519,8 @@ fn ending(state: &State, cause: &Cause) -> Ending {
         Cause::Env(env, _) if state.is_deleted(*env) => Ending::Deleted,
         Cause::Env(env, EnvPart::Serving) if is_switched_off(state, *env) => Ending::Stopped,
         Cause::Machine(name) => {
-            let is_server = state.members.values().any(|member| member.name == *name && member.removed.is_none());
+            let is_server =
+                state.members.values().any(|member| member.name == *name && member.removed.is_none());
             if is_server || state.node_names.contains_key(name) { Ending::Recovered } else { Ending::Deleted }
         }
         Cause::Env(..) | Cause::Shared { .. } => Ending::Recovered,

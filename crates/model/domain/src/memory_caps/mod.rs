@@ -15,7 +15,8 @@ mod state;
 pub use room::{Shortage, ShortageKind, run_waiting_for_room, shortage, shortage_after, waiting_for_room};
 
 use holdfast_types::{
-    AlertKind, ByteSize, EnvId, Generation, InstanceId, Name, Timestamp, manifest::Process, memory_caps::CapState,
+    AlertKind, ByteSize, EnvId, Generation, InstanceId, Name, Timestamp, manifest::Process,
+    memory_caps::CapState,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

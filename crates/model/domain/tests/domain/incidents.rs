@@ -4,8 +4,8 @@ use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Command, Event, NodeCommand, NodeHealth, Rejection, Subject,
     incidents::{
-        CLOSED_KEPT, Cause, Ending, EnvPart, Finding, Incident, IncidentChange, IncidentCommand, IncidentEvent,
-        LASTING, OPENINGS_MAX, Problem, Report, Survey, Watch,
+        CLOSED_KEPT, Cause, Ending, EnvPart, Finding, Incident, IncidentChange, IncidentCommand,
+        IncidentEvent, LASTING, OPENINGS_MAX, Problem, Report, Survey, Watch,
     },
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
@@ -95,7 +95,9 @@ impl Fixture {
         for id in &self.sim.state.webhooks.all[&channel].waiting {
             let event = &self.sim.log[id.get() as usize - 1].event;
             messages.push(match event {
-                Event::Incident(change) => format!("{} {}", &event.kind()["incident.".len()..], change.number),
+                Event::Incident(change) => {
+                    format!("{} {}", &event.kind()["incident.".len()..], change.number)
+                }
                 _ => event.kind().to_owned(),
             });
         }
@@ -128,7 +130,12 @@ fn finding(cause: Cause, scope: RoleScope, subject: &str, alerts: &[AlertKind]) 
     Finding { problem, delay: LASTING, is_of_deploy: false, is_indirect: false }
 }
 
-fn create_channel(sim: &mut SimCluster, channel_name: &str, kinds: &[AlertKind], app: Option<&str>) -> WebhookId {
+fn create_channel(
+    sim: &mut SimCluster,
+    channel_name: &str,
+    kinds: &[AlertKind],
+    app: Option<&str>,
+) -> WebhookId {
     sim.ok(Command::Webhook(WebhookCommand::CreateChannel {
         org: sim.org,
         name: name(channel_name),

@@ -20,20 +20,24 @@ const ROWS: usize = 50;
 const RECENT_ROWS: usize = 3;
 const RECENT: DurationMs = DurationMs::from_secs(48 * 3600);
 
-pub(crate) static ACTIONS: &[Action] = &[Action::new("silence-incident", "Silence", &routes::INCIDENT_SILENCE)
-    .command("incidents silence {incident} --for {duration}")
-    .note("No message about this incident is sent for that time. Afterwards one message says how it stands.")
-    .fields(&[Field::new(
-        "duration",
-        "For",
-        Kind::Choice(&[
-            ("1h", "an hour"),
-            ("8h", "8 hours"),
-            ("1d", "a day"),
-            ("7d", "a week"),
-            ("0s", "no longer"),
-        ]),
-    )])];
+pub(crate) static ACTIONS: &[Action] = &[Action::new(
+    "silence-incident",
+    "Silence",
+    &routes::INCIDENT_SILENCE,
+)
+.command("incidents silence {incident} --for {duration}")
+.note("No message about this incident is sent for that time. Afterwards one message says how it stands.")
+.fields(&[Field::new(
+    "duration",
+    "For",
+    Kind::Choice(&[
+        ("1h", "an hour"),
+        ("8h", "8 hours"),
+        ("1d", "a day"),
+        ("7d", "a week"),
+        ("0s", "no longer"),
+    ]),
+)])];
 
 /// `GET /incidents`
 pub(crate) async fn all(page: PageContext) -> Response {
@@ -81,13 +85,22 @@ pub(crate) async fn recent(page: &PageContext, [app, env]: [&str; 2]) -> Markup 
 
 fn incidents_table(page: &PageContext, caption: &str, rows: &[IncidentRow]) -> Markup {
     let empty = "none. A problem that lasts appears here, and is sent to your notification channels.";
-    table("", caption, empty, rows, &[
-        ("Incident", &|row: &IncidentRow| html! { a href={ "/incidents/" (row.number) } { "Incident " (row.number) } }),
-        ("State", &|row| components::state(row)),
-        ("Began", &|row| time(row.began, page.now)),
-        ("Lasted", &|row| html! { span .unbroken { (span(row.duration(page.now).as_ms())) } }),
-        ("What", &|row| html! { (row.summary) div .note { (row.figures()) } }),
-    ])
+    table(
+        "",
+        caption,
+        empty,
+        rows,
+        &[
+            (
+                "Incident",
+                &|row: &IncidentRow| html! { a href={ "/incidents/" (row.number) } { "Incident " (row.number) } },
+            ),
+            ("State", &|row| components::state(row)),
+            ("Began", &|row| time(row.began, page.now)),
+            ("Lasted", &|row| html! { span .unbroken { (span(row.duration(page.now).as_ms())) } }),
+            ("What", &|row| html! { (row.summary) div .note { (row.figures()) } }),
+        ],
+    )
 }
 
 fn details(page: &PageContext, incident: &IncidentDetail) -> Markup {

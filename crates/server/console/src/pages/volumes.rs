@@ -8,7 +8,8 @@ use super::{
 use crate::{
     actions::Action,
     components::{
-        Column, Tone, badge, card, env_link, list, list_with, maybe_time, meter, or_dash, size, state, table, time, utc,
+        Column, Tone, badge, card, env_link, list, list_with, maybe_time, meter, or_dash, size, state, table,
+        time, utc,
     },
     form_fields::{Field, FormData, Kind, REASON, number, utc_ms},
     forms::{ROW, row_link},

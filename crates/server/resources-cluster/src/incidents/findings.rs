@@ -62,7 +62,8 @@ pub fn add(state: &State, org: OrgId, row: &ProblemRow, survey: &mut Survey) {
         return;
     }
 
-    let mut affects: BTreeSet<EnvId> = row.affects.iter().filter_map(|label| find_env(state, org, label)).collect();
+    let mut affects: BTreeSet<EnvId> =
+        row.affects.iter().filter_map(|label| find_env(state, org, label)).collect();
     if hides_health(&row.fault) {
         survey.unknown_envs.extend(&affects);
     }
@@ -103,9 +104,13 @@ fn classify(state: &State, org: OrgId, fault: &Fault) -> Option<Class> {
         Fault::Unchecked { .. } | Fault::NoQuorum | Fault::NoWriter { .. } => {
             Class::of_cluster("servers", AlertKind::ServerUnhealthy, LASTING)
         }
-        Fault::Member { name, .. } => Class::of_machine(machine_of_server(state, name), AlertKind::ServerUnhealthy),
+        Fault::Member { name, .. } => {
+            Class::of_machine(machine_of_server(state, name), AlertKind::ServerUnhealthy)
+        }
         Fault::NodesApart { .. } => Class::of_cluster("apart", AlertKind::NodeUnhealthy, LASTING),
-        Fault::DatabaseUnprotected { .. } => Class::of_cluster("database", AlertKind::ServerUnhealthy, LASTING),
+        Fault::DatabaseUnprotected { .. } => {
+            Class::of_cluster("database", AlertKind::ServerUnhealthy, LASTING)
+        }
         Fault::ViewQuarantined { .. } => Class::of_cluster("views", AlertKind::ServerUnhealthy, LASTING),
         Fault::LogBackup { state: BackupFault::Failing { .. } } => {
             Class::of_cluster("backups fail", AlertKind::BackupFailed, LASTING)
@@ -179,10 +184,13 @@ fn classify_host(state: &State, name: &Name, fault: &NodeFault) -> Class {
         }
         NodeFault::Apart(_) => Class::of_cluster("apart", AlertKind::NodeUnhealthy, LASTING),
         NodeFault::UnderPressure(reason) => {
-            let alert = if *reason == Reason::DiskFull { AlertKind::DiskPressure } else { AlertKind::NodeUnhealthy };
+            let alert =
+                if *reason == Reason::DiskFull { AlertKind::DiskPressure } else { AlertKind::NodeUnhealthy };
             Class::of_cluster(format!("pressure {name}"), alert, LASTING)
         }
-        NodeFault::DrainStuck(_) => Class::of_cluster(format!("drain {name}"), AlertKind::DrainStuck, LASTING),
+        NodeFault::DrainStuck(_) => {
+            Class::of_cluster(format!("drain {name}"), AlertKind::DrainStuck, LASTING)
+        }
         NodeFault::NoOverlay(_) | NodeFault::LinkDown { .. } => links(),
         NodeFault::ConnectionsLimited { .. } => {
             Class::of_cluster(format!("connections {name}"), AlertKind::NodeUnhealthy, LASTING)
@@ -314,8 +322,10 @@ fn is_of_deploy(state: &State, cause: &Cause, fault: &Fault) -> bool {
     let Cause::Env(env, EnvPart::Serving) = cause else { return false };
     let Some(env) = state.envs.get(env) else { return false };
 
-    let is_partial_failure =
-        matches!(fault, Fault::Environment { health: EnvHealth::Degraded, fault: EnvFault::Process { .. }, .. });
+    let is_partial_failure = matches!(
+        fault,
+        Fault::Environment { health: EnvHealth::Degraded, fault: EnvFault::Process { .. }, .. }
+    );
     env.serving.is_none() || (env.rolling.is_some() && is_partial_failure)
 }
 

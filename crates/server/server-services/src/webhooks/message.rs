@@ -1,7 +1,7 @@
 //! The content of a message: what happened, where, and who did it; never values, review texts or secrets.
 
-use super::{Webhooks, 
-    Key, channel_context,
+use super::{
+    Key, Webhooks, channel_context,
     formats::{self, Origin},
     notification,
     smtp::{Mail, Required},
@@ -189,7 +189,8 @@ async fn of_channel(
     let target = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await?;
     let state = core.state();
     let console_url = webhooks.console_url(core);
-    let notification = notification::Writer { core, state: &state, channel: webhook, console_url }.of_event(envelope);
+    let notification =
+        notification::Writer { core, state: &state, channel: webhook, console_url }.of_event(envelope);
 
     match channel.kind {
         ChannelKind::Webhook => {

@@ -84,7 +84,8 @@ impl Writer<'_> {
                 self.about_env(envelope, AlertKind::DeployFailed, &reason, "/git")
             }
             Event::CapSet { process, cap: Some(cap), .. } => {
-                let reason = format!("Holdfast {}", holdfast_domain::memory_caps::summary(process, Some(cap)));
+                let reason =
+                    format!("Holdfast {}", holdfast_domain::memory_caps::summary(process, Some(cap)));
                 self.about_env(envelope, cap.alert().unwrap_or(AlertKind::MemoryCapRestored), &reason, "")
             }
             Event::Run(RunEvent::AlertRaised { alert, text, .. })
@@ -99,7 +100,8 @@ impl Writer<'_> {
                 Notification::warning(AlertKind::BackupFailed, title)
             }
             Event::NodeHealthChanged { node, .. } => {
-                let name = state.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.to_string());
+                let name =
+                    state.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.to_string());
                 let title = format!("Node {name} is offline: it does not renew its lease");
                 Notification::warning(AlertKind::NodeOffline, title)
             }
@@ -140,8 +142,10 @@ impl Writer<'_> {
     fn of_incident(&self, event: &IncidentEvent, at: Timestamp) -> Notification {
         let number = event.number;
         let incident = self.state.incidents.all.get(&number).map(AsRef::as_ref);
-        let is_over =
-            matches!(event.change, IncidentChange::Closed { .. } | IncidentChange::SilenceEnded { is_open: false });
+        let is_over = matches!(
+            event.change,
+            IncidentChange::Closed { .. } | IncidentChange::SilenceEnded { is_open: false }
+        );
 
         // A message may be sent long after its event. If the event has the problems of that time, it says those.
         let problems: Vec<&Problem> = match (&event.change, incident) {
@@ -168,7 +172,11 @@ impl Writer<'_> {
             notification.urgency = Urgency::Resolved;
         }
         notification.details.push(format!("More: holdfast incidents show {number}{}", self.org_flag()));
-        Notification { link: self.link(&format!("/incidents/{number}")), incident: Some(number), ..notification }
+        Notification {
+            link: self.link(&format!("/incidents/{number}")),
+            incident: Some(number),
+            ..notification
+        }
     }
 
     /// The notification about an incident that is open. `seen` is not empty.
@@ -203,8 +211,9 @@ impl Writer<'_> {
         }
 
         // A preview has no visitors for whom a phone should ring at night.
-        let is_critical =
-            seen.iter().any(|problem| problem.is_critical && !matches!(problem.scope, RoleScope::Preview(..)));
+        let is_critical = seen
+            .iter()
+            .any(|problem| problem.is_critical && !matches!(problem.scope, RoleScope::Preview(..)));
         let urgency = if is_critical { Urgency::Critical } else { Urgency::Warning };
         Notification { details, urgency, ..self.about(first, title) }
     }
@@ -231,7 +240,8 @@ impl Writer<'_> {
         };
 
         let mut details = Vec::from_iter(first.lines.first().map(|line| format!("It was: {line}")));
-        let envs: BTreeSet<EnvId> = seen.iter().flat_map(|problem| &problem.envs).map(|(id, _)| *id).collect();
+        let envs: BTreeSet<EnvId> =
+            seen.iter().flat_map(|problem| &problem.envs).map(|(id, _)| *id).collect();
         let figures = incident.figures_of(envs);
         let figures = incident_figures(figures.failed_requests, figures.exits, figures.memory_kills);
         if !figures.is_empty() {
@@ -264,13 +274,15 @@ impl Writer<'_> {
 fn history(change: &IncidentChange, incident: Option<&Incident>, at: Timestamp) -> Option<String> {
     let age = rounded_duration(at.since(incident?.began));
     match change {
-        IncidentChange::Reopened(_) => {
-            Some(format!("The problem has come back. It began {age} ago, and must now stay away longer to be over."))
-        }
+        IncidentChange::Reopened(_) => Some(format!(
+            "The problem has come back. It began {age} ago, and must now stay away longer to be over."
+        )),
         IncidentChange::Updated { is_worse: true, .. } => {
             Some(format!("The problem has got worse. It began {age} ago."))
         }
-        IncidentChange::SilenceEnded { .. } => Some(format!("The silence has ended. The problem began {age} ago.")),
+        IncidentChange::SilenceEnded { .. } => {
+            Some(format!("The silence has ended. The problem began {age} ago."))
+        }
         _ => None,
     }
 }
