@@ -138,6 +138,8 @@ sed -i '/^\[databases.main\]/a renamed_from = "db"' renamed.toml
 cli db export --output early.dump
 if raises_format; then
     refuses "upgrade finalise" cli apply --file renamed.toml --yes
+    sed '/^deploy.stable/a deploy.check_answers = false' holdfast.toml >unchecked.toml
+    refuses "upgrade finalise" cli apply --file unchecked.toml --yes
     refuses "upgrade finalise" cli db import early.dump --yes
     refuses "upgrade finalise" cli secrets set NPM_TOKEN --build-only <<<'a secret'
     refuses "upgrade finalise" cli users second-factor require

@@ -415,7 +415,10 @@ async fn follow_running_deploy(
         Form::Text if serving.is_idle() => {
             deploy_result::print_followed(&row, &deploy_result::succeeded(&row))
         }
-        Form::Text => deploy_result::print_followed(&row, &deploy_result::live(&row, None)),
+        Form::Text => {
+            let success = context.advice_about(Some(&env.app), &deploy_result::live(&row, None));
+            deploy_result::print_followed(&row, &success);
+        }
     }
     urls::print(context, &serving);
 

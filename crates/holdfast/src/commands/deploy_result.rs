@@ -7,21 +7,30 @@ use crate::{
     output,
 };
 use holdfast_api::{Code, DeployKind, DeployRow, DeployState, DeployStep, routes};
-use holdfast_types::DurationMs;
+use holdfast_types::{DurationMs, answers::DeployAnswers};
 
 /// The lines of an instance's output that are read when its deploy has failed.
 const OUTPUT_LINES: u32 = 20;
 
-/// Says that a deploy has just succeeded, and that its release serves.
+/// Says that a deploy has just succeeded, and that its release serves. If its answers are bad, it says what to do.
 pub fn live(deploy: &DeployRow, took: Option<DurationMs>) -> String {
     let release = deploy.release;
     let after = took.map(|took| format!(" after {}", output::span(took))).unwrap_or_default();
-    match deploy.kind {
-        DeployKind::Deploy => format!("✓ Release {release} is live{after}"),
-        DeployKind::Rollback => format!("✓ Rolled back: release {release} is live{after}"),
-        DeployKind::Restart => format!("✓ Restarted: release {release} is live{after}"),
-        DeployKind::Secrets => format!("✓ The new values are live{after}"),
+    let result = match deploy.kind {
+        DeployKind::Deploy => format!("Release {release} is live"),
+        DeployKind::Rollback => format!("Rolled back: release {release} is live"),
+        DeployKind::Restart => format!("Restarted: release {release} is live"),
+        DeployKind::Secrets => "The new values are live".to_owned(),
+    };
+    let Some(answers) = &deploy.answers else { return format!("✓ {result}{after}") };
+
+    let mut lines = vec![format!("! {result}, but {answers}")];
+    lines.extend(answers.hint().map(|hint| format!("  note: {hint}")));
+    lines.push("  next: holdfast logs".to_owned());
+    if let Some(way_back) = &deploy.way_back {
+        lines.push(format!("  next: {way_back}"));
     }
+    lines.join("\n")
 }
 
 /// Says that a deploy has succeeded, where its release may not serve now.
@@ -69,7 +78,7 @@ pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRo
         vec![heading(deploy, serving_text), context.advice_about(app, &format!("  why: {reason}"))];
     // If the deploy has failed because a newer deploy took its place, the output of the app does not explain that.
     if deploy.superseded_by.is_none() {
-        lines.extend(last_output(context, env, deploy.release).await);
+        lines.extend(last_output(context, env, deploy).await);
     }
     for step in next_steps(rollback_hint, serving_text) {
         lines.push(context.advice_about(app, &format!("  next: {step}")));
@@ -107,9 +116,13 @@ fn heading(deploy: &DeployRow, serves: Option<&str>) -> String {
 }
 
 /// The last output of the release's instance that failed last. Best effort.
-async fn last_output(context: &Context, env: &EnvironmentName, release: u64) -> Vec<String> {
+async fn last_output(context: &Context, env: &EnvironmentName, deploy: &DeployRow) -> Vec<String> {
+    let release = deploy.release;
     let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return Vec::new() };
-    let failed = list.rows.iter().filter(|row| row.release == Some(release) && logs::has_failed(row));
+    let failed = list.rows.iter().filter(|row| match &deploy.answers {
+        Some(DeployAnswers::Regression(regression)) => row.instance == regression.instance,
+        _ => row.release == Some(release) && logs::has_failed(row),
+    });
     let Some(row) = failed.max_by_key(|row| row.ended) else {
         return logs::missing_logs_reason(&list).into_iter().map(|why| format!("  note: {why}")).collect();
     };
@@ -142,6 +155,21 @@ fn without_repeats(lines: &[String]) -> &[String] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn last_line_says_what_the_page_answers() {
+        let mut row =
+            super::super::deploy_progress::tests::deploy(DeployState::Succeeded, Vec::new(), Vec::new());
+        assert_eq!(live(&row, None), "✓ Release 2 is live");
+
+        row.answers = Some(DeployAnswers::PageFails { path: Default::default(), status: 500 });
+        assert!(live(&row, None).starts_with("! Release 2 is live, but its page answers 500\n"));
+
+        row.answers = Some(DeployAnswers::HostRefused { host: "shop.example".parse().expect("a host") });
+        assert!(
+            live(&row, None).contains("answers 400\n  note: the app may refuse the host name shop.example")
+        );
+    }
 
     #[test]
     fn output_of_repeated_starts_is_shown_once() {

@@ -597,7 +597,8 @@ impl Git<'_> {
                     .map_err(|error| error.into_read_failure(&target.wait_deploy(deploy)))?;
                 context.form.print(&row, || {
                     let duration = None;
-                    deploy_result::print_followed(&row, &deploy_result::live(&row, duration))
+                    let success = deploy_result::live(&row, duration);
+                    deploy_result::print_followed(&row, &context.advice_about(Some(&target.app), &success))
                 });
                 if let Some(failure) = deploy_result::failure(context, &target, &row).await {
                     return Err(failure);

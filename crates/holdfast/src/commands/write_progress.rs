@@ -296,6 +296,12 @@ fn outcome_text(done: &Done<'_>) -> String {
 
     // Each of the following adds lines only if the receipt has that value.
     lines.extend(result.warnings.iter().map(|warning| format!("warning: {warning}")));
+    if let Some(deploy) = done.deploy
+        && deploy.state == DeployState::Succeeded
+        && let Some(answers) = &deploy.answers
+    {
+        lines.push(format!("warning: the release is live, but {answers}"));
+    }
     lines.extend(result.change.map(|change| format!("change {change}")));
     lines.extend(result.run.map(|run| format!("run {run}")));
     lines.extend(result.secret.clone());

@@ -78,6 +78,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         no_user_namespaces: None,
         builds: None,
         instance_sources_digest: None,
+        answers: None,
     };
     loop {
         let _again_soon = agent.renew(&lease).await;

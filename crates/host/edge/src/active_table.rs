@@ -110,6 +110,11 @@ impl ActiveTable {
         self.changed.notified().await;
     }
 
+    /// Signals that the content of the next lease may have changed.
+    pub fn renew_early(&self) {
+        self.changed.notify_one();
+    }
+
     /// Milliseconds since the start; never 0. The clock of ejections.
     pub fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64 + 1

@@ -65,8 +65,12 @@ impl InstanceCounters {
         }
     }
 
+    pub fn open_of(&self, kind: Awaited) -> u64 {
+        self.awaited(kind).load(SeqCst)
+    }
+
     pub fn has_open(&self, kind: Awaited) -> bool {
-        self.awaited(kind).load(SeqCst) > 0
+        self.open_of(kind) > 0
     }
 }
 

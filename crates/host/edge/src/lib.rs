@@ -16,6 +16,7 @@
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).
 //! - Only a trusted proxy can name another client, and no instance is one ([`trusted_proxies`]).
 //! - A request to an environment that may sleep is sent only while its agent keeps that awake ([`waker`]).
+//! - What an instance answers is counted and reported, and never changes where requests go ([`answers`]).
 //! - No connection depends on the control plane ([`plan_follower`]).
 //!
 //! ```text
@@ -27,6 +28,8 @@
 mod access_log;
 mod active_table;
 mod agent_socket;
+mod answer_survey;
+mod answers;
 mod backend;
 mod backend_connect;
 mod body_buffer;

@@ -5,6 +5,7 @@
 //! plan is sent again.
 
 use crate::{
+    answer_survey::Survey,
     connection_labels::Source,
     control_link::ControlLink,
     listener,
@@ -36,6 +37,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The shortest time between two leases of an edge.
 const EDGE_RENEW_MIN_INTERVAL: DurationMs = DurationMs::from_ms(50);
+/// The time between two leases while a deploy may be waiting for the answers of its new instances.
+const TRIAL_RENEW_INTERVAL: Duration = Duration::from_millis(400);
 /// After so many leases in a row that were answered with a newer generation than the one held, the stream of plans is
 /// considered broken and opened again.
 const LAGGING_LEASES: u32 = 3;
@@ -290,19 +293,22 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
     let mut next_regular_renewal = Instant::now();
     let mut reported_traffic = Reported::default();
     let mut sources_digest = None;
+    let mut survey = Survey::default();
 
     loop {
         let is_regular = tokio::select! {
             biased;
             () = sleep_until(next_regular_renewal) => true,
             () = shared.active.changed() => false,
+            () = sleep(TRIAL_RENEW_INTERVAL), if survey.is_urgent => false,
         };
         if is_regular && let Some(ports) = read_foreign_ports(Arc::clone(&shared)).await {
             foreign_ports = ports;
         }
 
         // An early renewal is needed only if the lease has really changed.
-        let lease = current_lease(&shared, &foreign_ports);
+        let answers = survey.run(&shared);
+        let lease = Lease { answers, ..current_lease(&shared, &foreign_ports) };
         if !is_regular && confirmed_lease.as_ref() == Some(&lease) {
             continue;
         }
@@ -325,6 +331,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
                 shared.ports.reserve(answer.reserved, answer.server_names);
                 shared.ports.set_instance_sources(answer.instance_sources);
                 sources_digest = answer.instance_sources_digest;
+                survey.is_wanted = answer.wants_answers;
                 shared.console.set(answer.console_host, &link.servers());
 
                 // Count the consecutive answers in which the server has a newer plan than we do.
@@ -426,5 +433,6 @@ fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
         no_user_namespaces: None,
         builds: None,
         instance_sources_digest: None,
+        answers: None,
     }
 }

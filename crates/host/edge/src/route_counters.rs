@@ -1,6 +1,6 @@
 //! What an edge counts and learns about a route, across plans.
 
-use crate::{password_guesses::Guesses, relay::Side};
+use crate::{answers::RouteAnswers, password_guesses::Guesses, relay::Side};
 use holdfast_os::metrics::Histogram;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -39,6 +39,8 @@ pub struct RouteCounters {
     pub responses: [AtomicU64; 5],
     /// The time from the head of a request to that of its response.
     pub latency: Histogram,
+    /// What its instances have answered lately.
+    pub answers: Mutex<RouteAnswers>,
     /// The recent guesses at its password.
     pub guesses: Mutex<Guesses>,
 }

@@ -7,7 +7,9 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{
-    ByteSize, DeployId, DurationMs, InstanceId, Name, ReleaseId, SecretKey, Timestamp, named_enum,
+    ByteSize, DeployId, DurationMs, InstanceId, Name, ReleaseId, SecretKey, Timestamp,
+    answers::DeployAnswers,
+    named_enum,
     plan::{PinnedImage, Reason},
     wait::DeployWait,
 };
@@ -180,7 +182,7 @@ pub struct DeployRow {
     pub attempts: u32,
     /// The reason why the deploy failed, what it waits for, or that its instances have crashed since it succeeded.
     pub reason: Option<String>,
-    /// If it failed or its instances crash: what is serving, and the command to roll back.
+    /// If it failed, or its instances crash or fail requests: what is serving, and the command to roll back.
     pub way_back: Option<String>,
     /// How long new instances must stay ready to count as stable.
     #[serde(default)]
@@ -191,6 +193,9 @@ pub struct DeployRow {
     /// The newer deploy that took its place, if that is why it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<DeployId>,
+    /// What is wrong with the answers of its instances, if they have stopped it or it has just succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answers: Option<DeployAnswers>,
     /// Progress so far, and the next step.
     pub steps: Vec<DeployStep>,
     /// What it waits for now, a cause before what depends on it.

@@ -313,6 +313,7 @@ mod tests {
             console_host: None,
             instance_sources: None,
             instance_sources_digest: None,
+            wants_answers: false,
             renew_in: None,
             installer: Default::default(),
         })

@@ -338,6 +338,9 @@ pub struct LeaseAnswer {
     /// The digest of `instance_sources`, which the edge names in its next lease. Only for edges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_sources_digest: Option<holdfast_types::Digest>,
+    /// Whether the edge is to report what visitors get, and to request pages itself. Only for edges.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_answers: bool,
     /// When to renew next, unless something changes. Absent in small clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,

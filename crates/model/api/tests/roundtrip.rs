@@ -97,6 +97,7 @@ impl Seed {
                 reason: Reason::Exited,
                 detail: self.text.clone(),
             }),
+            answers: None,
             superseded_by: self.maybe(DeployId::from_u128(self.bits)),
             steps: vec![
                 DeployStep::Decided { at: Timestamp::from_ms(self.n) },
@@ -382,7 +383,8 @@ proptest! {
             server_names: seed.some.then(|| ["console.example".parse().expect("a host name")].into()),
             instance_sources: seed.some.then(|| ["192.0.2.7/32".parse().expect("a network")].into()),
             instance_sources_digest: seed.some.then(|| holdfast_types::Digest::from_sha256([7; 32])),
-            renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
+            wants_answers: false,
+renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
 installer: Default::default(),
         });
         let instance = InstanceId::from_u128(seed.bits);

@@ -15,6 +15,8 @@
 //! - `Replay.stops_at_known`: it follows from those two changes, and a recovery replaces it by a time while the gate is closed.
 //! - `Event::Undelete`: [`Event::feature`]. Until then [`State::would_keep`] is false, so a deletion keeps nothing.
 //! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
+//! - `DeployFailure::Answers`: [`Event::feature`]. Until then edges are not asked for answers, and no deploy is judged by them.
+//! - `DeployPolicy.check_answers`: [`Event::feature`] asks for it in a new release that turns it off.
 //! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
 //! - `GitChange::Identified`: [`Event::feature`]. Until then pushes act as the maker of their connection.
 //! - `GitChange::Requested`: [`Event::feature`]. Only a connection with tokens needs grants.
@@ -26,7 +28,7 @@
 //! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
 //! - `VolumePlan.is_of_preview`: the same.
 
-use crate::{decide::Rejection, event::Event, state::State};
+use crate::{decide::Rejection, deploys::DeployFailure, event::Event, state::State};
 use holdfast_types::upgrade::ProgramVersion;
 
 /// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
@@ -53,6 +55,8 @@ impl Event {
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
             Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
+            Self::DeployFailed { failure: DeployFailure::Answers(_), .. } => Some(Feature::V1_1),
+            Self::ReleaseCreated { manifest, .. } if !manifest.deploy.check_answers => Some(Feature::V1_1),
             Self::SecondFactor(_) => Some(Feature::V1_1),
             Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),

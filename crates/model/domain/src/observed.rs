@@ -2,7 +2,9 @@
 
 use crate::state::State;
 use holdfast_types::{
-    DurationMs, EnvId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
+    DurationMs, EnvId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp,
+    answers::AnswerReport,
+    limits,
     microvm::{MicroVm, Support},
     network::IpPrefix,
     plan::{Listening, NoUserNamespaces, NodeRole, Reason},
@@ -74,6 +76,8 @@ pub struct RoleStatus {
     pub draining: BTreeSet<InstanceId>,
     /// The draining instances with open requests of HTTP routes.
     pub draining_requests: BTreeSet<InstanceId>,
+    /// What the visitors of HTTP routes get; `None` for an agent, and for an edge that does not report that.
+    pub answers: Option<Arc<AnswerReport>>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,
     /// The networks of instances that an edge has confirmed last; `None` before it has confirmed any to this leader.

@@ -434,7 +434,10 @@ impl State {
             Event::DeployFailed {
                 deploy,
                 failure:
-                    DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. } | DeployFailure::Task { .. },
+                    DeployFailure::Attempts { .. }
+                    | DeployFailure::Deadline { .. }
+                    | DeployFailure::Task { .. }
+                    | DeployFailure::Answers(_),
             } => ("deploy.failed", self.deploys.get(deploy).and_then(|deploy| self.org_of(deploy.env))),
             // An old certificate matters only while it serves a host.
             Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })

@@ -5,6 +5,7 @@
 
 pub mod access_log;
 pub mod advice;
+pub mod answers;
 mod backoff;
 pub mod backup_retention;
 mod backup_step;

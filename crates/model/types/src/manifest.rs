@@ -546,6 +546,10 @@ pub struct DeployPolicy {
     #[serde(default = "default_keep_images", skip_serializing_if = "is_default_keep_images")]
     #[schemars(!skip_serializing_if)]
     pub keep_images: u32,
+    /// Whether a deploy fails if its new instances fail clearly more HTTP requests than the old ones.
+    #[serde(default = "default_check_answers", skip_serializing_if = "is_default_check_answers")]
+    #[schemars(!skip_serializing_if)]
+    pub check_answers: bool,
 }
 
 /// The order in which a deploy replaces instances.
@@ -578,8 +582,17 @@ impl Default for DeployPolicy {
             stable: default_stable(),
             strategy: Strategy::default(),
             keep_images: default_keep_images(),
+            check_answers: default_check_answers(),
         }
     }
+}
+
+fn default_check_answers() -> bool {
+    true
+}
+
+fn is_default_check_answers(value: &bool) -> bool {
+    *value == default_check_answers()
 }
 
 fn default_keep_images() -> u32 {

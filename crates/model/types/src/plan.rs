@@ -587,6 +587,9 @@ pub struct Lease {
     /// The digest that came with the edge's list of instance sources. The answer leaves out a list with this digest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_sources_digest: Option<Digest>,
+    /// What the visitors of HTTP routes get. Edges only, and only if the answer to their last lease has asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answers: Option<crate::answers::AnswerReport>,
 }
 
 /// A host cannot put containers into user namespaces. Its text follows the name of the host.

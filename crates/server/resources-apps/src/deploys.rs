@@ -11,7 +11,7 @@ use holdfast_domain::{
 };
 use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, missing, page};
 use holdfast_server_services::actor_names::name_of;
-use holdfast_types::{DeployId, EnvId, Timestamp, env_fault::EnvFault};
+use holdfast_types::{DeployId, EnvId, Timestamp, answers::DeployAnswers, env_fault::EnvFault};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The maximum number of notes of one kind in the status of an environment.
@@ -161,6 +161,11 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         DeployKind::Secrets => ApiKind::Secrets,
     };
 
+    let answers = match &deploy.failure {
+        Some(DeployFailure::Answers(regression)) => Some(DeployAnswers::Regression(regression.clone())),
+        _ => plan::deploy_answers(state, id, observed, *now),
+    };
+
     let is_latest = state.envs.get(&deploy.env).is_some_and(|env| env.latest == Some(id));
     let reason = if deploy.failure.is_some() {
         deploy.failure_description()
@@ -171,7 +176,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
     } else if deploy.crashes > 0 {
         Some(describe_crashes(deploy))
     } else {
-        None
+        answers.as_ref().map(describe_answers)
     };
 
     let superseded_by = match deploy.failure {
@@ -180,6 +185,12 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
     };
     let advice = match superseded_by {
         Some(by) => Some(format!("holdfast wait {by}")),
+        None if deploy.state == DeployState::Succeeded
+            && answers.is_some()
+            && deploy.kind != DeployKind::Rollback =>
+        {
+            plan::undo_hint(state, id)
+        }
         None => plan::rollback_hint(state, id),
     };
 
@@ -203,8 +214,17 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
             detail: last.detail.clone(),
         }),
         superseded_by,
+        answers,
         steps: steps(state, id, deploy),
         waits: plan::deploy_waits(state, id, observed, *now),
+    }
+}
+
+/// Describes what is wrong with the answers of a deploy that has succeeded.
+fn describe_answers(answers: &DeployAnswers) -> String {
+    match answers.hint() {
+        Some(hint) => format!("it succeeded, but {answers}; {hint}"),
+        None => format!("it succeeded, but {answers}"),
     }
 }
 

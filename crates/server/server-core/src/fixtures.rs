@@ -92,6 +92,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         no_user_namespaces: None,
         builds: None,
         instance_sources_digest: None,
+        answers: None,
     }
 }
 

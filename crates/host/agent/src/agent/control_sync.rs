@@ -305,6 +305,7 @@ impl AgentState {
                 None
             },
             instance_sources_digest: None,
+            answers: None,
         }
     }
 

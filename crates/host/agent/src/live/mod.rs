@@ -206,6 +206,7 @@ impl ControlLink for Arc<Control> {
             console_host: None,
             instance_sources: None,
             instance_sources_digest: None,
+            wants_answers: false,
             renew_in: None,
             installer: Default::default(),
         })

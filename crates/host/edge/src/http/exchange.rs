@@ -1,7 +1,11 @@
 //! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
 
-use super::{body::UploadHandle, client_connection::InProgress, headers::Origin, route_rules::Rewrite};
+use super::{
+    body::UploadHandle, client_connection::InProgress, error_pages::Refusal, headers::Origin,
+    route_rules::Rewrite,
+};
 use crate::{
+    answers::{Answer, PathHash},
     body_buffer::{Holder, Holders},
     instance_counters::{Awaited, OpenConnection},
     request_shares::{self, Shares},
@@ -12,6 +16,7 @@ use crate::{
 };
 use holdfast_types::{
     RouteId,
+    answers::HttpOutcome,
     manifest::{HttpOptions, HttpVersion},
 };
 use hyper::{
@@ -23,6 +28,7 @@ use std::{
     error::Error as _,
     fmt::Display,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 use tokio::time::Instant;
 
@@ -30,6 +36,8 @@ use tokio::time::Instant;
 const ACCESS_LOG_FIELD: usize = 512;
 /// The status that is recorded if the client leaves before the response, as by nginx.
 const CLIENT_LEFT: u16 = 499;
+/// How long a visitor must have waited for a response before leaving is a sign that the app hangs.
+const ABANDONED_AFTER: Duration = Duration::from_millis(500);
 /// How the media types of responses begin that may have no end.
 const STREAM_TYPES: [&[u8]; 2] = [b"text/event-stream", b"application/grpc"];
 
@@ -53,6 +61,7 @@ pub struct Exchange {
     /// Keeps its environment awake.
     pub hold: Hold,
     route: RouteId,
+    path: PathHash,
     counters: Arc<RouteCounters>,
     status: Option<StatusCode>,
     open: Option<OpenConnection>,
@@ -131,6 +140,7 @@ impl Exchange {
             shares: None,
             hold: Hold::default(),
             route: route.id,
+            path: PathHash::of(head.method.as_str(), head.uri.path()),
             counters: Arc::clone(&route.counters),
             status: None,
             open: None,
@@ -163,6 +173,34 @@ impl Exchange {
         self.status = Some(status);
         self.counters.latency.observe(self.started.elapsed());
         self.counters.count_response(status.as_u16());
+    }
+
+    /// Counts the status that an instance has sent, or the edge's refusal if the app is the cause of that.
+    pub fn record_answer(&self, result: Result<StatusCode, Refusal>) {
+        let outcome = match result {
+            Ok(status) => HttpOutcome::Status(status.as_u16()),
+            Err(Refusal::BadGateway) => HttpOutcome::Broken,
+            Err(Refusal::Timeout) => HttpOutcome::TimedOut,
+            Err(Refusal::Unavailable) => return self.counters.answers.lock().record_unavailable(),
+            // A client can cause all other refusals.
+            Err(_) => return,
+        };
+        let Some(open) = &self.open else { return };
+
+        let client = &self.request.client;
+        let answer = Answer { instance: open.instance(), client: client.address, path: self.path, outcome };
+        let now_ms = client.shared.active.now_ms();
+        self.counters.answers.lock().record(answer, now_ms);
+    }
+
+    /// Counts that the client has left before the response, if it had waited for an instance.
+    fn record_abandoned(&self) {
+        if let Some(open) = &self.open
+            && self.started.elapsed() >= ABANDONED_AFTER
+        {
+            let now_ms = self.request.client.shared.active.now_ms();
+            self.counters.answers.lock().record_abandoned(open.instance(), now_ms);
+        }
     }
 
     /// Whether it has a body, and its response is an error.
@@ -208,6 +246,7 @@ impl Drop for Exchange {
         self.counters.in_progress.fetch_sub(1, Relaxed);
         if self.status.is_none() {
             self.counters.count_response(CLIENT_LEFT);
+            self.record_abandoned();
         }
         let Some(log) = &self.log else { return };
         let client = &self.request.client;

@@ -1,6 +1,7 @@
 //! What the edge changes in the heads that it forwards.
 
 use super::{
+    behind_proxy,
     client_connection::Client,
     request_validation::{self, Ambiguous},
 };
@@ -44,22 +45,27 @@ impl Origin {
             return Ok(Arc::clone(origin));
         }
 
-        let origin = Arc::new(Self::new(client, authority)?);
+        let origin = Arc::new(Self::new(client.address, client.scheme, authority)?);
         *last = Some(Arc::clone(&origin));
         Ok(origin)
     }
 
-    fn new(client: &Client, authority: &str) -> Result<Self, Ambiguous> {
+    /// The origin of a request from this address.
+    ///
+    /// # Errors
+    /// The authority is not valid.
+    pub fn new(client: IpAddr, scheme: behind_proxy::Scheme, authority: &str) -> Result<Self, Ambiguous> {
         let (host, port) = request_validation::split_authority(authority)?;
-        let (scheme, default_port) = if client.is_https() { ("https", 443) } else { ("http", 80) };
-        let node = match client.address {
+        let (scheme, default_port) =
+            if scheme == behind_proxy::Scheme::Https { ("https", 443) } else { ("http", 80) };
+        let node = match client {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("\"[{address}]\""),
         };
 
         let forwarded = [
             (FORWARDED, checked_value(&format!("for={node};host=\"{authority}\";proto={scheme}"))),
-            checked_header("x-forwarded-for", &client.address.to_string()),
+            checked_header("x-forwarded-for", &client.to_string()),
             checked_header("x-forwarded-proto", scheme),
             checked_header("x-forwarded-host", authority),
             checked_header("x-forwarded-port", &port.unwrap_or(default_port).to_string()),

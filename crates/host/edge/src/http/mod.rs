@@ -23,12 +23,15 @@ mod headers;
 mod http2;
 mod https_redirect;
 mod interim;
+mod probe;
 mod proxy;
 mod read_ahead;
 mod request_validation;
 mod route_rules;
 mod socket;
 mod websocket_upgrade;
+
+pub use probe::probe;
 
 use crate::{
     certificates::ACME_PROTOCOL, client_timeouts::HTTP_HEAD_WAIT, connection_labels::Outcome,

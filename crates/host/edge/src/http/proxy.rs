@@ -319,10 +319,12 @@ fn respond(
         Err(refusal) => Err(refusal),
     };
 
-    let status = match &checked {
-        Ok((response, _)) => response.status(),
-        Err(refusal) => refusal.status(),
+    let answer = match &checked {
+        Ok((response, _)) => Ok(response.status()),
+        Err(refusal) => Err(*refusal),
     };
+    let status = answer.unwrap_or_else(Refusal::status);
+    exchange.record_answer(answer);
     exchange.record_response(status);
 
     let is_switching = status == StatusCode::SWITCHING_PROTOCOLS;

@@ -26,7 +26,8 @@ use hyper::{
     http::request::Parts,
 };
 
-const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+/// The header that names the prefix which was stripped from a path.
+pub const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// Checks a request against its route, one of the `routes` of its host. Returns the response if that is a redirect.
 ///

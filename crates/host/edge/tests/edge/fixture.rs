@@ -59,6 +59,7 @@ pub struct Control {
     /// The certificates that it serves.
     pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
+    pub wants_answers: AtomicBool,
     pub streams: AtomicU64,
     /// The next request for a stream is never answered.
     pub hangs: AtomicBool,
@@ -75,6 +76,7 @@ impl Control {
             instance_sources: Mutex::default(),
             certificates: Mutex::default(),
             up: AtomicBool::new(true),
+            wants_answers: AtomicBool::new(false),
             streams: AtomicU64::new(0),
             hangs: AtomicBool::new(false),
         })
@@ -168,6 +170,7 @@ impl ControlLink for ToControl {
                 console_host: None,
                 instance_sources: self.0.instance_sources.lock().expect("not poisoned").clone(),
                 instance_sources_digest: Some(sources_digest()),
+                wants_answers: self.0.wants_answers.load(SeqCst),
                 renew_in: None,
                 installer: Default::default(),
             })

@@ -299,6 +299,7 @@ fn environment_text(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> Faul
         _ if health == EnvHealth::Deploying => "still deploying".to_owned(),
         EnvFault::Deploy { .. } => "deploy failed".to_owned(),
         EnvFault::Process { has_crashed: true, .. } => "crashing".to_owned(),
+        EnvFault::Answers { .. } => "failing requests".to_owned(),
         EnvFault::Task { .. } => format!("task {}", fault.actual()),
         EnvFault::Volume { volume: Some(_), .. } => fault.actual(),
         EnvFault::RouteClosed { .. } => "route closed".to_owned(),

@@ -17,6 +17,7 @@ pub(crate) mod stops;
 use crate::routes::ports::Ports;
 use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, OrgId, ReleaseId, RouteId,
+    answers::AnswerRegression,
     image::Pins,
     manifest::Manifest,
     plan::Reason,
@@ -50,6 +51,8 @@ pub enum DeployFailure {
         run: InstanceId,
         end: RunEnd,
     },
+    /// The new instances failed clearly more HTTP requests than the old ones.
+    Answers(AnswerRegression),
 }
 
 impl DeployFailure {
@@ -61,6 +64,7 @@ impl DeployFailure {
             Self::Superseded { by } => {
                 format!("it was superseded by deploy {}", holdfast_types::short_id(by))
             }
+            Self::Answers(regression) => regression.to_string(),
             Self::Deleted => "its environment was deleted".to_owned(),
             Self::Task { task, run, end } if end.outcome == Outcome::Unknown => format!(
                 "the outcome of task {task} is unknown: {}; check what it did, and confirm that with holdfast tasks \

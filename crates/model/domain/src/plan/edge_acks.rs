@@ -11,8 +11,12 @@ use crate::{
     nodes::NodeHealth,
     state::{NodeState, State},
 };
-use holdfast_types::{Generation, InstanceId, Name, NodeId, Timestamp, plan::NodeRole};
-use std::collections::BTreeSet;
+use holdfast_types::{
+    Generation, InstanceId, Name, NodeId, RouteId, Timestamp,
+    answers::{AnswerReport, InstanceAnswers},
+    plan::NodeRole,
+};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Whether every edge that counts acts on a plan at least this new.
 pub fn edges_acknowledged(
@@ -38,16 +42,20 @@ pub(super) struct Edges {
     counted: Vec<Edge>,
     /// Why most edges seem to be offline at once.
     suspicion: Option<String>,
+    /// The reports of the edges that are not silent, and that count answers.
+    answers: Vec<Arc<AnswerReport>>,
 }
 
 impl Edges {
     pub(super) fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let mut counted = Vec::new();
+        let mut answers = Vec::new();
         for (id, name, expiry) in edge_nodes(state, observed) {
             if now >= expiry {
                 continue;
             }
             let report = observed.edge(id).filter(|report| fresh(Some(report), now));
+            answers.extend(report.and_then(|report| report.answers.clone()));
             counted.push(Edge {
                 name: name.clone(),
                 generation: report.map(|report| report.generation),
@@ -55,7 +63,22 @@ impl Edges {
                 draining_requests: report.map(|report| report.draining_requests.clone()).unwrap_or_default(),
             });
         }
-        Self { counted, suspicion: suspicion(state, observed, now) }
+        Self { counted, suspicion: suspicion(state, observed, now), answers }
+    }
+
+    /// Whether some edge counts the answers of instances.
+    pub(super) const fn report_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
+    /// Whether some edge has something to report about the answers on some route.
+    pub(super) fn have_answers(&self) -> bool {
+        self.answers.iter().any(|report| !report.is_empty())
+    }
+
+    /// What the edges report of the instances of a route.
+    pub(super) fn answers(&self, route: RouteId) -> impl Iterator<Item = &InstanceAnswers> {
+        self.answers.iter().filter_map(move |report| report.get(&route)).flatten()
     }
 
     /// Whether too many edges are offline to know what they serve.

@@ -9,6 +9,7 @@ use super::{
     service_address_acks::Caller,
 };
 use crate::{
+    deploys::DeployFailure,
     nodes::NodeHealth,
     placement::{Ask, Assignment, Fleet, Unplaced},
     routes::backends::served_routes,
@@ -270,6 +271,7 @@ impl<'a> Inventory<'a> {
             inventory.add_replica(id, instance);
         }
         inventory.hold_back();
+        inventory.await_answers();
         Some(inventory)
     }
 
@@ -399,6 +401,14 @@ impl<'a> Inventory<'a> {
 
         // An instance with an outdated memory cap is replaced, provided that there is a deploy to replace it from.
         if target.is_some() && self.state.has_outdated_cap(instance) {
+            return false;
+        }
+
+        // An instance whose answers have failed its deploy is ready, but must not stand in for one that works.
+        if let Some(deploy) = self.state.deploys.get(&instance.deploy)
+            && let Some(DeployFailure::Answers(regression)) = &deploy.failure
+            && regression.process == instance.process
+        {
             return false;
         }
 

@@ -233,7 +233,7 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let env = state.envs.get(&deploy.env)?;
     let serving_text = serves(state, deploy.env);
 
-    let mut hint = match deploy.state {
+    let hint = match deploy.state {
         DeployState::Failed if env.serving.is_none() => {
             format!("{serving_text}; fix the cause and apply again")
         }
@@ -244,24 +244,38 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
             format!("{serving_text}; go back with holdfast rollback, or fix the cause and apply again")
         }
         DeployState::Succeeded if deploy.crashes > 0 && env.serving == Some(id) => {
-            if let Some(version) = state.secrets_before_last_change(deploy.env) {
-                format!("holdfast secrets rollback {version}, or set the correct values")
-            } else {
-                let previous_release = state.release_before(env)?;
-                let number = state.releases.get(&previous_release)?.number;
-                format!("holdfast rollback {number}, or fix the cause and apply again")
-            }
+            undo_command(state, deploy)?
         }
         _ => return None,
     };
 
+    Some(with_data_advice(state, id, deploy, hint))
+}
+
+/// Tells a user how to undo a deploy that has succeeded. Returns `None` if there is nothing to go back to.
+pub fn undo_hint(state: &State, id: DeployId) -> Option<String> {
+    let deploy = state.deploys.get(&id)?;
+    Some(with_data_advice(state, id, deploy, undo_command(state, deploy)?))
+}
+
+fn undo_command(state: &State, deploy: &Deploy) -> Option<String> {
+    if let Some(version) = state.secrets_before_last_change(deploy.env) {
+        return Some(format!("holdfast secrets rollback {version}, or set the correct values"));
+    }
+    let previous_release = state.release_before(state.envs.get(&deploy.env)?)?;
+    let number = state.releases.get(&previous_release)?.number;
+    Some(format!("holdfast rollback {number}, or fix the cause and apply again"))
+}
+
+/// Adds to a hint how to get back the data from before a deploy.
+fn with_data_advice(state: &State, id: DeployId, deploy: &Deploy, mut hint: String) -> String {
     if let Some(offers) = state.restore_offers(id) {
         hint.push_str(&offers);
     }
     if let Some(snapshots) = snapshots_text(state, deploy) {
         hint.push_str(&format!("; {snapshots}"));
     }
-    Some(hint)
+    hint
 }
 
 /// Describes which releases of an environment have ready instances, and how many.

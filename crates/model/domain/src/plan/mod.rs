@@ -20,6 +20,9 @@
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
+mod answer_statistics;
+mod answer_trial;
+mod answers;
 mod builds;
 pub mod closed_routes;
 mod config_rollouts;
@@ -48,12 +51,13 @@ mod waits;
 
 pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
 pub use alerts::{alert, alerts};
+pub use answers::deploy_answers;
 pub use builds::NO_BUILDER;
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
 pub use drain_wait::DRAIN_WAIT;
 pub use edge_acks::edges_acknowledged;
-pub use explain::{Difference, Severity, explain, rollback_hint, serves};
+pub use explain::{Difference, Severity, explain, rollback_hint, serves, undo_hint};
 pub use explain_placement::{Candidate, candidates};
 pub use memory_caps::memory_caps;
 pub use node_drains::{Drain, drain};

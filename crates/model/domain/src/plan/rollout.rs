@@ -6,7 +6,7 @@
 //! ```
 //! An instance is stable when it has been ready for the manifest's stable time. No old instance stops before the first
 //! new one is stable, and the deploy succeeds only when all are. With the strategy `recreate` nothing is placed until
-//! the old ones are gone, also when going back after a failure.
+//! the old ones are gone, also when going back after a failure. A deploy also fails by its [answers](super::answer_trial).
 //!
 //! Each pass returns what can be done now; what has to wait is seen by a later pass.
 
@@ -240,7 +240,7 @@ impl Pass<'_, '_> {
             DeployFailure::Deadline { waiting } => format!("it timed out: {waiting}"),
             DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
             DeployFailure::Deleted => "its environment is deleted".to_owned(),
-            DeployFailure::Task { .. } => failure.description(),
+            DeployFailure::Task { .. } | DeployFailure::Answers(_) => failure.description(),
         };
         self.push(
             Command::Deploy(DeployCommand::Fail { deploy: id, failure }),
@@ -574,6 +574,9 @@ fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailur
     }
     if let Some(failure) = inventory.migration_failure() {
         return Some(failure);
+    }
+    if let Some(regression) = inventory.answer_regression() {
+        return Some(DeployFailure::Answers(regression));
     }
     if inventory.now >= deploy.deadline && !inventory.is_rolled_out() && !inventory.is_deadline_paused() {
         return Some(DeployFailure::Deadline { waiting: describe_waits(inventory) });

@@ -9,16 +9,21 @@
 
 use super::{
     Difference, Observed, Severity,
+    answers::answer_lines,
     edge_acks::Edges,
     environment_inventory::Inventory,
     explain::differences,
     explain_placement::Shortfalls,
     symptoms::{self, Network},
 };
-use crate::{images::PRODUCTION, state::State};
+use crate::{
+    images::PRODUCTION,
+    state::{Route, State},
+};
 use holdfast_types::{
     EnvHealth, EnvId, Name, NodeId, Timestamp,
     env_fault::{DeployFault, EnvFault, HostFault},
+    manifest::RouteMode,
 };
 use std::{
     cmp::Reverse,
@@ -76,6 +81,7 @@ impl<'a> Verdicts<'a> {
         let is_leader = self.network.is_some();
         if let Some(network) = &self.network {
             reasons.extend(symptoms::of_instances(&inventory));
+            reasons.extend(answer_lines(&inventory));
             reasons.extend(symptoms::of_sleep(&inventory));
             reasons.extend(network.symptoms(&inventory, &reasons));
         } else {
@@ -164,11 +170,20 @@ fn still_answers(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
         .filter(|route| symptoms::group_of(inventory, route).is_some())
         .collect();
     if !routes.is_empty() {
-        return routes.iter().any(|route| outages.iter().all(|fault| fault.route() != Some(&route.matches)));
+        return routes.iter().any(|route| outages.iter().all(|fault| !is_outage_of(fault, route)));
     }
 
     let mut wanted = inventory.groups.iter().filter(|(_, group)| group.desired > 0);
     wanted.any(|(name, _)| outages.iter().all(|fault| !fault.is_of_process(name)))
+}
+
+fn is_outage_of(fault: &EnvFault, route: &Route) -> bool {
+    match fault {
+        EnvFault::Answers { process, .. } => {
+            route.matches.mode() == RouteMode::Http && route.leads_to(process)
+        }
+        _ => fault.route() == Some(&route.matches),
+    }
 }
 
 fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {

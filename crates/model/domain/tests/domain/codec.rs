@@ -526,6 +526,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::undelete::events());
     events.extend(of_second_factors());
     events.extend(crate::git::events_of_grants());
+    events.push(crate::answers::event());
     events
 }
 

@@ -22,6 +22,7 @@ macro_rules! assert_refused {
 
 mod adoption;
 mod allowances;
+mod answers;
 mod backups;
 mod certificates;
 mod channels;

@@ -489,6 +489,7 @@ fn render(event: &Event) -> String {
                 format!("{kind} {deploy}: deadline, waiting for {waiting}")
             }
             DeployFailure::Superseded { by } => format!("{kind} {deploy}: superseded by {by}"),
+            DeployFailure::Answers(regression) => format!("{kind} {deploy}: {regression}"),
             DeployFailure::Deleted => format!("{kind} {deploy}: deleted"),
             DeployFailure::Task { task, .. } => format!("{kind} {deploy}: task {task} failed"),
         },

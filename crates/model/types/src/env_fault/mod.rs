@@ -5,7 +5,8 @@
 mod text;
 
 use crate::{
-    ByteSize, DeployId, InstanceId, Name, VolumeId,
+    ByteSize, DeployId, DurationMs, InstanceId, Name, PathPrefix, VolumeId,
+    answers::HttpOutcome,
     plan::{Reason, RouteMatch},
     run::Outcome,
 };
@@ -44,6 +45,20 @@ pub enum EnvFault {
         process: Name,
         symptom: Symptom,
         detail: String,
+    },
+    /// A process fails requests of its HTTP routes. The figures are those of its worst route.
+    Answers {
+        process: Name,
+        /// The requests of visitors that have failed in the `window`. There may be none if visitors have given up.
+        failed: u32,
+        total: u32,
+        window: DurationMs,
+        /// How most of the failures ended.
+        common_failure: Option<HttpOutcome>,
+        /// The prefix of the route, which Holdfast requests itself.
+        path: PathPrefix,
+        /// What Holdfast's own request got.
+        probe: Option<HttpOutcome>,
     },
     /// The last run of a task has not succeeded.
     Task {

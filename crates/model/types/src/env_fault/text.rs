@@ -4,7 +4,7 @@ use super::{
     ClosureCause, DeployFault, EnvFault, HostFault, RouteClosure, RoutePhase, SecretsInUse, SecretsRollout,
     Symptom, Unreachable, VolumeFault,
 };
-use crate::{Name, plan::Reason, run::Outcome};
+use crate::{DurationMs, Name, answers::HttpOutcome, plan::Reason, run::Outcome};
 use std::fmt;
 
 /// Why a server knows no leases.
@@ -19,6 +19,7 @@ impl EnvFault {
             Self::Secrets { .. } => "secrets".to_owned(),
             Self::Process { process, .. } => process.to_string(),
             Self::Symptom { process, symptom, .. } => format!("{} of {process}", symptom.subject()),
+            Self::Answers { process, .. } => format!("answers of {process}"),
             Self::Task { task, .. } => format!("task {task}"),
             Self::Volume { name, .. } => format!("volume {name}"),
             Self::RoutePending { route, .. }
@@ -49,6 +50,7 @@ impl EnvFault {
             Self::RoutePending { .. } | Self::RouteClosed { .. } | Self::RouteUnreachable { .. } => "active",
             Self::LinkDown { .. } | Self::LinksUnknown => "up",
             Self::Symptom { .. }
+            | Self::Answers { .. }
             | Self::Node { .. }
             | Self::EdgeSilent { .. }
             | Self::EdgeUnknown { .. }
@@ -74,7 +76,7 @@ impl EnvFault {
             Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "refused",
             Self::Symptom { symptom: Symptom::NoSpareHost | Symptom::NoRoomToWake, .. } => "not enough room",
             Self::Symptom { symptom: Symptom::CannotSleep, .. } => "on several hosts",
-            Self::Symptom { .. } => "failing",
+            Self::Symptom { .. } | Self::Answers { .. } => "failing",
             Self::Task { outcome, .. } => match outcome {
                 Outcome::Succeeded => "succeeded",
                 Outcome::Failed => "failed",
@@ -117,6 +119,7 @@ impl EnvFault {
                 format!("{subject} has {ready} of {desired} instances ready")
             }
             Self::Symptom { process, symptom, .. } => format!("{process} {}", symptom.predicate()),
+            Self::Answers { process, .. } => format!("{process} fails requests"),
             Self::Task { .. } => return None,
             Self::Volume { state, .. } => match state {
                 VolumeFault::NearlyFull | VolumeFault::BackupFailed | VolumeFault::Unproven => return None,
@@ -167,6 +170,16 @@ impl EnvFault {
                     "nothing is replacing them; replace them with holdfast restart, or go back with holdfast secrets rollback"
                 }
             },
+            Self::Answers { failed, total, window, common_failure, path, probe, .. } => {
+                let mut parts = Vec::new();
+                if *failed > 0 {
+                    parts.push(failures_text(*failed, *total, *window, *common_failure));
+                }
+                if let Some(outcome) = probe {
+                    parts.push(format!("Holdfast's own request for {path} got {outcome}"));
+                }
+                return parts.join("; ");
+            }
             Self::RouteClosed { causes, .. } => return RouteClosure::text(causes),
             Self::RouteUnreachable { cause, .. } => return cause.to_string(),
             Self::Node { state, pins_volumes: true, .. } => {
@@ -193,6 +206,7 @@ impl EnvFault {
             Self::Process { process, has_crashed: true, .. } => {
                 format!("logs --process {process} --previous")
             }
+            Self::Answers { process, .. } => format!("logs --process {process}"),
             Self::Task { task, is_scheduled: true, .. } => format!("tasks runs {task}"),
             Self::Volume { name, state, .. } if state.is_alert() => format!("volumes show {name}"),
             Self::RouteUnreachable { cause: Unreachable::ScaledToZero { process }, .. } => {
@@ -231,6 +245,15 @@ impl EnvFault {
             _ => return None,
         };
         Some(next.to_owned())
+    }
+}
+
+/// The figures of failed requests: `75 of 75 in the last minute, most often with 500`.
+fn failures_text(failed: u32, total: u32, window: DurationMs, common_failure: Option<HttpOutcome>) -> String {
+    let span = if window == DurationMs::from_secs(60) { "minute".to_owned() } else { window.to_string() };
+    match common_failure {
+        Some(outcome) => format!("{failed} of {total} in the last {span}, most often with {outcome}"),
+        None => format!("{failed} of {total} in the last {span}"),
     }
 }
 

@@ -220,7 +220,7 @@ fn step_in_app(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> Step {
         }
         _ if health == EnvHealth::Deploying => ("View app", String::new()),
         EnvFault::Deploy { deploy, .. } => ("View deploy", format!("/deploys/{deploy}")),
-        EnvFault::Process { process, has_crashed: true, .. } => {
+        EnvFault::Process { process, has_crashed: true, .. } | EnvFault::Answers { process, .. } => {
             ("View logs", format!("/logs?process={process}"))
         }
         EnvFault::Task { run, .. } => ("View run", format!("/runs/{run}")),

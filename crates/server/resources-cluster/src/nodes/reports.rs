@@ -5,7 +5,7 @@ use axum::extract::State;
 use holdfast_api::{
     Code, LeaseAnswer, ReportAnswer, ReportRequest, graphs::Measurements, upgrades::VersionReport,
 };
-use holdfast_domain::{Command, InstanceCommand, upgrades::Process};
+use holdfast_domain::{Command, Feature, InstanceCommand, upgrades::Process};
 use holdfast_server_core::heartbeats::LogRef;
 use holdfast_server_http::{
     Caller, Http, RawRequest, Result, Versioned,
@@ -72,6 +72,7 @@ pub(crate) async fn lease(
         console_host: None,
         instance_sources: None,
         instance_sources_digest: None,
+        wants_answers: lease.role == NodeRole::Edge && state.supports(Feature::V1_1),
     };
 
     if lease.role == NodeRole::Edge {

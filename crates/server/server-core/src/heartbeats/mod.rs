@@ -21,7 +21,7 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId,
-    NoteKind, PortRange, Timestamp, limits,
+    NoteKind, PortRange, Timestamp, answers, limits,
     memory_caps::is_near,
     microvm::Support,
     network::IpPrefix,
@@ -470,6 +470,7 @@ impl Heartbeats {
             near_cap: near_cap(lease),
             draining: limit_instances(&lease.draining),
             draining_requests: limit_instances(&lease.draining_requests),
+            answers: lease.answers.as_ref().map(answers::bounded).map(Arc::new),
             ports: Arc::new(limit_ports(&lease.ports)),
             instance_sources: confirmed_sources,
             volumes: volumes.map(Arc::new),
@@ -609,6 +610,12 @@ fn differs_for_planners(old: &RoleStatus, new: &RoleStatus) -> bool {
         || old.microvms != new.microvms
         || old.no_user_namespaces != new.no_user_namespaces
         || old.builds != new.builds
+        || !probes(old).eq(probes(new))
+}
+
+/// What an edge's own requests got. Its counts change with every lease, so planners read those at their next tick.
+fn probes(status: &RoleStatus) -> impl Iterator<Item = answers::ProbeResult> {
+    status.answers.iter().flat_map(|report| report.values().flatten()).filter_map(|entry| entry.probe)
 }
 
 fn limit_instances(instances: &[InstanceId]) -> BTreeSet<InstanceId> {

@@ -642,6 +642,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         no_user_namespaces: None,
         builds: None,
         instance_sources_digest: None,
+        answers: None,
     }
 }
 

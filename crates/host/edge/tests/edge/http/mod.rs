@@ -1,5 +1,6 @@
 //! HTTP routes, with hyper or raw sockets as clients and apps.
 
+mod answers;
 mod bodies;
 mod certificates;
 mod failures;

@@ -210,6 +210,9 @@ fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)
     let (tone, heading) = match deploy.state {
         DeployState::Failed if is_superseded(deploy) => (Tone::Idle, "Superseded by a newer deploy"),
         DeployState::Failed => (Tone::Bad, "Why it failed"),
+        DeployState::Succeeded if deploy.answers.is_some() => {
+            (Tone::Warn, "It is live, but does not answer well")
+        }
         DeployState::Succeeded => (Tone::Warn, "Its instances have crashed since"),
         _ => (Tone::Busy, "What it waits for"),
     };

@@ -116,6 +116,9 @@ fn next_step(
             })?;
             Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }
+        EnvFault::Answers { process, .. } => {
+            Some((app.url(format!("/logs?process={process}")), "Show its output"))
+        }
         EnvFault::Task { .. } => Some((app.url("/tasks"), "Show its runs")),
         _ if fault.route().is_some() => Some((app.url("/settings#routes"), "Show the routes")),
         EnvFault::Volume { volume: Some(id), .. } => {
