@@ -10,7 +10,7 @@
 //!
 //! | page | answer |
 //! |---|---|
-//! | `/` | version, host name and process id |
+//! | `/` | version, host name and process id; 500 if `DEMO_FAILING_PAGE` is set |
 //! | `/ready` | 200 when ready, 503 while stopping or in the `unready` image |
 //! | `/version` | the version alone |
 //! | `/echo` | the request's body |
@@ -66,6 +66,7 @@ struct App {
     version: String,
     host: String,
     broken: Option<String>,
+    has_failing_page: bool,
     hanging: AtomicBool,
     stopping: watch::Receiver<Option<Instant>>,
 }
@@ -78,6 +79,7 @@ fn main() -> ExitCode {
             .unwrap_or("unversioned".into()),
         host: fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned(),
         broken: setting("broken").or_else(|| std::env::var("DEMO_BROKEN").ok()),
+        has_failing_page: std::env::var_os("DEMO_FAILING_PAGE").is_some(),
         hanging: AtomicBool::new(false),
         stopping,
     });
@@ -316,6 +318,10 @@ async fn answer(app: &App, request: &Request) -> (&'static str, Vec<u8>) {
 
     let path = request.path.split('?').next().unwrap_or("/");
     match path {
+        "/" if app.has_failing_page => {
+            eprintln!("demo-app {}: this version answers its page with 500 on purpose", app.version);
+            ("500 Internal Server Error", b"broken on purpose\n".to_vec())
+        }
         "/" => ("200 OK", identity_page(app)),
         "/asks" => match timeout(UPSTREAM_TIMEOUT, call_upstreams()).await {
             Ok(Ok(())) => ("200 OK", identity_page(app)),

@@ -1,6 +1,7 @@
 //! The phases of the demo. Each changes or breaks something under load, waits for the expected result, and
 //! counts failed requests.
 
+mod answers;
 mod configuration;
 mod database;
 pub mod dependencies;
@@ -48,7 +49,7 @@ pub enum Log {
 /// Which phases run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Length {
-    /// Deploys, routes, logs, a rollback and five failures. They need no server besides Holdfast.
+    /// Deploys, routes, logs, a rollback and six failures. They need no server besides Holdfast.
     Short,
     Full,
 }
@@ -155,6 +156,7 @@ impl Scenario {
         self.deploy_with_secret()?;
         self.deploy_broken()?;
         self.roll_back()?;
+        self.deploy_failing_page()?;
         self.kill_instance()?;
         self.eat_memory()?;
         self.lose_server()?;
@@ -173,6 +175,7 @@ impl Scenario {
         self.publish_value()?;
         self.deploy_broken()?;
         self.roll_back()?;
+        self.deploy_failing_page()?;
         self.kill_instance()?;
         self.eat_memory()?;
         if self.runtime == Runtime::Container {
