@@ -4,7 +4,7 @@ use super::write_progress;
 use crate::{
     args::{
         declarations::{GlobalFlag, Uses},
-        time_spec::When,
+        time_spec::{Period, When},
     },
     context::Context,
     failure::Failure,
@@ -70,11 +70,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     match args.verb.unwrap_or(IncidentsVerb::List(args.filter)) {
         IncidentsVerb::List(filter) => {
-            let since = match filter.since {
-                Some(When::At(time)) => Some(time),
-                Some(When::Span(span)) => Some(context.time().await?.minus(span)),
-                None => None,
-            };
+            let Period { since, .. } = Period::resolve(filter.since, None, context.time().await?)?;
             let query = IncidentsQuery { app: app.cloned(), env: env.cloned(), since, ..Default::default() };
             list(context, &query).await
         }

@@ -6,6 +6,7 @@
 pub mod access_log;
 pub mod advice;
 mod alert_kind;
+pub mod answers;
 mod backoff;
 pub mod backup_retention;
 mod backup_step;

@@ -306,6 +306,7 @@ impl AgentState {
                 None
             },
             instance_sources_digest: None,
+            answers: None,
         }
     }
 

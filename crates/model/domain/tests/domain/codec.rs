@@ -528,6 +528,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::incidents::events());
     events.extend(crate::git::events_of_grants());
     events.extend(channels::events_of_1_1());
+    events.push(crate::answers::event());
     events
 }
 

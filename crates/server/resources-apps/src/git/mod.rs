@@ -21,7 +21,6 @@ use holdfast_domain::{
     Actor, Command, Feature, State,
     git::{Connection, GitCommand, GitStep, Push},
     plan::run_wait,
-    routes::ports::EdgePorts,
 };
 use holdfast_server_http::{
     ApiError, Http, Path, RawRequest, Read, Result, Write, lookup::EnvironmentRef, refused, submission,

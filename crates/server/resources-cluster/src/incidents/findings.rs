@@ -258,6 +258,7 @@ fn classify_env(state: &State, env: EnvId, health: EnvHealth, fault: &EnvFault) 
             Some(Class::of_env(env, EnvPart::Memory(process.clone()), AlertKind::AppDegraded))
         }
         EnvFault::Process { .. }
+        | EnvFault::Answers { .. }
         | EnvFault::Symptom { .. }
         | EnvFault::RouteClosed { .. }
         | EnvFault::RouteUnreachable { .. }
