@@ -45,6 +45,8 @@ holdfast_types::named_enum! {
         Stopped = "stopped",
         /// A user has deleted the environment, or removed the machine.
         Deleted = "deleted",
+        /// The environment has fallen asleep, so it is not known whether the problem is over.
+        Asleep = "asleep",
     }
 }
 

@@ -143,6 +143,7 @@ fn row(number: u64, incident: &Incident, seen: &[Seen]) -> Option<IncidentRow> {
         Some((_, Ending::Recovered)) => IncidentState::Resolved,
         Some((_, Ending::Stopped)) => IncidentState::Stopped,
         Some((_, Ending::Deleted)) => IncidentState::Deleted,
+        Some((_, Ending::Asleep)) => IncidentState::Asleep,
     };
     Some(IncidentRow {
         number,

@@ -72,6 +72,8 @@ pub enum Ending {
     Stopped,
     /// A user has deleted the environment, or removed the machine.
     Deleted,
+    /// The environment is asleep, so its answers cannot show whether it has recovered.
+    Asleep,
 }
 
 /// What happened to one environment during an incident.
@@ -144,6 +146,14 @@ pub struct Incidents {
 pub(super) const OPENINGS_KEPT: usize = 30;
 
 impl IncidentEvent {
+    /// What was seen of the root, if the event opens the incident.
+    pub fn summary(&self) -> Option<&str> {
+        let (IncidentChange::Opened(report) | IncidentChange::Reopened(report)) = &self.change else {
+            return None;
+        };
+        Some(report.problems.first()?.lines.first()?)
+    }
+
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let kind = match self.change {

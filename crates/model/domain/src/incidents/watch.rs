@@ -52,6 +52,8 @@ pub struct Survey {
     findings: BTreeMap<Cause, Finding>,
     /// Environments of which the leader cannot tell whether they are well. Their incidents stay open.
     pub unknown_envs: BTreeSet<EnvId>,
+    /// The environments of open incidents that are asleep.
+    pub asleep_envs: BTreeSet<EnvId>,
     /// The requests that have failed since the last survey, by environment.
     pub failed_requests: BTreeMap<EnvId, u64>,
 }
@@ -303,7 +305,7 @@ impl Watch {
         IncidentCommand::Close {
             number,
             ended: pass.time_of(last),
-            ending: ending(pass.state, &incident.root().cause),
+            ending: ending(pass, &incident.root().cause),
             failed_requests: self.unrecorded.remove(&number).unwrap_or_default().into_iter().collect(),
         }
     }
@@ -514,10 +516,12 @@ fn runs_on(state: &State, env: EnvId, host: &Name) -> bool {
 }
 
 /// Why a cause is gone. The message must not say that something has recovered when a user has taken it away.
-fn ending(state: &State, cause: &Cause) -> Ending {
+fn ending(pass: Pass<'_>, cause: &Cause) -> Ending {
+    let state = pass.state;
     match cause {
         Cause::Env(env, _) if state.is_deleted(*env) => Ending::Deleted,
         Cause::Env(env, EnvPart::Serving) if is_switched_off(state, *env) => Ending::Stopped,
+        Cause::Env(env, EnvPart::Serving) if pass.survey.asleep_envs.contains(env) => Ending::Asleep,
         Cause::Machine(name) => {
             let is_server =
                 state.members.values().any(|member| member.name == *name && member.removed.is_none());

@@ -352,6 +352,19 @@ fn deleted_app_has_not_recovered() {
 }
 
 #[test]
+fn app_that_has_fallen_asleep_has_not_recovered() {
+    let mut fixture = Fixture::new();
+    fixture.run(30, &[&fixture.down(fixture.shop)]);
+
+    let mut asleep = Survey::default();
+    asleep.asleep_envs.insert(fixture.shop);
+    for _ in 0..30 {
+        fixture.survey(&asleep);
+    }
+    assert_eq!(fixture.incident(1).ended.map(|(_, ending)| ending), Some(Ending::Asleep));
+}
+
+#[test]
 fn figures_count_each_request_and_exit_once() {
     let mut fixture = Fixture::new();
     let down = fixture.down(fixture.shop);

@@ -127,6 +127,14 @@ async fn survey(http: &Http, slow_checks: &SlowChecks) -> Result<Survey> {
         }
     }
 
+    for (_, incident) in read.state.incidents.open_incidents() {
+        if let Some(env) = incident.root().cause.env()
+            && http.core.heartbeats().with_leases(|observed| observed.is_asleep(&read.state, env))
+        {
+            survey.asleep_envs.insert(env);
+        }
+    }
+
     survey.failed_requests = http.failed_requests.take();
     Ok(survey)
 }

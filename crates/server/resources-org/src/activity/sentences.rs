@@ -6,6 +6,7 @@ use holdfast_api::{ActivityRow, ResourceRef, config_display::Side};
 use holdfast_domain::{
     DeployKind, Envelope, Event, NodeHealth, StopEvent, Verdict,
     config::ConfigEvent,
+    incidents::{IncidentChange, IncidentEvent},
     runs::RunEvent,
     secrets::{SecretEvent, VersionDetails},
     view::{CrashSeries, VersionEffect, VersionRow},
@@ -102,6 +103,7 @@ pub(super) fn row(
     };
     let detail = match event {
         Event::DeployFailed { failure, .. } => Some(failure.description()),
+        Event::Incident(event) => event.summary().map(str::to_owned),
         Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
         Event::InstanceChanged { change: Change::Crashed { detail, .. }, .. } => Some(detail.clone()),
         // The sentence of a publication names only the keys, so the detail names the namespace. An emergency
@@ -150,11 +152,24 @@ fn problem_label(event: &Event) -> Option<&'static str> {
 
     // Events of many types share these kinds, as they share the templates.
     match event.kind() {
+        "incident.opened" | "incident.reopened" => Some("incident"),
         "change.break_glass" => Some("not reviewed"),
         "alert.raised" | "certificate.expired" | "certificate.expiring" => Some("alert"),
         kind if kind.ends_with("failed") => Some("failed"),
         _ => None,
     }
+}
+
+fn incident_sentence(IncidentEvent { number, change, .. }: &IncidentEvent) -> String {
+    let verb = match change {
+        IncidentChange::Opened(_) => "opened",
+        IncidentChange::Updated { .. } => "updated",
+        IncidentChange::Closed { .. } => "closed",
+        IncidentChange::Reopened(_) => "reopened",
+        IncidentChange::Silenced { .. } => "silenced",
+        IncidentChange::SilenceEnded { .. } => "ended the silence of",
+    };
+    format!("{verb} incident {number}")
 }
 
 /// The sentence of a stop, a start, or a change of a schedule.
@@ -181,6 +196,7 @@ fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> O
             DeployKind::Secrets => format!("restarted {name} with new secrets"),
         },
         Event::Stop(event) => stop_sentence(event),
+        Event::Incident(event) => incident_sentence(event),
         Event::CapSet { process, cap, .. } => holdfast_domain::memory_caps::summary(process, cap.as_ref()),
 
         // The next event holds the result of the request. Its summary is preferred, because it also has the old number

@@ -236,6 +236,9 @@ impl Writer<'_> {
         let title = match ending {
             Ending::Stopped if is_root => format!("{subject} was stopped, after {duration} with a problem"),
             Ending::Deleted if is_root => format!("{subject} was removed, after {duration} with a problem"),
+            Ending::Asleep if is_root => format!(
+                "{subject} has fallen asleep, after {duration} with a problem. Its next request shows whether it works"
+            ),
             _ => format!("{subject}: the problem is over, after {duration}"),
         };
 

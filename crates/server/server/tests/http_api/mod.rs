@@ -24,6 +24,7 @@ mod exec;
 mod fake_oidc_provider;
 mod generated_hosts;
 mod guarded_actions;
+mod incidents;
 mod indirect_access;
 mod logs;
 mod many_nodes;
