@@ -149,7 +149,7 @@ pub enum Daily {
     #[command(after_help = "On a terminal, control sequences other than colours are escaped.")]
     #[command(add = Uses::READ | Uses::ENV)]
     #[command(add = Listing::daily(Group::Look, 30))]
-    Logs(logs::LogsArgs),
+    Logs(Box<logs::LogsArgs>),
     /// Run a command in a running instance
     #[command(after_help = "Holdfast exits with the exit code of that command.")]
     #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
@@ -561,7 +561,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
         Daily::Ps { all } => ps_top::ps(context, all).await,
         Daily::Top => ps_top::top(context).await,
-        Daily::Logs(args) => logs::run(context, args).await,
+        Daily::Logs(args) => logs::run(context, *args).await,
         Daily::Exec(args) => exec::exec(context, args).await,
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
