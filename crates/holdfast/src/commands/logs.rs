@@ -255,7 +255,7 @@ impl<'a> Printer<'a> {
     /// Prints a line of the log `sources[index]`.
     fn print(&mut self, sources: &[Source], index: usize, line: &LogLine) {
         // The agent has applied the filter already, unless it or the server is of version 1.0.
-        if !line.is_refusal && !self.args.filter.matches(line.stream, line.text.as_bytes()) {
+        if !line.is_refusal && !self.args.filter.matches(line.stream.mark(), line.text.as_bytes()) {
             return;
         }
         self.has_printed = true;

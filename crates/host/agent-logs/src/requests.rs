@@ -338,7 +338,7 @@ fn matches(request: &LogsAsk, line: &Line) -> bool {
         select.stream.is_none_or(|stream| stream == line.stream)
             && select.since.is_none_or(|since| line.at / 1_000_000 >= since.as_ms())
             && select.until.is_none_or(|until| line.at / 1_000_000 < until.as_ms())
-            && select.grep.matches(line.stream, &line.text)
+            && select.grep.matches(line.stream.mark(), &line.text)
     })
 }
 

@@ -3,7 +3,6 @@
 //! It looks for plain text, and not for regular expressions. A tenant's search runs on a host that others use too, and the
 //! cost of plain text depends only on the size of the log.
 
-use crate::logs::LogStream;
 use serde::{Deserialize, Serialize};
 
 /// The size of all texts of a filter.
@@ -51,13 +50,13 @@ impl LogFilter {
         self.texts.is_empty()
     }
 
-    /// Whether a line matches as a reader sees it: with the mark of its stream, and without its colours.
-    pub fn matches(&self, stream: LogStream, line: &[u8]) -> bool {
+    /// Whether a line matches as a reader sees it: after the `mark` of its stream, and without its colours.
+    pub fn matches(&self, mark: &str, line: &[u8]) -> bool {
         if self.is_empty() {
             return true;
         }
         let visible = visible_text(&String::from_utf8_lossy(line));
-        let searched = format!("{}{visible}", stream.mark()).to_lowercase();
+        let searched = format!("{mark}{visible}").to_lowercase();
         self.texts.iter().any(|text| searched.contains(text))
     }
 }
@@ -105,9 +104,9 @@ mod tests {
     #[test]
     fn matches_any_text_in_any_case_and_across_colours() {
         let filter = LogFilter::try_from("Error: DISK\n[access] 10.".to_owned()).expect("small");
-        assert!(filter.matches(LogStream::Stdout, b"\x1b[31mERROR\x1b[0m: disk is full \xff"));
-        assert!(filter.matches(LogStream::Access, b"10.0.0.1 GET /"));
-        assert!(!filter.matches(LogStream::Stdout, b"10.0.0.1 error: memory"));
+        assert!(filter.matches("", b"\x1b[31mERROR\x1b[0m: disk is full \xff"));
+        assert!(filter.matches("[access] ", b"10.0.0.1 GET /"));
+        assert!(!filter.matches("", b"10.0.0.1 error: memory"));
     }
 
     #[test]

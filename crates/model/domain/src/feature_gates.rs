@@ -35,7 +35,7 @@
 //! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
 //! - `VolumePlan.is_of_preview`: the same.
 
-use crate::{decide::Rejection, deploys::DeployFailure, event::Event, runs::RunEvent, state::State};
+use crate::{decide::Rejection, event::Event, state::State};
 use holdfast_types::upgrade::ProgramVersion;
 
 /// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
@@ -62,8 +62,8 @@ impl Event {
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
             Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
-            Self::Run(RunEvent::Created { new, .. }) if new.skips_entrypoint => Some(Feature::V1_1),
-            Self::DeployFailed { failure: DeployFailure::Answers(_), .. } => Some(Feature::V1_1),
+            Self::Run(event) if event.is_new_in_1_1() => Some(Feature::V1_1),
+            Self::DeployFailed { failure, .. } if failure.is_new_in_1_1() => Some(Feature::V1_1),
             Self::ReleaseCreated { manifest, .. } if !manifest.deploy.check_answers => Some(Feature::V1_1),
             Self::SecondFactor(_) => Some(Feature::V1_1),
             Self::Incident(_) => Some(Feature::V1_1),

@@ -7,6 +7,7 @@ use holdfast_types::{RequestId, Timestamp};
 
 pub use crate::config::schema::pattern_size;
 pub use crate::network::service_addresses::{Block, Blocks, HOSTS};
+pub use crate::plan::answer_statistics::{is_broken, is_clearly_worse};
 
 /// Remembers the verdict of a request, as its event does.
 pub fn insert_request(requests: &mut Requests, request: RequestId, decided: Decided) {

@@ -492,23 +492,3 @@ fn redact_edit(edit: &mut Value) {
         *bytes = serde_json::json!({ "size": size });
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn search_by_time_reads_few_events() {
-        const HEAD: u64 = 1 << 20;
-        for expected in [0, 1, 2, 777, HEAD - 2, HEAD - 1, HEAD] {
-            let mut reads = 0;
-            let found = last_matching(HEAD, |id| {
-                assert!((1..=HEAD).contains(&id));
-                reads += 1;
-                Ok::<_, ()>(id <= expected)
-            });
-            assert_eq!(found, Ok(expected));
-            assert!(reads <= 42, "{reads} reads for {expected}");
-        }
-    }
-}

@@ -202,7 +202,7 @@ fn log_backup_text(fault: &BackupFault) -> FaultText {
             FaultText::new("no backups", subject, "there is none yet").with_next("holdfast cluster backup")
         }
         BackupFault::Failing { step, detail } => {
-            FaultText::new("backup failed", subject, format!("{step}: {detail}"))
+            FaultText::new("backup failed", subject, format!("{step} fails: {detail}"))
                 .with_line(format!("{step} fails: {detail}"))
                 .with_next(CLUSTER_STATUS)
         }

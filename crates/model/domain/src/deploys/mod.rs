@@ -56,6 +56,11 @@ pub enum DeployFailure {
 }
 
 impl DeployFailure {
+    /// Whether version 1.0 cannot read this failure.
+    pub(crate) const fn is_new_in_1_1(&self) -> bool {
+        matches!(self, Self::Answers(_))
+    }
+
     /// Why a deploy failed, as users read it.
     pub fn description(&self) -> String {
         match self {

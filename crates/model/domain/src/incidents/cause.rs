@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// A cause comes before the causes that it can explain. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Cause {
+pub enum IncidentCause {
     /// A machine, or one of its roles, is silent. Its server and its host are one cause.
     Machine(Name),
     /// Another problem of the cluster, or of an org, such as a certificate. Only equality of the key matters.
@@ -40,7 +40,7 @@ pub enum EnvPart {
 /// One problem of an incident. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    pub cause: Cause,
+    pub cause: IncidentCause,
     /// What a user needs a role on to read the problem. It has the names, also after a deletion.
     pub scope: RoleScope,
     /// When the problem was first seen.
@@ -60,7 +60,7 @@ pub struct Problem {
     pub affects: BTreeSet<EnvId>,
 }
 
-impl Cause {
+impl IncidentCause {
     /// The environment, if the problem is one of its own.
     pub const fn env(&self) -> Option<EnvId> {
         match self {

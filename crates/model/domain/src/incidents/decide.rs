@@ -1,7 +1,7 @@
 //! The commands of incidents, and the limits on their number and rate.
 
 use super::{
-    cause::{Cause, Problem},
+    cause::{IncidentCause, Problem},
     state::{Budget, Ending, Incident, IncidentChange, IncidentEvent, OPENINGS_KEPT, Report},
 };
 use crate::{
@@ -110,7 +110,11 @@ fn open(state: &State, report: &Report, now: Timestamp) -> Result<Decision, Reje
 }
 
 /// The closed incident that goes on if this cause comes back now.
-fn recent_incident<'a>(state: &'a State, cause: &Cause, now: Timestamp) -> Option<(u64, &'a Incident)> {
+fn recent_incident<'a>(
+    state: &'a State,
+    cause: &IncidentCause,
+    now: Timestamp,
+) -> Option<(u64, &'a Incident)> {
     for (number, incident) in state.incidents.all.iter().rev() {
         let is_recent = now.since(incident.turned) < REOPEN_WINDOW || incident.silenced_until.is_some();
         if incident.ended.is_some() && is_recent && incident.root().cause == *cause {

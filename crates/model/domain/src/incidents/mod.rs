@@ -18,7 +18,7 @@ pub(crate) mod decide;
 mod state;
 mod watch;
 
-pub use cause::{Cause, EnvPart, Problem};
+pub use cause::{EnvPart, IncidentCause, Problem};
 pub use decide::{IncidentCommand, OPENINGS_MAX, SILENCE_MAX};
 pub use state::{CLOSED_KEPT, Ending, Figures, Incident, IncidentChange, IncidentEvent, Incidents, Report};
 pub use view::{Seen, visible_problems};

@@ -1,6 +1,6 @@
 //! The events of incidents, and what the state keeps of them.
 
-use super::cause::{Cause, EnvPart, Problem};
+use super::cause::{EnvPart, IncidentCause, Problem};
 use crate::{
     event::{Envelope, Event, Subject},
     feature_gates::Feature,
@@ -58,7 +58,7 @@ pub struct Report {
     /// Problems that are new, or that replace the record of their cause.
     pub problems: Vec<Problem>,
     /// Causes that are over, while the incident is not.
-    pub gone: Vec<Cause>,
+    pub gone: Vec<IncidentCause>,
     /// Further requests that have failed, by environment.
     pub failed_requests: Vec<(EnvId, u64)>,
 }
@@ -93,7 +93,7 @@ pub struct Incident {
     /// All problems that it has had, the root first.
     pub problems: Vec<Problem>,
     /// The causes that are not over.
-    pub active: BTreeSet<Cause>,
+    pub active: BTreeSet<IncidentCause>,
     /// When its first problem was first seen.
     pub began: Timestamp,
     /// When its problem was last seen, and why no longer. None while it is open.
@@ -171,7 +171,8 @@ impl IncidentEvent {
 impl Budget {
     pub(crate) fn of(root: &Problem) -> Self {
         let is_preview = matches!(root.scope, RoleScope::Preview(..));
-        let is_outage = matches!(root.cause, Cause::Machine(_) | Cause::Env(_, EnvPart::Serving));
+        let is_outage =
+            matches!(root.cause, IncidentCause::Machine(_) | IncidentCause::Env(_, EnvPart::Serving));
         Self { org: root.scope.org().cloned(), is_outage: is_outage && !is_preview }
     }
 }
@@ -183,7 +184,7 @@ impl Incident {
     }
 
     /// What is recorded of a cause.
-    pub(crate) fn problem(&self, cause: &Cause) -> Option<&Problem> {
+    pub(crate) fn problem(&self, cause: &IncidentCause) -> Option<&Problem> {
         self.problems.iter().find(|problem| problem.cause == *cause)
     }
 

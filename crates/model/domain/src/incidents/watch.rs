@@ -7,7 +7,7 @@
 //! Its timers run on a steady clock, so a correction of the time neither opens nor closes anything.
 
 use super::{
-    cause::{Cause, EnvPart, Problem},
+    cause::{EnvPart, IncidentCause, Problem},
     decide::{IncidentCommand, PROBLEMS_MAX, REPORTED_PROBLEMS_MAX},
     state::{Budget, Ending, Incident, LOOK_BACK, Report},
 };
@@ -49,7 +49,7 @@ pub struct Finding {
 /// What the leader has found at one time.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    findings: BTreeMap<Cause, Finding>,
+    findings: BTreeMap<IncidentCause, Finding>,
     /// Environments of which the leader cannot tell whether they are well. Their incidents stay open.
     pub unknown_envs: BTreeSet<EnvId>,
     /// The environments of open incidents that are asleep.
@@ -64,7 +64,7 @@ pub struct Watch {
     /// When this leader began to watch, on the steady clock, like all times here.
     began: Timestamp,
     last_survey: Timestamp,
-    sightings: BTreeMap<Cause, Sighting>,
+    sightings: BTreeMap<IncidentCause, Sighting>,
     recent_failures: BTreeMap<EnvId, VecDeque<(Timestamp, u64)>>,
     /// The failed requests of each open incident that the log does not have yet.
     unrecorded: BTreeMap<u64, BTreeMap<EnvId, u64>>,
@@ -177,7 +177,7 @@ impl Watch {
         })
     }
 
-    fn note_sightings(&mut self, pass: Pass<'_>, covered: &BTreeSet<Cause>) {
+    fn note_sightings(&mut self, pass: Pass<'_>, covered: &BTreeSet<IncidentCause>) {
         let steady = pass.steady;
         self.sightings
             .retain(|cause, sighting| covered.contains(cause) || steady.since(sighting.last) < QUIET_MIN);
@@ -236,7 +236,7 @@ impl Watch {
     }
 
     /// When a cause was last there. A new leader assumes that it was there until it began to watch.
-    fn last_seen(&self, cause: &Cause) -> Timestamp {
+    fn last_seen(&self, cause: &IncidentCause) -> Timestamp {
         self.sightings.get(cause).map_or(self.began, |sighting| sighting.last)
     }
 
@@ -252,7 +252,7 @@ impl Watch {
         pass: Pass<'_>,
         number: u64,
         incident: &Incident,
-        covered: &mut BTreeSet<Cause>,
+        covered: &mut BTreeSet<IncidentCause>,
     ) -> Option<IncidentCommand> {
         let root = &incident.root().cause;
         let quiet = quiet_time(incident);
@@ -342,7 +342,7 @@ impl Watch {
         &self,
         pass: Pass<'_>,
         incident: &Incident,
-        covered: &mut BTreeSet<Cause>,
+        covered: &mut BTreeSet<IncidentCause>,
         report: &mut Report,
     ) {
         let room = REPORTED_PROBLEMS_MAX.min(PROBLEMS_MAX - incident.problems.len());
@@ -350,7 +350,10 @@ impl Watch {
             let cause = &finding.problem.cause;
 
             // A further machine that fails is news, whenever that happens.
-            if covered.contains(cause) || matches!(cause, Cause::Machine(_)) || !self.has_lasted(finding) {
+            if covered.contains(cause)
+                || matches!(cause, IncidentCause::Machine(_))
+                || !self.has_lasted(finding)
+            {
                 continue;
             }
 
@@ -377,7 +380,7 @@ impl Watch {
     }
 
     /// Opens an incident for each problem that has lasted, together with the problems that it explains.
-    fn open_lasting(&self, pass: Pass<'_>, covered: &mut BTreeSet<Cause>) -> Vec<IncidentCommand> {
+    fn open_lasting(&self, pass: Pass<'_>, covered: &mut BTreeSet<IncidentCause>) -> Vec<IncidentCommand> {
         let mut commands = Vec::new();
         let mut allowances = BTreeMap::new();
         for finding in pass.survey.findings() {
@@ -471,7 +474,7 @@ fn merged(mut first: Problem, second: &Problem) -> Problem {
 }
 
 /// The first failure without an incident that explains a finding, or else the finding itself.
-fn find_root<'a>(pass: Pass<'a>, finding: &'a Finding, covered: &BTreeSet<Cause>) -> &'a Finding {
+fn find_root<'a>(pass: Pass<'a>, finding: &'a Finding, covered: &BTreeSet<IncidentCause>) -> &'a Finding {
     for (cause, candidate) in pass.survey.findings.range(..&finding.problem.cause) {
         let may_open_soon = candidate.delay <= LASTING && !candidate.is_of_deploy && !covered.contains(cause);
         if may_open_soon && explains(pass.state, &candidate.problem, finding) {
@@ -495,16 +498,16 @@ fn explains(state: &State, root: &Problem, finding: &Finding) -> bool {
         return true;
     }
 
-    let Cause::Env(env, part) = effect else { return false };
+    let IncidentCause::Env(env, part) = effect else { return false };
     if *part == EnvPart::Waiting {
         return false;
     }
     match &root.cause {
-        Cause::Machine(name) => {
+        IncidentCause::Machine(name) => {
             root.affects.contains(env) && (finding.is_indirect || runs_on(state, *env, name))
         }
-        Cause::Shared { .. } => root.affects.contains(env) && finding.is_indirect,
-        Cause::Env(root_env, _) => root_env == env && root.cause.is_about_service(),
+        IncidentCause::Shared { .. } => root.affects.contains(env) && finding.is_indirect,
+        IncidentCause::Env(root_env, _) => root_env == env && root.cause.is_about_service(),
     }
 }
 
@@ -516,18 +519,18 @@ fn runs_on(state: &State, env: EnvId, host: &Name) -> bool {
 }
 
 /// Why a cause is gone. The message must not say that something has recovered when a user has taken it away.
-fn ending(pass: Pass<'_>, cause: &Cause) -> Ending {
+fn ending(pass: Pass<'_>, cause: &IncidentCause) -> Ending {
     let state = pass.state;
     match cause {
-        Cause::Env(env, _) if state.is_deleted(*env) => Ending::Deleted,
-        Cause::Env(env, EnvPart::Serving) if is_switched_off(state, *env) => Ending::Stopped,
-        Cause::Env(env, EnvPart::Serving) if pass.survey.asleep_envs.contains(env) => Ending::Asleep,
-        Cause::Machine(name) => {
+        IncidentCause::Env(env, _) if state.is_deleted(*env) => Ending::Deleted,
+        IncidentCause::Env(env, EnvPart::Serving) if is_switched_off(state, *env) => Ending::Stopped,
+        IncidentCause::Env(env, EnvPart::Serving) if pass.survey.asleep_envs.contains(env) => Ending::Asleep,
+        IncidentCause::Machine(name) => {
             let is_server =
                 state.members.values().any(|member| member.name == *name && member.removed.is_none());
             if is_server || state.node_names.contains_key(name) { Ending::Recovered } else { Ending::Deleted }
         }
-        Cause::Env(..) | Cause::Shared { .. } => Ending::Recovered,
+        IncidentCause::Env(..) | IncidentCause::Shared { .. } => Ending::Recovered,
     }
 }
 

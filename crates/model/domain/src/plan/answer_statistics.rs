@@ -19,7 +19,7 @@ const FAILURES_MIN: u32 = 3;
 /// Whether more requests fail than in ordinary life.
 ///
 /// This is the ratio of Wald's sequential probability ratio test ("Sequential Tests of Statistical Hypotheses", 1945).
-pub(super) fn is_broken(counts: RequestCounts) -> bool {
+pub fn is_broken(counts: RequestCounts) -> bool {
     let per_failure = (BROKEN_SHARE / ORDINARY_SHARE).ln();
     let per_success = ((1.0 - BROKEN_SHARE) / (1.0 - ORDINARY_SHARE)).ln();
     let log_ratio = f64::from(counts.failed) * per_failure + f64::from(counts.succeeded()) * per_success;
@@ -32,11 +32,11 @@ pub(super) fn is_ordinary(counts: RequestCounts) -> bool {
 }
 
 /// Whether `new` fails clearly more requests than `old`: the whole confidence interval of the difference lies above
-/// [`EFFECT_MIN`].
+/// `EFFECT_MIN`.
 ///
 /// The interval is that of Agresti and Caffo (The American Statistician 54, 2000), which suits small samples. It adds one
 /// success and one failure to each side.
-pub(super) fn is_clearly_worse(new: RequestCounts, old: RequestCounts) -> bool {
+pub fn is_clearly_worse(new: RequestCounts, old: RequestCounts) -> bool {
     let new_estimate = Estimate::of(new);
     let old_estimate = Estimate::of(old);
     let error = (new_estimate.variance + old_estimate.variance).sqrt();
@@ -63,31 +63,5 @@ impl Estimate {
         let total = f64::from(counts.total) + 2.0;
         let share = (f64::from(counts.failed) + 1.0) / total;
         Self { share, variance: share * (1.0 - share) / total }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const fn counts(failed: u32, total: u32) -> RequestCounts {
-        RequestCounts { total, failed, widespread: 0 }
-    }
-
-    #[test]
-    fn few_failures_and_small_shares_are_not_broken() {
-        assert!(is_broken(counts(6, 6)) && is_broken(counts(100, 1000)));
-        assert!(!is_broken(counts(5, 5)) && !is_broken(counts(30_000, 1_000_000)));
-    }
-
-    #[test]
-    fn regression_needs_confidence_and_a_minimum_effect() {
-        assert!(is_clearly_worse(counts(5, 5), counts(0, 5)));
-        assert!(is_clearly_worse(counts(50, 250), counts(7, 750)));
-        assert!(!is_clearly_worse(counts(2, 2), counts(0, 1000)));
-        assert!(!is_clearly_worse(counts(3, 20), counts(0, 60)));
-        assert!(!is_clearly_worse(counts(10_000, 1_000_000), counts(0, 1_000_000)));
-        assert!(!is_clearly_worse(counts(100, 100), counts(300, 300)));
-        assert!(!is_clearly_worse(counts(100, 100), counts(0, 0)));
     }
 }

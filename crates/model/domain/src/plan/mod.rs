@@ -20,7 +20,7 @@
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
-mod answer_statistics;
+pub(crate) mod answer_statistics;
 mod answer_trial;
 mod answers;
 mod builds;

@@ -113,6 +113,11 @@ fn withdrawn(run: InstanceId, why: &str) -> Event {
 }
 
 impl RunEvent {
+    /// Whether version 1.0 would misread the event.
+    pub(crate) const fn is_new_in_1_1(&self) -> bool {
+        matches!(self, Self::Created { new, .. } if new.skips_entrypoint)
+    }
+
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         match self {

@@ -181,6 +181,8 @@ fn unwithdrawn_challenge_expires() {
 #[test]
 fn route_explains_missing_certificate_and_alerts_early() {
     let mut sim = shop();
+    // Before an upgrade is finalised there are no incidents, and the event is the alert.
+    sim.state.format = 1;
     let org = sim.org;
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
     let url = "https://chat.example/…".into();

@@ -30,6 +30,8 @@ fn create(sim: &mut SimCluster, channel_name: &str, alerts: &[&str]) -> Result<W
 #[test]
 fn a_channel_gets_the_alerts_that_it_was_created_for() {
     let mut sim = SimCluster::new();
+    // Before an upgrade is finalised there are no incidents, and the event is the alert.
+    sim.state.format = 1;
     let node = sim.add_agent("one", 512);
     let all = create(&mut sim, "ops", &["deploy.failed", "backup.failed", "node.offline"]).expect("created");
     let backups = create(&mut sim, "backups", &["backup.failed"]).expect("created");
@@ -54,6 +56,8 @@ fn a_channel_gets_the_alerts_that_it_was_created_for() {
 fn a_channel_gets_a_raised_alert_once() {
     use holdfast_domain::{Alert, SchedulerCommand};
     let mut sim = SimCluster::new();
+    // Before an upgrade is finalised there are no incidents, and the event is the alert.
+    sim.state.format = 1;
     let channel = create(&mut sim, "ops", &["drain.stuck"]).expect("created");
     for alert in [Alert::DrainStuck, Alert::DrainStuck, Alert::Suspicion] {
         sim.ok(Command::Scheduler(SchedulerCommand::Raise { alert, text: "why".into() }));

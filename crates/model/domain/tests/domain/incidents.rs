@@ -4,7 +4,7 @@ use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Command, Event, NodeCommand, NodeHealth, Rejection, Subject,
     incidents::{
-        CLOSED_KEPT, Cause, Ending, EnvPart, Finding, Incident, IncidentChange, IncidentCommand,
+        CLOSED_KEPT, Ending, EnvPart, Finding, Incident, IncidentCause, IncidentChange, IncidentCommand,
         IncidentEvent, LASTING, OPENINGS_MAX, Problem, Report, Survey, Watch,
     },
     webhooks::{Channel, ChannelKind, WebhookCommand},
@@ -67,7 +67,7 @@ impl Fixture {
 
     fn of_env(&self, env: EnvId, part: EnvPart, alerts: &[AlertKind]) -> Finding {
         let scope = self.sim.state.env_scope(env).expect("it exists");
-        finding(Cause::Env(env, part), scope, &self.sim.state.env_label(env), alerts)
+        finding(IncidentCause::Env(env, part), scope, &self.sim.state.env_label(env), alerts)
     }
 
     fn down(&self, env: EnvId) -> Finding {
@@ -83,7 +83,7 @@ impl Fixture {
     }
 
     fn lost_host(&self, host: &str) -> Finding {
-        let cause = Cause::Machine(name(host));
+        let cause = IncidentCause::Machine(name(host));
         let mut host = finding(cause, RoleScope::Cluster, &format!("Host {host}"), &[AlertKind::NodeOffline]);
         host.problem.affects = BTreeSet::from([self.shop, self.blog]);
         host
@@ -114,7 +114,7 @@ impl Fixture {
     }
 }
 
-fn finding(cause: Cause, scope: RoleScope, subject: &str, alerts: &[AlertKind]) -> Finding {
+fn finding(cause: IncidentCause, scope: RoleScope, subject: &str, alerts: &[AlertKind]) -> Finding {
     let problem = Problem {
         cause,
         scope,
@@ -466,15 +466,16 @@ pub fn events() -> Vec<Event> {
     let env = EnvId::from_u128(4);
     let scope = RoleScope::Env(name("acme"), name("shop"), name("prod"));
     let causes = [
-        Cause::Machine(name("one")),
-        Cause::Shared { org: None, key: "links".to_owned() },
-        Cause::Env(env, EnvPart::Volume("data".to_owned())),
-        Cause::Env(env, EnvPart::Backups("data".to_owned())),
-        Cause::Env(env, EnvPart::Memory(name("web"))),
-        Cause::Env(env, EnvPart::Task(name("report"))),
-        Cause::Env(env, EnvPart::Waiting),
+        IncidentCause::Machine(name("one")),
+        IncidentCause::Shared { org: None, key: "links".to_owned() },
+        IncidentCause::Env(env, EnvPart::Volume("data".to_owned())),
+        IncidentCause::Env(env, EnvPart::Backups("data".to_owned())),
+        IncidentCause::Env(env, EnvPart::Memory(name("web"))),
+        IncidentCause::Env(env, EnvPart::Task(name("report"))),
+        IncidentCause::Env(env, EnvPart::Waiting),
     ];
-    let problem = finding(Cause::Env(env, EnvPart::Serving), scope, "shop/prod", &AlertKind::ALL).problem;
+    let problem =
+        finding(IncidentCause::Env(env, EnvPart::Serving), scope, "shop/prod", &AlertKind::ALL).problem;
     let report = Report { problems: vec![problem], gone: causes.to_vec(), failed_requests: vec![(env, 75)] };
     let time = Timestamp::from_ms(1_800_000_000_000);
 

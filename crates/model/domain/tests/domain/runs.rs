@@ -290,6 +290,8 @@ fn returning_host_tells_how_an_unknown_run_ended() {
 #[test]
 fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     let mut it = Fixture::new(Task { retries: 1, ..scheduled("0 * * * *") });
+    // Before an upgrade is finalised there are no incidents, and the event is the alert.
+    it.sim.state.format = 1;
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
     let org = it.sim.org;
     let alerts = vec!["task.failed".into()];

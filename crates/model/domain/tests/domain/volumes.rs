@@ -393,6 +393,8 @@ fn alerts_begin_and_end_with_their_conditions() {
 #[test]
 fn the_alert_of_one_volume_does_not_hide_that_of_another() {
     let mut fixture = Fixture::new();
+    // Before an upgrade is finalised there are no incidents, and the event is the alert.
+    fixture.sim.state.format = 1;
     fixture.sim.ok(Command::Webhook(WebhookCommand::CreateChannel {
         org: fixture.sim.org,
         name: name("ops"),

@@ -8,7 +8,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Alert, State, hosts,
-    incidents::{Cause, EnvPart, Finding, LASTING, Problem, Survey},
+    incidents::{EnvPart, Finding, IncidentCause, LASTING, Problem, Survey},
 };
 use holdfast_server_core::truncated;
 use holdfast_types::{
@@ -28,31 +28,31 @@ const AT_RISK: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// What a problem counts as.
 struct Class {
-    cause: Cause,
+    cause: IncidentCause,
     alerts: BTreeSet<AlertKind>,
     delay: DurationMs,
 }
 
 impl Class {
-    fn new(cause: Cause, alert: AlertKind, delay: DurationMs) -> Self {
+    fn new(cause: IncidentCause, alert: AlertKind, delay: DurationMs) -> Self {
         Self { cause, alerts: BTreeSet::from([alert]), delay }
     }
 
     fn of_cluster(key: impl Into<String>, alert: AlertKind, delay: DurationMs) -> Self {
-        Self::new(Cause::Shared { org: None, key: key.into() }, alert, delay)
+        Self::new(IncidentCause::Shared { org: None, key: key.into() }, alert, delay)
     }
 
     fn of_org(org: OrgId, key: impl Into<String>, alert: AlertKind, delay: DurationMs) -> Self {
-        Self::new(Cause::Shared { org: Some(org), key: key.into() }, alert, delay)
+        Self::new(IncidentCause::Shared { org: Some(org), key: key.into() }, alert, delay)
     }
 
     fn of_machine(name: &Name, alert: AlertKind) -> Self {
-        Self::new(Cause::Machine(name.clone()), alert, LASTING)
+        Self::new(IncidentCause::Machine(name.clone()), alert, LASTING)
     }
 
     fn of_env(env: EnvId, part: EnvPart, alert: AlertKind) -> Self {
         let delay = if part == EnvPart::Waiting { STALLED } else { LASTING };
-        Self::new(Cause::Env(env, part), alert, delay)
+        Self::new(IncidentCause::Env(env, part), alert, delay)
     }
 }
 
@@ -73,9 +73,9 @@ pub fn add(state: &State, org: OrgId, row: &ProblemRow, survey: &mut Survey) {
 
     let Some(Class { cause, alerts, delay }) = classify(state, org, &row.fault) else { return };
     let scope = match &cause {
-        Cause::Env(env, _) => state.env_scope(*env),
-        Cause::Shared { org: Some(org), .. } => state.org_scope(*org),
-        Cause::Shared { org: None, .. } | Cause::Machine(_) => Some(RoleScope::Cluster),
+        IncidentCause::Env(env, _) => state.env_scope(*env),
+        IncidentCause::Shared { org: Some(org), .. } => state.org_scope(*org),
+        IncidentCause::Shared { org: None, .. } | IncidentCause::Machine(_) => Some(RoleScope::Cluster),
     };
     let Some(scope) = scope else { return };
 
@@ -319,8 +319,8 @@ fn is_critical(row: &ProblemRow) -> bool {
 }
 
 /// Whether a deploy reports the fault: nothing has served yet, or new instances fail while the old ones serve.
-fn is_of_deploy(state: &State, cause: &Cause, fault: &Fault) -> bool {
-    let Cause::Env(env, EnvPart::Serving) = cause else { return false };
+fn is_of_deploy(state: &State, cause: &IncidentCause, fault: &Fault) -> bool {
+    let IncidentCause::Env(env, EnvPart::Serving) = cause else { return false };
     let Some(env) = state.envs.get(env) else { return false };
 
     let is_partial_failure = matches!(
@@ -347,8 +347,8 @@ const fn hides_health(fault: &Fault) -> bool {
 }
 
 /// The problem as a sentence that begins with its subject, and then says what is wrong.
-fn sentence(state: &State, cause: &Cause, fault: &Fault, text: &FaultText) -> String {
-    let (Cause::Env(id, part), Fault::Environment { env, health, fault }) = (cause, fault) else {
+fn sentence(state: &State, cause: &IncidentCause, fault: &Fault, text: &FaultText) -> String {
+    let (IncidentCause::Env(id, part), Fault::Environment { env, health, fault }) = (cause, fault) else {
         return format!("{}: {}", text.subject, text.reason);
     };
 

@@ -33,9 +33,15 @@ async fn reconnecting_stream_has_no_gaps_or_duplicates() {
 #[tokio::test]
 async fn page_begins_at_a_time() {
     let api = TestServer::with_shop().await;
+    for env in ["one", "two", "three", "four"] {
+        api.clock.advance(holdfast_types::DurationMs::from_secs(1));
+        api.apply_to(env, IMAGE, None).await;
+    }
+
     let whole = all_events(&api.owner()).await;
     let last_time = whole.last().expect("an event").at;
-    for since in [whole[0].at, last_time, last_time.plus(holdfast_types::DurationMs::from_secs(3600))] {
+    let after_all = last_time.plus(holdfast_types::DurationMs::from_secs(3600));
+    for since in whole.iter().map(|event| event.at).chain([after_all]) {
         let query = EventsQuery { since: Some(since), ..EventsQuery::default() };
         let page = api.owner().read_with(routes::EVENTS, &[], &query).await.expect("a page");
         assert_eq!(page.events.first(), whole.iter().find(|event| event.at >= since));

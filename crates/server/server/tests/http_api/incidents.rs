@@ -8,8 +8,8 @@ use holdfast_domain::{
 };
 use holdfast_resources_cluster::incidents::findings;
 use holdfast_types::{
-    AlertKind, DurationMs, EnvId, InstanceId, Timestamp,
-    plan::{Change, Reason, Transition},
+    AlertKind, DurationMs, EnvId, Generation, InstanceId, Timestamp,
+    plan::{Change, NodeRole, Reason, Transition},
 };
 use serde_json::{Value, json};
 
@@ -116,6 +116,7 @@ async fn finding_leaves_out_what_the_app_has_answered() {
     let detail = "GET /: status 500 (the row of a customer)";
     let change = Change::Crashed { reason: Reason::HealthLost, detail: detail.to_owned(), restarts: 1 };
     let transitions = vec![Transition { instance, sequence: 1, at: Timestamp::from_ms(1), change }];
+    api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     api.node(NODE_ONE).report(transitions).await.expect("reported");
 
     let survey = survey(&api.core.state(), &[(process_down("shop/prod", detail), &[])]);

@@ -69,6 +69,7 @@ async fn kill_at_the_cap_is_a_peak_that_outlives_its_instance() {
     report_need(&api, NODE_ONE, instance, 4).await;
     let kill = Change::Crashed { reason: Reason::OomKilled, detail: String::new(), restarts: 1 };
 
+    api.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
     report_change(&api, NODE_TWO, instance, 1, kill.clone()).await;
     api.clock.advance(DurationMs::from_secs(20));
     graphs.flush(&api.core).await;

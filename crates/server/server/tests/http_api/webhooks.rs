@@ -17,11 +17,11 @@ use holdfast_api::{
     ActDone, ChannelKind, ChannelRequest, Client, ClientError, Code, ConfirmedBy, DeliveryState, SecretText,
     StagedWriteRequest, WebhookMessage, WebhookRequest, WebhookRow, routes,
 };
-use holdfast_domain::{Actor, BackupNote, Command};
+use holdfast_domain::{Actor, Alert, Command, SchedulerCommand};
 use holdfast_egress::Policy;
 use holdfast_golden::assert_wording;
 use holdfast_server::{Config, Core, webhooks::Settings};
-use holdfast_types::{BackupStep, DurationMs, EventId};
+use holdfast_types::{DurationMs, EventId};
 use std::{
     net::SocketAddr,
     path::Path,
@@ -350,7 +350,7 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     let receiver = Receiver::start().await;
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
     let client = &sender.client;
-    let alert = "backup.failed".to_owned();
+    let alert = "scheduler.restarted".to_owned();
     for (called, kind) in [("ops", ChannelKind::Slack), ("pager", ChannelKind::Webhook)] {
         let secret_url = SecretText::new(receiver.at("hook?token=xyzzy"));
         let request = ChannelRequest {
@@ -359,8 +359,8 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
         };
         client.write(routes::CHANNEL_CREATE, MAIN_ORG, id(), &request).await.expect("created");
     }
-    let note = BackupNote::Failed { step: BackupStep::Backup, why: "no space".into() };
-    sender.core.submit(Command::Backup(note), Actor::System, None).await;
+    let raise = SchedulerCommand::Raise { alert: Alert::Restarted, text: "the scheduler was stuck".into() };
+    sender.core.submit(Command::Scheduler(raise), Actor::System, None).await;
     client.order(routes::CHANNEL_TEST, &[&"main", &"ops"], id()).await.expect("sent");
 
     let rows = eventually("three deliveries", async || {
@@ -374,10 +374,9 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
         got.iter().map(|(_, body)| serde_json::from_slice(body).expect("JSON")).collect()
     };
     let texts: Vec<&str> = got.iter().filter_map(|message| message["text"].as_str()).collect();
-    let is_alert = |text: &str| text.contains("(backup)") && text.ends_with("no space");
-    assert_eq!(texts.iter().filter(|text| is_alert(text)).count(), 2, "{texts:?}");
+    assert_eq!(texts.iter().filter(|text| text.contains("the scheduler was stuck")).count(), 2, "{texts:?}");
     assert_eq!(texts.iter().filter(|text| text.starts_with("Test notification")).count(), 1, "{texts:?}");
-    assert_eq!(got.iter().filter(|message| message["alert"] == "backup.failed").count(), 1);
+    assert_eq!(got.iter().filter(|message| message["alert"] == "scheduler.restarted").count(), 1);
     // Webhooks and channels do not see each other.
     assert!(client.rows(routes::WEBHOOKS, MAIN_ORG).await.expect("rows").is_empty());
 
@@ -392,7 +391,7 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     let explanation = client.explain_act(&path, request, &nothing).await.expect("explained");
     assert_eq!(
         explanation.will,
-        ["This deletes the channel ops. It gets no more notifications about backup.failed."]
+        ["This deletes the channel ops. It gets no more notifications about scheduler.restarted."]
     );
     let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
     client.run_act::<ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");

@@ -610,7 +610,7 @@ impl Reader<'_> {
     fn keep_if_matching(&self, source: &Source, line: &LogLine) -> bool {
         let text = format!("{}{}", line.stream.mark(), printable(&line.text));
         // The agent has applied the filter already, unless it is of version 1.0.
-        let is_match = self.view.filter.matches(line.stream, line.text.as_bytes());
+        let is_match = self.view.filter.matches(line.stream.mark(), line.text.as_bytes());
 
         let mut state = self.state();
         state.cursors.entry(source.id).or_default().advance(line.at);
