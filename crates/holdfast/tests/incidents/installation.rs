@@ -233,6 +233,6 @@ pub fn text(message: &Value) -> &str {
 fn is_about(message: &Value, subject: &str) -> bool {
     match message["env"].as_str() {
         Some(env) => env == subject,
-        None => text(message).starts_with(&format!("{subject} ")),
+        None => text(message).strip_prefix(subject).is_some_and(|rest| rest.starts_with([' ', ':'])),
     }
 }

@@ -18,7 +18,7 @@ const CRASHES: &str = "command = ['sh', '-c', '[ -e /data/broken ] || httpd -p 8
                        until [ -e /data/broken ]; do sleep 1; done; echo $((6 * 7))-secret-output; exit 1']";
 
 #[test]
-fn crash_loop_is_one_message_and_a_stop_is_none() -> Outcome {
+fn fm_o_crash_loop_is_one_message_and_a_stop_is_none() -> Outcome {
     let installation = Installation::start(1)?;
     let image = build_busybox(&installation.hosts.dir().join("image"))?;
     for app in ["blog", "shop"] {

@@ -218,10 +218,13 @@ fn each_fault_gives_one_message_and_one_when_it_is_over() -> Outcome {
     let incidents = installation.incidents()?;
     assert_eq!(incidents.len(), faults.len(), "{incidents:#?}");
     assert!(incidents.iter().all(|incident| incident["ended"].is_u64()), "{incidents:#?}");
-    for (app, count) in
-        [("crash-loop", "exits"), ("memory-kill", "memory_kills"), ("dropped-table", "failed_requests")]
-    {
-        let incident = incidents.iter().find(|row| row["subject"].to_string().contains(app)).expect(app);
+    for (app, count) in [
+        ("crash-loop", "exits"),
+        ("memory-kill", "memory_kills"),
+        ("dropped-table", "failed_requests"),
+        ("hang", "failed_requests"),
+    ] {
+        let incident = incidents.iter().find(|row| row["subject"] == format!("{app}/prod")).expect(app);
         assert!(incident[count].as_u64().is_some_and(|count| count > 0), "no {count}: {incident}");
     }
     Ok(())

@@ -77,6 +77,10 @@ impl History {
         self.joined_ms.is_some_and(|joined_ms| now_ms < joined_ms + age_ms)
     }
 
+    fn hangs(&self) -> bool {
+        self.probes.last == Some(HttpOutcome::TimedOut)
+    }
+
     fn add(&mut self, visit: Visit, now_ms: u64) {
         self.window.add(visit, now_ms);
         self.trial.add(visit);
@@ -85,12 +89,16 @@ impl History {
     /// Counts requests. Those that are abandoned or still open have failed only if the page hangs too, because they may be
     /// long polls.
     fn counts(&self, bucket: &Bucket) -> RequestCounts {
-        if self.probes.last != Some(HttpOutcome::TimedOut) {
+        if !self.hangs() {
             return bucket.counts();
         }
         let stalled = if self.stalls_at_ms.is_some() { self.open_requests } else { 0 };
         let unanswered = bucket.abandoned.saturating_add(stalled);
-        bucket.counts().plus(RequestCounts { total: unanswered, failed: unanswered, widespread: 0 })
+        bucket.counts().plus(RequestCounts {
+            total: unanswered,
+            failed: unanswered,
+            ..RequestCounts::default()
+        })
     }
 
     fn is_noteworthy(&self, now_ms: u64) -> bool {
@@ -111,12 +119,14 @@ impl RouteAnswers {
             history.stalls_at_ms = None;
         }
 
-        if !answer.outcome.is_failure() {
+        if matches!(answer.outcome, HttpOutcome::Status(..400)) {
             history.add(Visit::Answered, now_ms);
-            if matches!(answer.outcome, HttpOutcome::Status(..400)) {
-                self.has_served = true;
-                self.paths.record_success(answer.path, now_ms);
-            }
+            self.has_served = true;
+            self.paths.record_success(answer.path, now_ms);
+            return;
+        }
+        if !answer.outcome.is_failure() {
+            history.add(Visit::Rejected, now_ms);
             return;
         }
 
@@ -133,6 +143,11 @@ impl RouteAnswers {
         history.add(Visit::Abandoned, now_ms);
         history.probes.is_due = true;
         self.is_alarmed = true;
+    }
+
+    /// Whether the last probe of an instance has timed out.
+    pub fn hangs(&self, instance: InstanceId) -> bool {
+        self.instances.get(&instance).is_some_and(History::hangs)
     }
 
     /// Notes that no instance has accepted a request.

@@ -31,6 +31,8 @@ pub struct RouteCounters {
     pub carried: AtomicU64,
     /// Connections closed because no backend accepted them.
     pub closed: AtomicU64,
+    /// Requests whose client has left without a response while the app hung.
+    pub unanswered: AtomicU64,
     /// Who speaks first.
     pub first_speakers: FirstSpeakers,
     /// Requests in progress.

@@ -31,7 +31,8 @@ fn total(route: &Route) -> RouteTraffic {
     if route.matches.mode() == RouteMode::Http {
         let classes = counters.responses.each_ref().map(|count| count.load(Relaxed));
         let latency = counters.latency.counts().collect();
-        return RouteTraffic { requests: classes.iter().sum(), errors: classes[4], latency };
+        let errors = classes[4] + counters.unanswered.load(Relaxed);
+        return RouteTraffic { requests: classes.iter().sum(), errors, latency };
     }
     let errors = counters.closed.load(Relaxed);
     RouteTraffic { requests: counters.carried.load(Relaxed) + errors, errors, latency: Vec::new() }

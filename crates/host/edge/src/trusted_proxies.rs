@@ -123,7 +123,7 @@ pub fn trusts(shared: &EdgeState, address: IpAddr) -> bool {
 }
 
 /// Whether an instance may connect from this address. Any address may, until a server has listed the sources.
-fn may_be_instance(shared: &EdgeState, address: IpAddr) -> bool {
+pub fn may_be_instance(shared: &EdgeState, address: IpAddr) -> bool {
     let may_be_remote = match &shared.ports.by_servers.borrow().instance_sources {
         Some(sources) => sources.iter().any(|network| network.contains(address)),
         None => true,

@@ -175,7 +175,8 @@ pub struct Traffic {
 pub struct RouteTraffic {
     /// Requests of an HTTP route, connections of others.
     pub requests: u64,
-    /// Those with a status of 5xx, also from the edge itself; connections that no backend accepted.
+    /// Those with a status of 5xx, also from the edge itself, or whose client has left while the app hung; connections
+    /// that no backend accepted.
     pub errors: u64,
     /// Responses in each bucket of `holdfast_edge_http_response_seconds`, not cumulative.
     pub latency: Vec<u64>,

@@ -21,9 +21,13 @@ use crate::{
     webhooks::Webhook,
 };
 use holdfast_types::{
-    AlertKind, EnvId, EventId, OrgId, RoleScope, WebhookId, git::PushState, memory_caps::CapState,
+    AlertKind, DurationMs, EnvId, EventId, OrgId, RoleScope, WebhookId, git::PushState, memory_caps::CapState,
 };
 use std::{collections::BTreeSet, sync::Arc};
+
+/// The end of a silence repeats what channels know only if they have not heard of the incident for this long. Otherwise a
+/// user could fill their queues by turning a silence on and off.
+const REMINDER_AFTER: DurationMs = DurationMs::from_secs(15 * 60);
 
 /// An event that is an alert by itself.
 struct EventAlert {
@@ -116,9 +120,15 @@ impl State {
     pub(crate) fn queue_incident(&mut self, envelope: &Envelope, event: &IncidentEvent) {
         let Some(incident) = self.incidents.all.get(&event.number) else { return };
         if incident.silenced_until.is_some() {
+            if let IncidentChange::Updated { is_worse: true, .. } = event.change
+                && let Some(incident) = self.incidents.all.get_mut(&event.number)
+            {
+                Arc::make_mut(incident).notified_at = None;
+            }
             return;
         }
 
+        let is_reminder_due = incident.notified_at.is_none_or(|at| envelope.at.since(at) >= REMINDER_AFTER);
         let mut notified = incident.notified.clone();
         let recipients = match &event.change {
             IncidentChange::Closed { .. } | IncidentChange::SilenceEnded { is_open: false } => {
@@ -126,17 +136,22 @@ impl State {
             }
             IncidentChange::Opened(_)
             | IncidentChange::Reopened(_)
-            | IncidentChange::Updated { is_worse: true, .. }
-            | IncidentChange::SilenceEnded { is_open: true } => self.audience(incident),
-            IncidentChange::Updated { is_worse: false, .. } => &self.audience(incident) - &notified,
+            | IncidentChange::Updated { is_worse: true, .. } => self.audience(incident),
+            IncidentChange::SilenceEnded { .. } if is_reminder_due => self.audience(incident),
+            IncidentChange::Updated { .. } | IncidentChange::SilenceEnded { .. } => {
+                &self.audience(incident) - &notified
+            }
             IncidentChange::Silenced { .. } => BTreeSet::new(),
         };
         if incident.ended.is_none() {
             notified.extend(&recipients);
         }
 
-        if let Some(incident) = self.incidents.all.get_mut(&event.number) {
-            Arc::make_mut(incident).notified = notified;
+        if let Some(incident) = self.incidents.all.get_mut(&event.number).map(Arc::make_mut) {
+            incident.notified = notified;
+            if !recipients.is_empty() {
+                incident.notified_at = Some(envelope.at);
+            }
         }
         self.enqueue_for(&recipients, envelope.id);
     }

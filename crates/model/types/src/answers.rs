@@ -59,6 +59,9 @@ pub struct RequestCounts {
     /// The failures on paths that have worked lately, without those of the two clients that had the most. One stranger
     /// cannot raise this number, even with an IPv4 and an IPv6 address.
     pub widespread: u32,
+    /// The requests that the app has blamed on their client, as with 404. They have not failed, but do not show that the
+    /// app works either.
+    pub rejected: u32,
 }
 
 impl RequestCounts {
@@ -72,6 +75,7 @@ impl RequestCounts {
             total: self.total.saturating_add(other.total),
             failed: self.failed.saturating_add(other.failed),
             widespread: self.widespread.saturating_add(other.widespread),
+            rejected: self.rejected.saturating_add(other.rejected),
         }
     }
 
@@ -80,10 +84,20 @@ impl RequestCounts {
         Self { total: self.succeeded().saturating_add(self.widespread), failed: self.widespread, ..self }
     }
 
+    /// The counts as if the rejected requests had never been made.
+    pub const fn without_rejected(self) -> Self {
+        Self { total: self.total.saturating_sub(self.rejected), rejected: 0, ..self }
+    }
+
     fn bounded(self) -> Self {
         let total = self.total.min(REQUESTS_MAX);
         let failed = self.failed.min(total);
-        Self { total, failed, widespread: self.widespread.min(failed) }
+        Self {
+            total,
+            failed,
+            widespread: self.widespread.min(failed),
+            rejected: self.rejected.min(total - failed),
+        }
     }
 }
 
@@ -221,7 +235,7 @@ mod tests {
 
     #[test]
     fn absurd_report_is_cut_to_possible_counts() {
-        let absurd = RequestCounts { total: 10, failed: u32::MAX, widespread: u32::MAX };
+        let absurd = RequestCounts { total: 10, failed: u32::MAX, widespread: u32::MAX, rejected: 5 };
         let entry = InstanceAnswers {
             instance: InstanceId::from_u128(1),
             minute: absurd,
@@ -234,6 +248,6 @@ mod tests {
 
         let kept: Vec<InstanceAnswers> = bounded(&report).into_values().flatten().collect();
         assert_eq!(kept.len(), REPORTED_ANSWERS_MAX / 2);
-        assert_eq!(kept[0].trial, RequestCounts { total: 10, failed: 10, widespread: 10 });
+        assert_eq!(kept[0].trial, RequestCounts { total: 10, failed: 10, widespread: 10, rejected: 0 });
     }
 }

@@ -418,6 +418,13 @@ pub(crate) fn data(event: &Event) -> Value {
         return serde_json::json!({});
     }
 
+    // A role on the cluster reads the events of its incidents, and reaches into no org.
+    if let Event::Incident(incident) = event
+        && incident.subject == Subject::Cluster
+    {
+        return variant_fields(&Event::Incident(incident.without_apps()));
+    }
+
     let mut data = variant_fields(event);
     match event {
         Event::Secrets(_) | Event::Registry(_) | Event::Certificate(_) | Event::Volume(_) => {

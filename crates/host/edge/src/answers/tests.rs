@@ -103,7 +103,7 @@ fn failures_are_widespread_from_three_clients_where_it_worked() {
         route.visit(&format!("198.51.100.{number}"), "/never", ERROR);
         route.visit(&format!("198.51.100.{number}"), "/cart", HttpOutcome::Status(501));
     }
-    assert_eq!(route.entry().minute, RequestCounts { total: 196, failed: 147, widespread: 0 });
+    assert_eq!(route.entry().minute, RequestCounts { total: 196, failed: 147, widespread: 0, rejected: 49 });
 
     route.visit("192.0.2.2", "/cart", ERROR);
     assert_eq!(route.entry().minute.widespread, 1);

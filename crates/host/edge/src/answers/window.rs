@@ -19,6 +19,8 @@ const VOTE_LEAD_MAX: u8 = 16;
 #[derive(Clone, Copy, Debug)]
 pub enum Visit {
     Answered,
+    /// The app has answered that the request is at fault, as with 404.
+    Rejected,
     Failed,
     /// The request of this client has failed on a path that has worked lately.
     Regressed(IpAddr),
@@ -31,6 +33,7 @@ pub enum Visit {
 pub struct Bucket {
     total: u32,
     failed: u32,
+    rejected: u32,
     /// These are not part of `total`.
     pub abandoned: u32,
     /// The failures on paths that have worked, for each group of clients. It is empty until there is one.
@@ -39,25 +42,27 @@ pub struct Bucket {
 
 impl Bucket {
     pub fn add(&mut self, visit: Visit) {
-        if matches!(visit, Visit::Abandoned) {
-            self.abandoned = self.abandoned.saturating_add(1);
-            return;
+        match visit {
+            Visit::Abandoned => {
+                self.abandoned = self.abandoned.saturating_add(1);
+                return;
+            }
+            Visit::Answered => {}
+            Visit::Rejected => self.rejected = self.rejected.saturating_add(1),
+            Visit::Failed => self.failed = self.failed.saturating_add(1),
+            Visit::Regressed(client) => {
+                self.failed = self.failed.saturating_add(1);
+                self.add_regressed(group_of(client), 1);
+            }
         }
-
         self.total = self.total.saturating_add(1);
-        if !matches!(visit, Visit::Answered) {
-            self.failed = self.failed.saturating_add(1);
-        }
-        if let Visit::Regressed(client) = visit {
-            self.add_regressed(group_of(client), 1);
-        }
     }
 
     pub fn counts(&self) -> RequestCounts {
         let mut regressed = self.regressed.clone();
         regressed.sort_unstable();
         let widespread = regressed.into_iter().rev().skip(IGNORED_GROUPS).fold(0, u32::saturating_add);
-        RequestCounts { total: self.total, failed: self.failed, widespread }
+        RequestCounts { total: self.total, failed: self.failed, widespread, rejected: self.rejected }
     }
 
     fn add_regressed(&mut self, group: usize, count: u32) {
@@ -68,6 +73,7 @@ impl Bucket {
     fn merge(&mut self, other: &Self) {
         self.total = self.total.saturating_add(other.total);
         self.failed = self.failed.saturating_add(other.failed);
+        self.rejected = self.rejected.saturating_add(other.rejected);
         self.abandoned = self.abandoned.saturating_add(other.abandoned);
         for (group, count) in other.regressed.iter().enumerate() {
             self.add_regressed(group, *count);

@@ -15,6 +15,7 @@ use crate::{
     route_counters::RouteCounters,
     routing_table::Route,
     target_ejection::Target,
+    trusted_proxies,
     waker::Hold,
 };
 use holdfast_types::{
@@ -31,6 +32,7 @@ use parking_lot::Mutex;
 use std::{
     error::Error as _,
     fmt::Display,
+    net::Ipv4Addr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -229,7 +231,17 @@ impl Exchange {
         let Some(open) = &self.open else { return };
 
         let client = &self.request.client;
-        let answer = Answer { instance: open.instance(), client: client.address, path: self.path, outcome };
+        let mut answer =
+            Answer { instance: open.instance(), client: client.address, path: self.path, outcome };
+
+        // A tenant gets an address with each instance that it starts, so all instances count as one client.
+        if outcome.is_failure()
+            && !client.address.is_loopback()
+            && trusted_proxies::may_be_instance(&client.shared, client.address)
+        {
+            answer.client = Ipv4Addr::UNSPECIFIED.into();
+        }
+
         let now_ms = client.shared.active.now_ms();
         self.counters.answers.lock().record(answer, now_ms);
     }
@@ -240,7 +252,11 @@ impl Exchange {
             && self.started.elapsed() >= ABANDONED_AFTER
         {
             let now_ms = self.request.client.shared.active.now_ms();
-            self.counters.answers.lock().record_abandoned(open.instance(), now_ms);
+            let mut answers = self.counters.answers.lock();
+            answers.record_abandoned(open.instance(), now_ms);
+            if answers.hangs(open.instance()) {
+                self.counters.unanswered.fetch_add(1, Relaxed);
+            }
         }
     }
 

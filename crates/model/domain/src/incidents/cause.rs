@@ -98,6 +98,14 @@ impl IncidentCause {
 }
 
 impl Problem {
+    /// The name of the app, if the problem is one of its own.
+    pub(super) const fn app(&self) -> Option<&Name> {
+        match &self.scope {
+            RoleScope::Env(_, app, _) | RoleScope::Preview(_, app, _) => Some(app),
+            _ => None,
+        }
+    }
+
     /// The environments whose requests and exits count for the incident.
     pub(crate) fn envs(&self) -> impl Iterator<Item = EnvId> {
         self.affects.iter().copied().chain(self.cause.env())

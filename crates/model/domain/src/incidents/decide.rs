@@ -1,8 +1,9 @@
-//! The commands of incidents, and the limits on their number and rate.
+//! The commands of incidents.
 
 use super::{
+    allowance::{Allowance, OPENINGS_MAX},
     cause::{IncidentCause, Problem},
-    state::{Budget, Ending, Incident, IncidentChange, IncidentEvent, OPENINGS_KEPT, Report},
+    state::{Ending, Incident, IncidentChange, IncidentEvent, Report},
 };
 use crate::{
     decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
@@ -11,11 +12,6 @@ use crate::{
 };
 use holdfast_types::{DurationMs, EnvId, Timestamp};
 
-/// The incidents of one budget that may open within [`OPENING_WINDOW`]. Further problems wait for their turn.
-pub const OPENINGS_MAX: usize = OPENINGS_KEPT;
-const OPENING_WINDOW: DurationMs = DurationMs::from_secs(600);
-/// The incidents of one budget that may be open at a time.
-const OPEN_MAX: usize = 500;
 /// A problem that comes back within this time after its incident was closed reopens that incident.
 const REOPEN_WINDOW: DurationMs = DurationMs::from_secs(300);
 /// The longest silence.
@@ -94,7 +90,7 @@ fn open(state: &State, report: &Report, now: Timestamp) -> Result<Decision, Reje
     let root = report.problems.first().ok_or_else(|| missing("the problem of the incident"))?;
     let new_number = state.incidents.last_number + 1;
     check_report(state, new_number, report)?;
-    if state.incident_allowance(root, now) == 0 {
+    if !Allowance::of(state, now).permits(root) {
         return Err(Rejection::TooMany { what: "new incidents".to_owned(), limit: OPENINGS_MAX as u64 });
     }
 
@@ -116,12 +112,18 @@ fn recent_incident<'a>(
     now: Timestamp,
 ) -> Option<(u64, &'a Incident)> {
     for (number, incident) in state.incidents.all.iter().rev() {
-        let is_recent = now.since(incident.turned) < REOPEN_WINDOW || incident.silenced_until.is_some();
-        if incident.ended.is_some() && is_recent && incident.root().cause == *cause {
+        if incident.ended.is_some() && may_go_on(incident, now) && incident.root().cause == *cause {
             return Some((*number, incident));
         }
     }
     None
+}
+
+/// Whether an incident is open, or would be reopened by its problem.
+fn may_go_on(incident: &Incident, now: Timestamp) -> bool {
+    incident.ended.is_none()
+        || now.since(incident.turned) < REOPEN_WINDOW
+        || incident.silenced_until.is_some()
 }
 
 /// Rejects a report that is too large, or that has a cause of another open incident: `one_cause_one_incident`.
@@ -144,6 +146,11 @@ fn silence(state: &State, number: u64, duration: DurationMs, now: Timestamp) -> 
     }
 
     if duration.as_ms() > 0 {
+        // Such a silence would hide the next outage, which has not begun yet.
+        if !may_go_on(incident, now) {
+            return Err(conflict(format!("incident {number}"), "over", "be silenced"));
+        }
+
         let change = IncidentChange::Silenced { until: now.plus(duration) };
         let summary = format!("silenced incident {number} for {duration}");
         return Ok(one_event(number, incident.root(), change, summary));
@@ -172,18 +179,4 @@ fn find_open(state: &State, number: u64) -> Result<&Incident, Rejection> {
         return Err(conflict(format!("incident {number}"), "closed", "change"));
     }
     Ok(incident)
-}
-
-impl State {
-    /// How many more incidents with such a root may open now.
-    pub fn incident_allowance(&self, root: &Problem, now: Timestamp) -> usize {
-        let budget = Budget::of(root);
-        let openings = self.incidents.openings.get(&budget).into_iter().flatten();
-        let recent_count = openings.filter(|opened| now.since(**opened) < OPENING_WINDOW).count();
-
-        let open = self.incidents.open_incidents();
-        let open_count = open.filter(|(_, incident)| Budget::of(incident.root()) == budget).count();
-
-        OPENINGS_MAX.saturating_sub(recent_count).min(OPEN_MAX.saturating_sub(open_count))
-    }
 }

@@ -1,6 +1,6 @@
 //! The events of incidents, and what the state keeps of them.
 
-use super::cause::{EnvPart, IncidentCause, Problem};
+use super::cause::{IncidentCause, Problem};
 use crate::{
     event::{Envelope, Event, Subject},
     feature_gates::Feature,
@@ -13,6 +13,7 @@ use holdfast_types::{
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -112,15 +113,25 @@ pub struct Incident {
     pub silenced_until: Option<Timestamp>,
     /// The channels whose last news is that it is open.
     pub(crate) notified: BTreeSet<WebhookId>,
+    /// When they last heard of it. None if a silence has held back news since.
+    pub(crate) notified_at: Option<Timestamp>,
 }
 
-/// Incidents are bounded for each org apart, and within an org the outages of apps apart from all else. So neither
-/// another tenant nor a flood of previews can use up what the outage of an app needs.
+/// Incidents are bounded for each org apart, and within an org the outages of apps apart from all else. One app gets only
+/// a share of a budget. So neither another tenant, nor another app, nor a flood of previews can use up what the outage of an
+/// app needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Budget {
     /// None for the cluster.
     org: Option<Name>,
     is_outage: bool,
+}
+
+/// An incident was opened or reopened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Opening {
+    pub(super) at: Timestamp,
+    pub(super) app: Option<Name>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,8 +148,8 @@ pub struct Incidents {
     pub open: OrdSet<u64>,
     pub(crate) silenced: OrdSet<u64>,
     pub(crate) last_number: u64,
-    /// The times of the last openings and reopenings, oldest first.
-    pub(crate) openings: OrdMap<Budget, Vector<Timestamp>>,
+    /// The last openings, oldest first.
+    pub(crate) openings: OrdMap<Budget, Vector<Opening>>,
     recent_exits: OrdMap<EnvId, Vector<Exit>>,
 }
 
@@ -152,6 +163,27 @@ impl IncidentEvent {
             return None;
         };
         Some(report.problems.first()?.lines.first()?)
+    }
+
+    /// The event with only the problems of the cluster itself, and without the figures of any environment.
+    #[must_use]
+    pub fn without_apps(&self) -> Self {
+        let mut event = self.clone();
+        match &mut event.change {
+            IncidentChange::Opened(report)
+            | IncidentChange::Reopened(report)
+            | IncidentChange::Updated { report, .. } => {
+                report.problems.retain(|problem| problem.scope == RoleScope::Cluster);
+                for problem in &mut report.problems {
+                    problem.affects.clear();
+                }
+                report.gone.retain(|cause| cause.subject() == Subject::Cluster);
+                report.failed_requests.clear();
+            }
+            IncidentChange::Closed { failed_requests, .. } => failed_requests.clear(),
+            IncidentChange::Silenced { .. } | IncidentChange::SilenceEnded { .. } => {}
+        }
+        event
     }
 
     /// The stable name of the event, and its aggregate.
@@ -171,8 +203,7 @@ impl IncidentEvent {
 impl Budget {
     pub(crate) fn of(root: &Problem) -> Self {
         let is_preview = matches!(root.scope, RoleScope::Preview(..));
-        let is_outage =
-            matches!(root.cause, IncidentCause::Machine(_) | IncidentCause::Env(_, EnvPart::Serving));
+        let is_outage = matches!(root.cause, IncidentCause::Machine(_)) || root.cause.is_about_service();
         Self { org: root.scope.org().cloned(), is_outage: is_outage && !is_preview }
     }
 }
@@ -327,7 +358,7 @@ impl Incidents {
         self.open.insert(number);
 
         let openings = self.openings.entry(Budget::of(incident.root())).or_default();
-        openings.push_back(now);
+        openings.push_back(Opening { at: now, app: incident.root().app().cloned() });
         if openings.len() > OPENINGS_KEPT {
             openings.pop_front();
         }
@@ -354,17 +385,20 @@ impl Incidents {
         }
     }
 
+    /// If a budget has too many closed incidents, forgets the oldest one of the app that has the most.
     fn forget_oldest(&mut self, budget: &Budget) {
-        let mut closed = Vec::new();
+        let mut closed_by_app = BTreeMap::<Option<&Name>, Vec<(EventId, u64)>>::new();
         for (number, incident) in &self.all {
             if incident.ended.is_some() && Budget::of(incident.root()) == *budget {
-                closed.push((incident.changed_by, *number));
+                closed_by_app.entry(incident.root().app()).or_default().push((incident.changed_by, *number));
             }
         }
+        if closed_by_app.values().map(Vec::len).sum::<usize>() <= CLOSED_KEPT {
+            return;
+        }
 
-        if closed.len() > CLOSED_KEPT
-            && let Some((_, oldest)) = closed.into_iter().min()
-        {
+        let largest = closed_by_app.into_values().max_by_key(|closed| (closed.len(), Reverse(closed[0])));
+        if let Some((_, oldest)) = largest.into_iter().flatten().min() {
             self.all.remove(&oldest);
             self.silenced.remove(&oldest);
         }
@@ -407,6 +441,7 @@ fn empty_incident(envelope: &Envelope) -> Incident {
         figures: BTreeMap::new(),
         silenced_until: None,
         notified: BTreeSet::new(),
+        notified_at: None,
     }
 }
 

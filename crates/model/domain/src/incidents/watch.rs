@@ -7,9 +7,10 @@
 //! Its timers run on a steady clock, so a correction of the time neither opens nor closes anything.
 
 use super::{
+    allowance::Allowance,
     cause::{EnvPart, IncidentCause, Problem},
     decide::{IncidentCommand, PROBLEMS_MAX, REPORTED_PROBLEMS_MAX},
-    state::{Budget, Ending, Incident, LOOK_BACK, Report},
+    state::{Ending, Incident, LOOK_BACK, Report},
 };
 use crate::state::State;
 use holdfast_types::{DurationMs, EnvId, Name, Timestamp};
@@ -382,7 +383,7 @@ impl Watch {
     /// Opens an incident for each problem that has lasted, together with the problems that it explains.
     fn open_lasting(&self, pass: Pass<'_>, covered: &mut BTreeSet<IncidentCause>) -> Vec<IncidentCommand> {
         let mut commands = Vec::new();
-        let mut allowances = BTreeMap::new();
+        let mut allowance = Allowance::of(pass.state, pass.now);
         for finding in pass.survey.findings() {
             if covered.contains(&finding.problem.cause) || !self.has_lasted(finding) {
                 continue;
@@ -394,13 +395,10 @@ impl Watch {
                 continue;
             }
 
-            let allowance = allowances
-                .entry(Budget::of(&root.problem))
-                .or_insert_with(|| pass.state.incident_allowance(&root.problem, pass.now));
-            if *allowance == 0 {
+            if !allowance.permits(&root.problem) {
                 continue;
             }
-            *allowance -= 1;
+            allowance.spend(&root.problem);
 
             let mut group = vec![root];
             covered.insert(root.problem.cause.clone());

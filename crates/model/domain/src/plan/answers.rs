@@ -161,10 +161,14 @@ fn answer_line(inventory: &Inventory<'_>, process: &Name, group: &Group<'_>) -> 
 /// Whether a process with confirmed failures is down, or still serves some of its visitors.
 fn confirmed_health(group: &Group<'_>, worst: &Sample<'_>, samples: &[Sample<'_>]) -> EnvHealth {
     let recent = samples.iter().fold(RequestCounts::default(), |sum, sample| sum.plus(sample.recent));
+
+    // A scanner that gets 404 must not hide that no visitor is served.
+    let recent = recent.without_rejected();
     let is_down = if group.ready().all(|replica| worst.has_failing_page(replica.id)) {
         recent.total == 0 || share(recent) >= DOWN_SHARE_WITHOUT_PAGE
     } else {
-        worst.has_widespread_failures() && share(recent) >= DOWN_SHARE
+        let serves_page = matches!(worst.last_probe(), Some(HttpOutcome::Status(..400)));
+        !serves_page && worst.has_widespread_failures() && share(recent) >= DOWN_SHARE
     };
     if is_down { EnvHealth::Down } else { EnvHealth::Degraded }
 }

@@ -26,7 +26,7 @@ struct Behaviour {
 const fn behaviour(failed: u32, widespread: u32, total: u32, state: ProbeState) -> Behaviour {
     let last = if matches!(state, ProbeState::Passing) { HttpOutcome::Status(200) } else { ERROR };
     Behaviour {
-        counts: RequestCounts { total, failed, widespread },
+        counts: RequestCounts { total, failed, widespread, rejected: 0 },
         probe: Some(ProbeResult { last, state }),
     }
 }
@@ -139,10 +139,17 @@ impl Fixture {
 fn failures_are_always_shown_and_count_once_confirmed() {
     let mut shop = Fixture::new();
     let instances: Vec<_> = shop.sim.state.instances.keys().copied().collect();
+
+    let mut scanned = behaviour(10, 0, 100, ProbeState::Confirming);
+    scanned.counts.rejected = 90;
+    let with_working_page = behaviour(100, 90, 100, ProbeState::Passing);
+
     for (answers, health) in [
         (ONE_STRANGER, EnvHealth::Healthy),
         (ONE_PERCENT, EnvHealth::Healthy),
         (MANY_CLIENTS, EnvHealth::Degraded),
+        (with_working_page, EnvHealth::Degraded),
+        (scanned, EnvHealth::Down),
         (BROKEN, EnvHealth::Down),
     ] {
         shop.run(answers, answers);
@@ -158,7 +165,7 @@ fn failures_are_always_shown_and_count_once_confirmed() {
 }
 
 #[test]
-fn worse_release_fails_before_an_old_instance_stops() {
+fn fm_n3_worse_release_fails_before_an_old_instance_stops() {
     for new in [BROKEN, MANY_CLIENTS] {
         let mut fixture = Fixture::new();
         let instances: Vec<_> = fixture.sim.state.instances.keys().copied().collect();

@@ -4,8 +4,8 @@ use crate::sim_cluster::{SimCluster, manifest, name};
 use holdfast_domain::{
     Command, Event, NodeCommand, NodeHealth, Rejection, Subject,
     incidents::{
-        CLOSED_KEPT, Ending, EnvPart, Finding, Incident, IncidentCause, IncidentChange, IncidentCommand,
-        IncidentEvent, LASTING, OPENINGS_MAX, Problem, Report, Survey, Watch,
+        APP_OPENINGS_MAX, CLOSED_KEPT, Ending, EnvPart, Finding, Incident, IncidentCause, IncidentChange,
+        IncidentCommand, IncidentEvent, LASTING, OPENINGS_MAX, Problem, Report, Survey, Watch,
     },
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
@@ -425,25 +425,78 @@ fn silence_holds_back_messages_and_then_says_how_it_stands() {
 }
 
 #[test]
+fn turning_a_silence_on_and_off_repeats_nothing_and_loses_nothing() {
+    let mut fixture = Fixture::new();
+    fixture.run(200, &[&fixture.degraded(fixture.shop)]);
+    for _ in 0..50 {
+        fixture.silence(1, 3600);
+        fixture.silence(1, 0);
+    }
+    assert_eq!(fixture.messages(fixture.ops), ["opened 1"]);
+
+    fixture.silence(1, 3600);
+    fixture.run(30, &[&fixture.down(fixture.shop)]);
+    fixture.silence(1, 0);
+    assert_eq!(fixture.messages(fixture.ops), ["opened 1", "silence_ended 1"]);
+}
+
+#[test]
+fn incident_that_is_long_over_cannot_silence_the_next_outage() {
+    let mut fixture = Fixture::new();
+    fixture.run(30, &[&fixture.down(fixture.shop)]);
+    fixture.run(400, &[]);
+
+    let silence = IncidentCommand::Silence { number: 1, duration: DurationMs::from_secs(3600) };
+    assert!(matches!(fixture.sim.submit(Command::Incident(silence)), Err(Rejection::LifeCycle { .. })));
+}
+
+/// Failed tasks of an app, which need not exist.
+fn failed_tasks(fixture: &Fixture, app: &str, count: usize) -> Vec<Finding> {
+    let org = &fixture.sim.state.orgs[&fixture.sim.org].name;
+    let mut tasks = Vec::new();
+    for index in 0..count {
+        let cause = IncidentCause::Env(fixture.blog, EnvPart::Task(name(&format!("{app}-{index}"))));
+        let scope = RoleScope::Env(org.clone(), name(app), name("prod"));
+        tasks.push(finding(cause, scope, app, &[AlertKind::TaskFailed]));
+    }
+    tasks
+}
+
+#[test]
+fn flood_of_one_app_delays_no_other_app() {
+    let mut fixture = Fixture::new();
+    let flood = failed_tasks(&fixture, "blog", 50);
+    let other = failed_tasks(&fixture, "shop", 1);
+    let mut findings: Vec<&Finding> = flood.iter().collect();
+
+    fixture.run(100, &findings);
+    findings.push(&other[0]);
+    fixture.run(24, &findings);
+    assert_eq!(fixture.sim.state.incidents.open.len(), APP_OPENINGS_MAX + 1);
+}
+
+#[test]
 fn flood_of_problems_is_bounded_and_delays_no_outage() {
     let mut fixture = Fixture::new();
     let mut tasks = Vec::new();
-    for index in 0..CLOSED_KEPT + 10 {
-        let part = EnvPart::Task(name(&format!("task-{index}")));
-        tasks.push(fixture.of_env(fixture.blog, part, &[AlertKind::TaskFailed]));
+    for app in ["one", "two", "three", "four"] {
+        tasks.extend(failed_tasks(&fixture, app, CLOSED_KEPT / 4 + 2));
     }
-    let down = fixture.down(fixture.shop);
     let mut findings: Vec<&Finding> = tasks.iter().collect();
 
     fixture.run(100, &findings);
     assert_eq!(fixture.sim.state.incidents.open.len(), OPENINGS_MAX);
-    findings.push(&down);
+
+    // The volume is the root of this outage.
+    let full = fixture.volume(AlertKind::VolumeNearlyFull);
+    let down = fixture.down(fixture.shop);
+    findings.extend([&full, &down]);
     fixture.run(24, &findings);
     assert_eq!(fixture.sim.state.incidents.open.len(), OPENINGS_MAX + 1);
 
     // Those that had to wait are not lost.
-    fixture.run(4000, &findings);
-    assert_eq!(fixture.sim.state.incidents.open.len(), findings.len());
+    fixture.run(7000, &findings);
+    assert_eq!(fixture.sim.state.incidents.open.len(), tasks.len() + 1);
     fixture.run(60, &[]);
     assert_eq!(fixture.sim.state.incidents.all.len(), CLOSED_KEPT + 1);
 }

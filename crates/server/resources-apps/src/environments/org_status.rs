@@ -136,7 +136,13 @@ fn faults(snapshot: &Snapshot, env: EnvId, reasons: Vec<Difference>) -> Vec<Diff
 
         let kind = discriminant(&reason.fault);
         let listed_of_kind = faults.iter().filter(|listed| discriminant(&listed.fault) == kind).count();
-        if needs_attention && listed_of_kind < FAULTS_MAX {
+
+        // Each of these is the cause of an incident, which would count as over if it were cut off. The manifest bounds them.
+        let is_own_cause = matches!(
+            reason.fault,
+            EnvFault::Task { .. } | EnvFault::Volume { .. } | EnvFault::Symptom { .. }
+        );
+        if needs_attention && (is_own_cause || listed_of_kind < FAULTS_MAX) {
             faults.push(reason);
         }
     }

@@ -348,6 +348,11 @@ const fn hides_health(fault: &Fault) -> bool {
 
 /// The problem as a sentence that begins with its subject, and then says what is wrong.
 fn sentence(state: &State, cause: &IncidentCause, fault: &Fault, text: &FaultText) -> String {
+    // All users of the org read this, but only some may see what the channel's receiver has answered.
+    if let Fault::ChannelSuspended { .. } = fault {
+        return format!("{} is suspended, and gets no alerts", text.subject);
+    }
+
     let (IncidentCause::Env(id, part), Fault::Environment { env, health, fault }) = (cause, fault) else {
         return format!("{}: {}", text.subject, text.reason);
     };

@@ -7,7 +7,7 @@ use holdfast_domain::{
     BackupNote, DeployFailure, Envelope, Event, SchedulerEvent, State,
     certificates::{Age, CertificateEvent},
     git::{GitChange, GitEvent},
-    incidents::{Ending, Incident, IncidentChange, IncidentEvent, Problem, Seen},
+    incidents::{Allowance, Ending, Incident, IncidentChange, IncidentEvent, Problem, Seen},
     runs::RunEvent,
     state::{DeployState, Webhook},
     view::DeployRow,
@@ -202,7 +202,7 @@ impl Writer<'_> {
         details.extend(history(&event.change, incident, at));
         if let Some(incident) = incident
             && matches!(event.change, IncidentChange::Opened(_))
-            && self.state.incident_allowance(incident.root(), self.core.now()) == 0
+            && !Allowance::of(self.state, self.core.now()).permits(incident.root())
         {
             details.push("So many incidents have opened that further ones may be reported late.".to_owned());
         }

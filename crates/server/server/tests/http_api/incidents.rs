@@ -185,6 +185,16 @@ async fn user_of_one_environment_sees_only_its_part_of_a_lost_host() {
 }
 
 #[tokio::test]
+async fn event_of_a_lost_host_names_no_app() {
+    let api = with_lost_host().await;
+    let events = all_events(&api.owner()).await;
+    let opened = events.iter().find(|event| event.kind == "incident.opened").expect("an event");
+
+    let text = serde_json::to_string(opened).expect("JSON");
+    assert!(text.contains("Host one") && !text.contains("shop") && !text.contains("env_"), "{text}");
+}
+
+#[tokio::test]
 async fn list_of_one_environment_has_its_own_figures() {
     let api = with_lost_host().await;
     for (env, failed_requests) in [("prod", vec![700]), ("staging", vec![3]), ("other", Vec::new())] {

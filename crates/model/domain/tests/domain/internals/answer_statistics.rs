@@ -4,7 +4,7 @@ use holdfast_domain::internals::{is_broken, is_clearly_worse};
 use holdfast_types::answers::RequestCounts;
 
 const fn counts(failed: u32, total: u32) -> RequestCounts {
-    RequestCounts { total, failed, widespread: 0 }
+    RequestCounts { total, failed, widespread: 0, rejected: 0 }
 }
 
 #[test]
