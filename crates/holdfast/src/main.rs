@@ -6,7 +6,6 @@
 
 #![cfg_attr(not(feature = "roles"), allow(dead_code, reason = "only roles use some shared functions"))]
 
-mod advice;
 mod args;
 mod cli;
 mod commands;

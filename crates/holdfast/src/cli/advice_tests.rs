@@ -3,8 +3,8 @@
 //! `tests/error_hints` runs one step for each problem code. This test reaches all other messages, but only parses them.
 
 use super::{Cli, global_flags};
-use crate::advice;
 use clap::CommandFactory as _;
+use holdfast_api::advised_commands;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
@@ -144,7 +144,7 @@ fn advised_commands() -> BTreeMap<String, PathBuf> {
         let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         // A text with a zero byte separates the uses of a key.
         for text in literals(code).iter().filter(|text| !text.contains("\\0")) {
-            for range in advice::commands(text) {
+            for range in advised_commands::commands(text) {
                 let rest = &text[range.start..];
                 if !rest.starts_with("holdfast {") && !NOT_ADVICE.iter().any(|it| rest.starts_with(*it)) {
                     all.insert(text[range].to_owned(), path.clone());
@@ -190,11 +190,13 @@ fn filled(cli: &mut clap::Command, command: &str) -> Result<Vec<String>, String>
     }
 }
 
-/// Parses a command. It must also use its global flags, and those that [`advice::with_flags`] adds.
+/// Parses a command. It must also use its global flags, and those that [`advised_commands::with_flags`] adds.
 fn check(cli: &mut clap::Command, command: &str) -> Result<(), String> {
     let line = filled(cli, command)?.join(" ");
-    let line =
-        advice::with_flags(&line, &[("--org", "o"), ("--app", "a"), ("--env", "e"), ("--context", "c")]);
+    let line = advised_commands::with_flags(
+        &line,
+        &[("--org", "o"), ("--app", "a"), ("--env", "e"), ("--context", "c")],
+    );
     if !line.contains(" --") {
         return Ok(());
     }

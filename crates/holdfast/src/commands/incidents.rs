@@ -123,7 +123,7 @@ fn print_incident(context: &Context, incident: &IncidentDetail) {
     }
     print_fact("Failed requests", row.failed_requests);
     print_fact("Exits", row.exits);
-    print_fact("Kills for memory", row.memory_kills);
+    print_fact("Exits for memory", row.memory_kills);
     if let Some(until) = row.silenced_until {
         print_fact("Silenced until", output::time(until));
     }

@@ -11,7 +11,6 @@ pub mod saved;
 pub mod sudo_user;
 
 use crate::{
-    advice,
     args::{Global, TypedScope},
     consent::{ConsentFile, Grants},
     failure::Failure,
@@ -364,7 +363,7 @@ impl Context {
         ];
         let flags: Vec<(&str, &str)> =
             flags.into_iter().filter_map(|(flag, value)| Some((flag, value?))).collect();
-        advice::with_flags(message, &flags)
+        holdfast_api::advised_commands::with_flags(message, &flags)
     }
 
     /// A failure with [`Self::advice_about`] in its detail and its next step.

@@ -12,6 +12,7 @@
 #![warn(missing_docs)]
 
 mod activity;
+pub mod advised_commands;
 mod app_routes;
 mod apply;
 mod apps;

@@ -29,6 +29,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) oom_kills: u64,
     /// Until when the last of them is recent. After a restart of the agent, all count as new.
     oom_recent_until: Option<Instant>,
+    /// How many of them were killed before the cap was last raised.
+    oom_kills_at_lower_cap: u64,
     /// Whether one of them was killed since the last measurement.
     has_new_oom_kill: bool,
     /// Notes about how it was started.
@@ -62,6 +64,10 @@ impl InstanceStatus {
 
     /// Records a measurement. The first one has no rate of CPU.
     pub(crate) fn update_usage(&mut self, usage: Usage, memory_limit: ByteSize, now: Instant) {
+        if self.usage.is_some_and(|(last, _)| memory_limit.bytes() > last.memory_limit_bytes) {
+            self.oom_kills_at_lower_cap = usage.oom_kills;
+        }
+
         let cpu_ms = usage.cpu_time.as_millis() as u64;
         let cpu_millicores = match self.usage {
             Some((last, measured_at)) => {
@@ -128,7 +134,9 @@ impl InstanceStatus {
     /// Notes for users. `unclean_stop`: how the previous instance was stopped.
     pub(crate) fn notes(&self, unclean_stop: Option<String>) -> Vec<InstanceNote> {
         let is_recent = self.oom_recent_until.is_some_and(|until| Instant::now() < until);
-        let (kind, what) = if is_recent {
+        let (kind, what) = if self.oom_kills <= self.oom_kills_at_lower_cap {
+            (NoteKind::Info, "killed before its memory cap was raised")
+        } else if is_recent {
             (NoteKind::WorkersKilled, "killed at its memory cap; the instance survived")
         } else {
             (NoteKind::Info, "killed at its memory cap, over an hour ago")
@@ -194,6 +202,20 @@ mod tests {
         assert_eq!(notes[1..], ["the previous instance was slow", "a note"].map(InstanceNote::info));
         status.oom_recent_until = Some(Instant::now());
         assert_eq!(status.notes(None)[0].kind, NoteKind::Info);
+    }
+
+    #[test]
+    fn raising_the_cap_ends_the_symptom_until_the_next_kill() {
+        let mut status = InstanceStatus::default();
+        status.update_oom_kills(3);
+        for (mib, kind) in [(64, NoteKind::WorkersKilled), (128, NoteKind::Info)] {
+            let usage = Usage { oom_kills: 3, ..Usage::default() };
+            status.update_usage(usage, ByteSize::from_mib(mib), Instant::now());
+            assert_eq!(status.notes(None)[0].kind, kind);
+        }
+
+        status.update_oom_kills(4);
+        assert_eq!(status.notes(None)[0].kind, NoteKind::WorkersKilled);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::memory_caps::{MemoryFault, with_unused};
 use crate::{MemberRow, OverlayReport, rounded_duration, upgrades::VersionFault};
 use holdfast_types::{
     EnvHealth, HostPattern, Name,
-    env_fault::{DeployFault, EnvFault},
+    env_fault::{DeployFault, EnvFault, VolumeFault},
     manifest::EnvLabel,
     microvm::Support,
     plan::{Capacity, NodeRole},
@@ -312,6 +312,7 @@ fn environment_text(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> Faul
         EnvFault::Process { has_crashed: true, .. } => "crashing".to_owned(),
         EnvFault::Answers { .. } => "failing requests".to_owned(),
         EnvFault::Task { .. } => format!("task {}", fault.actual()),
+        EnvFault::Volume { state: VolumeFault::TooSmall { .. }, .. } => "too small".to_owned(),
         EnvFault::Volume { volume: Some(_), .. } => fault.actual(),
         EnvFault::RouteClosed { .. } => "route closed".to_owned(),
         _ => health.to_string(),

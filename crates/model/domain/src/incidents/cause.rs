@@ -108,7 +108,15 @@ impl Problem {
 
     /// The environments whose requests and exits count for the incident.
     pub(crate) fn envs(&self) -> impl Iterator<Item = EnvId> {
-        self.affects.iter().copied().chain(self.cause.env())
+        self.affects.iter().copied().chain(self.own_env())
+    }
+
+    /// The environment of the problem, unless the problem has nothing to do with its requests and exits.
+    pub(super) const fn own_env(&self) -> Option<EnvId> {
+        match self.cause {
+            IncidentCause::Env(env, EnvPart::Serving | EnvPart::Volume(_) | EnvPart::Memory(_)) => Some(env),
+            _ => None,
+        }
     }
 
     /// Whether this is worse than what was recorded of the same cause.

@@ -247,7 +247,17 @@ impl Incident {
             self.active.insert(problem.cause.clone());
             self.began = self.began.min(problem.since);
             match self.problems.iter_mut().find(|recorded| recorded.cause == problem.cause) {
-                Some(recorded) => recorded.clone_from(problem),
+                Some(recorded) => {
+                    let earlier = std::mem::replace(recorded, problem.clone());
+
+                    // What comes back may fail in another way, and the history must keep both.
+                    if self.ended.is_some()
+                        && let Some(line) = earlier.lines.first()
+                        && !recorded.lines.contains(line)
+                    {
+                        recorded.lines.push(format!("The time before: {line}"));
+                    }
+                }
                 None => self.problems.push(problem.clone()),
             }
         }
@@ -414,7 +424,7 @@ impl Incidents {
         let mut concerned = Vec::new();
         for (number, incident) in self.open_incidents() {
             let mut problems = incident.active_problems();
-            if problems.any(|problem| problem.cause.env() == Some(env) || problem.affects.contains(&env)) {
+            if problems.any(|problem| problem.own_env() == Some(env) || problem.affects.contains(&env)) {
                 concerned.push(number);
             }
         }

@@ -23,6 +23,8 @@ pub const QUIET_MIN: DurationMs = DurationMs::from_secs(60);
 const QUIET_MAX: DurationMs = DurationMs::from_secs(16 * 60);
 /// A related problem that begins within this time of an incident has the same cause. What gets worse later is news.
 const JOIN_WINDOW: DurationMs = DurationMs::from_secs(120);
+/// How long before a machine is seen to be silent its apps can begin to fail.
+const MACHINE_LAG: DurationMs = DurationMs::from_secs(15);
 /// A longer gap between two surveys counts only as this, because the problem was not watched meanwhile.
 const GAP_MAX: DurationMs = DurationMs::from_secs(10);
 /// The least time between two events that only bring figures. It grows to a tenth of the incident's age.
@@ -209,7 +211,11 @@ impl Watch {
     }
 
     fn note_failures(&mut self, pass: Pass<'_>) {
-        for (env, count) in &pass.survey.failed_requests {
+        // The page of a stopped app has a status of 503, as its user has asked for.
+        let mut failed_requests = pass.survey.failed_requests.clone();
+        failed_requests.retain(|env, _| !is_switched_off(pass.state, *env));
+
+        for (env, count) in &failed_requests {
             self.recent_failures.entry(*env).or_default().push_back((pass.steady, *count));
         }
         self.recent_failures.retain(|_, failures| {
@@ -218,12 +224,12 @@ impl Watch {
         });
 
         self.unrecorded.retain(|number, _| pass.state.incidents.open.contains(number));
-        if pass.survey.failed_requests.is_empty() {
+        if failed_requests.is_empty() {
             return;
         }
         for (number, incident) in pass.state.incidents.open_incidents() {
             for env in incident.watched_envs() {
-                if let Some(count) = pass.survey.failed_requests.get(&env) {
+                if let Some(count) = failed_requests.get(&env) {
                     let total = self.unrecorded.entry(number).or_default().entry(env).or_default();
                     *total = total.saturating_add(*count);
                 }
@@ -329,7 +335,14 @@ impl Watch {
             }
             if stays_worse {
                 has_worsened |= !recorded.is_critical;
-                report.problems.push(Problem { since: recorded.since, ..merged(problem.clone(), recorded) });
+
+                // The first words stay in front, unless the problem has become an outage.
+                let worse = if problem.is_critical && !recorded.is_critical {
+                    merged(problem.clone(), recorded)
+                } else {
+                    merged(recorded.clone(), problem)
+                };
+                report.problems.push(Problem { since: recorded.since, ..worse });
             } else if !problem.affects.is_subset(&recorded.affects) && recorded.affects.len() < AFFECTED_MAX {
                 let affects = recorded.affects.union(&problem.affects).copied().collect();
                 report.problems.push(Problem { affects, ..recorded.clone() });
@@ -390,7 +403,10 @@ impl Watch {
             }
 
             // An effect waits until its cause has lasted too, or has gone.
-            let root = find_root(pass, finding, covered);
+            let mut root = find_root(pass, finding, covered);
+            if self.precedes_machine(finding, root) {
+                root = finding;
+            }
             if !root.problem.cause.is_peer_of(&finding.problem.cause) {
                 continue;
             }
@@ -404,7 +420,10 @@ impl Watch {
             covered.insert(root.problem.cause.clone());
             for other in pass.survey.findings() {
                 let is_free = !covered.contains(&other.problem.cause) && !other.is_of_deploy;
-                if is_free && is_explained_by_group(pass.state, &group, other) {
+                if is_free
+                    && !self.precedes_machine(other, root)
+                    && is_explained_by_group(pass.state, &group, other)
+                {
                     covered.insert(other.problem.cause.clone());
                     group.push(other);
                 }
@@ -417,6 +436,18 @@ impl Watch {
             commands.push(IncidentCommand::Open(Report { problems, gone: Vec::new(), failed_requests }));
         }
         commands
+    }
+
+    /// Whether the problem of an app began too early to be an effect of the failed machine that `root` is about.
+    fn precedes_machine(&self, finding: &Finding, root: &Finding) -> bool {
+        let (IncidentCause::Machine(_), IncidentCause::Env(..)) =
+            (&root.problem.cause, &finding.problem.cause)
+        else {
+            return false;
+        };
+        let Some(of_machine) = self.sightings.get(&root.problem.cause) else { return false };
+        let Some(of_app) = self.sightings.get(&finding.problem.cause) else { return false };
+        of_machine.first.since(of_app.first) > MACHINE_LAG
     }
 
     /// The requests that have failed since these problems began, in the environments that are not `counted` already.

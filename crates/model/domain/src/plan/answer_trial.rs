@@ -13,7 +13,7 @@ use super::{
 use crate::{event::DeployKind, feature_gates::Feature, state::Deploy};
 use holdfast_types::{
     DurationMs, Name, Timestamp,
-    answers::{AnswerRegression, ProbeState},
+    answers::{AnswerRegression, HttpOutcome, ProbeState},
     manifest::Strategy,
 };
 
@@ -21,6 +21,8 @@ use holdfast_types::{
 const FIRST_ANSWERS_WAIT: DurationMs = DurationMs::from_secs(3);
 /// How long it waits if those look bad and prove nothing yet. An edge needs 17 s to find that a page hangs.
 const DOUBT_WAIT: DurationMs = DurationMs::from_secs(25);
+/// How long the page of new instances must fail before one failed visit is enough. A slow start takes less.
+const LOST_PAGE_TIME: DurationMs = DurationMs::from_secs(20);
 /// The requests that the new instances should have answered before an old one stops.
 const TRIAL_REQUESTS: u32 = 20;
 /// The requests in a minute from which a route has enough traffic to settle a doubt.
@@ -32,12 +34,14 @@ const STEADY_TRAFFIC: u32 = 100;
 struct Comparison<'a> {
     new: Sample<'a>,
     old: Sample<'a>,
+    /// How long the first new instance has been ready.
+    age: DurationMs,
 }
 
 impl Comparison<'_> {
     /// Returns the figures if the new instances fail clearly more requests, and that is not one stranger's doing.
     fn regression(&self, process: &Name) -> Option<AnswerRegression> {
-        let Self { new, old } = self;
+        let Self { new, old, .. } = self;
         if !looks_worse(new.trial, old.trial) {
             return None;
         }
@@ -45,7 +49,13 @@ impl Comparison<'_> {
         let has_lost_page = new.probe_state() >= Some(ProbeState::Failing)
             && old.last_probe().is_some_and(|outcome| !outcome.is_failure());
         let is_widespread = is_clearly_worse(new.trial.only_widespread(), old.trial.only_widespread());
-        let baseline = if (has_lost_page || is_widespread) && is_clearly_worse(new.trial, old.trial) {
+        // Light traffic is too little for statistics. Holdfast's own requests then show that it is no chance.
+        let has_lost_page_for_good = has_lost_page
+            && self.age >= LOST_PAGE_TIME
+            && new.last_probe().is_some_and(HttpOutcome::is_failure);
+
+        let is_proven = (has_lost_page || is_widespread) && is_clearly_worse(new.trial, old.trial);
+        let baseline = if is_proven || has_lost_page_for_good {
             old.trial
         } else if has_lost_page && is_clearly_worse(new.trial, old.minute) {
             // The page of the old instances works now, so their earlier answers still stand for them.
@@ -67,7 +77,7 @@ impl Comparison<'_> {
 
     /// How long after the first new instance is ready more answers are worth waiting for; `None` if they are not.
     fn wait(&self) -> Option<DurationMs> {
-        let Self { new, old } = self;
+        let Self { new, old, .. } = self;
         let has_few_answers = new.trial.total < TRIAL_REQUESTS;
 
         let is_page_in_doubt = match new.last_probe() {
@@ -170,10 +180,17 @@ impl<'a> Inventory<'a> {
             old.extend(group.old.iter().filter(|replica| replica.is_ready()));
         }
 
+        let first_ready = new.iter().map(|replica| replica.instance.since).min();
+        let age = self.now.since(first_ready.unwrap_or(self.now));
+
         let mut comparisons = Vec::new();
         for route in self.http_routes(process) {
             if new.iter().any(|replica| replica.routes.contains(&route.id)) {
-                comparisons.push(Comparison { new: self.sample(route, &new), old: self.sample(route, &old) });
+                comparisons.push(Comparison {
+                    new: self.sample(route, &new),
+                    old: self.sample(route, &old),
+                    age,
+                });
             }
         }
         comparisons

@@ -27,6 +27,8 @@ const DOWN_SHARE: f64 = 0.9;
 const DOWN_SHARE_WITHOUT_PAGE: f64 = 0.5;
 /// How long after its success a deploy is blamed for what its instances answer.
 const DEPLOY_BLAME_TIME: DurationMs = DurationMs::from_secs(600);
+/// Instances have failed from their start if their whole share of failures is at least this part of their present one.
+const FROM_THE_START: f64 = 0.75;
 
 /// An HTTP route of an environment.
 #[derive(Clone, Copy)]
@@ -63,10 +65,12 @@ impl Sample<'_> {
         self.entries.iter().filter_map(|entry| Some(entry.probe?.state)).max()
     }
 
-    /// What Holdfast's last own request got from the worst instance.
+    /// What Holdfast's last own request got from the worst instance. An edge repeats that request only while its visitors
+    /// meet failures, so such edges come first.
     pub(super) fn last_probe(&self) -> Option<HttpOutcome> {
-        let probes = self.entries.iter().filter_map(|entry| entry.probe);
-        probes.max_by_key(|probe| (probe.last.is_failure(), probe.state)).map(|probe| probe.last)
+        let probes = self.entries.iter().filter_map(|entry| Some((entry.minute.failed > 0, entry.probe?)));
+        let worst = probes.max_by_key(|(is_fresh, probe)| (*is_fresh, probe.last.is_failure(), probe.state));
+        worst.map(|(_, probe)| probe.last)
     }
 
     /// Whether several clients get failures where it has worked lately.
@@ -198,6 +202,11 @@ pub fn deploy_answers(
 }
 
 fn finding_of(process: &Name, sample: &Sample<'_>) -> Option<DeployAnswers> {
+    // Failures that have begun after the instances had worked are not the deploy's.
+    if share(sample.trial) < share(sample.recent) * FROM_THE_START {
+        return None;
+    }
+
     let RequestCounts { failed, total, .. } = sample.minute;
     let probe = sample.last_probe();
     let has_failed_probe = probe.is_some_and(HttpOutcome::is_failure);

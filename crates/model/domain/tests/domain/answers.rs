@@ -20,15 +20,14 @@ const ERROR: HttpOutcome = HttpOutcome::Status(500);
 #[derive(Clone, Copy)]
 struct Behaviour {
     counts: RequestCounts,
+    trial: RequestCounts,
     probe: Option<ProbeResult>,
 }
 
 const fn behaviour(failed: u32, widespread: u32, total: u32, state: ProbeState) -> Behaviour {
     let last = if matches!(state, ProbeState::Passing) { HttpOutcome::Status(200) } else { ERROR };
-    Behaviour {
-        counts: RequestCounts { total, failed, widespread, rejected: 0 },
-        probe: Some(ProbeResult { last, state }),
-    }
+    let counts = RequestCounts { total, failed, widespread, rejected: 0 };
+    Behaviour { counts, trial: counts, probe: Some(ProbeResult { last, state }) }
 }
 
 const WORKING: Behaviour = behaviour(0, 0, 100, ProbeState::Passing);
@@ -83,14 +82,14 @@ impl Fixture {
         let state = &self.sim.state;
         let mut entries = Vec::new();
         for (instance, record) in state.instances_of(self.env) {
-            let Behaviour { counts, probe } =
+            let Behaviour { counts, trial, probe } =
                 if state.releases[&record.release].number == 1 { first } else { later };
             let common_failure = Some(ERROR);
             entries.push(InstanceAnswers {
                 instance,
                 minute: counts,
                 recent: counts,
-                trial: counts,
+                trial,
                 common_failure,
                 probe,
             });
@@ -166,7 +165,8 @@ fn failures_are_always_shown_and_count_once_confirmed() {
 
 #[test]
 fn fm_n3_worse_release_fails_before_an_old_instance_stops() {
-    for new in [BROKEN, MANY_CLIENTS] {
+    let with_few_visitors = behaviour(2, 0, 8, ProbeState::Confirming);
+    for new in [BROKEN, MANY_CLIENTS, with_few_visitors] {
         let mut fixture = Fixture::new();
         let instances: Vec<_> = fixture.sim.state.instances.keys().copied().collect();
         assert_eq!(fixture.deploy(shop("2"), WORKING, new), DeployState::Failed);
@@ -204,6 +204,16 @@ fn without_traffic_the_page_only_words_the_result() {
     assert_eq!(fixture.deploy(shop("2"), UNVISITED, BROKEN_UNVISITED), DeployState::Succeeded);
     assert_eq!(fixture.finding().expect("a finding").to_string(), "its page answers 500");
     assert_eq!(fixture.sim.verdict(fixture.env).health, EnvHealth::Healthy);
+}
+
+#[test]
+fn deploy_is_not_blamed_for_failures_that_begin_later() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.deploy(shop("2"), WORKING, WORKING), DeployState::Succeeded);
+
+    let trial = RequestCounts { total: 400, ..BROKEN.counts };
+    fixture.run(WORKING, Behaviour { trial, ..BROKEN });
+    assert_eq!((fixture.sim.verdict(fixture.env).health, fixture.finding()), (EnvHealth::Down, None));
 }
 
 #[test]

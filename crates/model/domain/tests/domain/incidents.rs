@@ -285,6 +285,28 @@ fn app_that_stays_down_after_its_host_is_back_gets_its_own_incident() {
 }
 
 #[test]
+fn app_that_was_down_before_is_not_blamed_on_a_lost_host() {
+    let mut fixture = Fixture::new();
+    let down = fixture.down(fixture.shop);
+    fixture.run(18, &[&down]);
+    fixture.run(100, &[&fixture.lost_host("one"), &down]);
+    fixture.run(100, &[&down]);
+    assert_eq!(fixture.messages(fixture.ops), ["opened 1", "opened 2", "closed 2"]);
+}
+
+#[test]
+fn incident_that_comes_back_keeps_what_it_was() {
+    let mut fixture = Fixture::new();
+    fixture.run(30, &[&fixture.down(fixture.shop)]);
+    fixture.run(70, &[]);
+    fixture.run(30, &[&fixture.degraded(fixture.shop)]);
+    assert_eq!(
+        fixture.incident(1).root().lines,
+        ["shop/prod: app.degraded", "The time before: shop/prod: app.down"]
+    );
+}
+
+#[test]
 fn old_incident_hides_no_new_failure() {
     let mut fixture = Fixture::new();
     let host = fixture.lost_host("one");

@@ -142,7 +142,7 @@ fn observations(page: &PageContext, incident: &IncidentDetail) -> Markup {
             @if row.reopenings > 0 { dt { "Times it came back" } dd { (row.reopenings) } }
             dt { "Failed requests" } dd { (row.failed_requests) }
             dt { "Exits" } dd { (row.exits) }
-            dt { "Kills for memory" } dd { (row.memory_kills) }
+            dt { "Exits for memory" } dd { (row.memory_kills) }
             @if let Some(until) = row.silenced_until { dt { "Silenced until" } dd { (exact_time(until, page.now)) } }
             @if let (None, Some(next)) = (row.ended, &incident.next) { dt { "Next step" } dd { code { (next) } } }
         }

@@ -3,8 +3,8 @@
 //! No `match` on a fault has an arm for "all others", so a new kind of problem does not compile until it has an alert.
 
 use holdfast_api::{
-    BackupFault, Fault, FaultText, GitFault, NodeFault, ProblemRow, Severity, memory_caps::MemoryFault,
-    upgrades::VersionFault,
+    BackupFault, Fault, FaultText, GitFault, NodeFault, ProblemRow, Severity, advised_commands,
+    memory_caps::MemoryFault, upgrades::VersionFault,
 };
 use holdfast_domain::{
     Alert, State, hosts,
@@ -80,7 +80,8 @@ pub fn add(state: &State, org: OrgId, row: &ProblemRow, survey: &mut Survey) {
     let Some(scope) = scope else { return };
 
     let text = row.fault.text();
-    let line = truncated(&sentence(state, &cause, &row.fault, &text), 2 * limits::DETAIL_CHARS);
+    let line = with_scope(state, &scope, &sentence(state, &cause, &row.fault, &text));
+    let next = text.next.map(|next| with_scope(state, &scope, &next));
     let is_of_deploy = is_of_deploy(state, &cause, &row.fault);
     let problem = Problem {
         cause,
@@ -91,10 +92,22 @@ pub fn add(state: &State, org: OrgId, row: &ProblemRow, survey: &mut Survey) {
         subject: text.subject,
         status: text.status,
         lines: vec![line],
-        next: text.next.map(|next| truncated(&next, limits::DETAIL_CHARS)),
+        next,
         affects,
     };
     survey.add(Finding { problem, delay, is_of_deploy, is_indirect: is_indirect(&row.fault) });
+}
+
+/// A text of bounded length, whose commands work in any folder.
+fn with_scope(state: &State, scope: &RoleScope, text: &str) -> String {
+    let text = truncated(text, 2 * limits::DETAIL_CHARS);
+    let (RoleScope::Env(org, app, env) | RoleScope::Preview(org, app, env)) = scope else { return text };
+
+    let mut flags = vec![("--app", app.as_str()), ("--env", env.as_str())];
+    if state.orgs.len() > 1 {
+        flags.push(("--org", org.as_str()));
+    }
+    advised_commands::with_flags(&text, &flags)
 }
 
 fn classify(state: &State, org: OrgId, fault: &Fault) -> Option<Class> {
@@ -240,6 +253,12 @@ fn classify_env(state: &State, env: EnvId, health: EnvHealth, fault: &EnvFault) 
         | EnvFault::Secrets { rollout: SecretsRollout::Failed, .. }
         | EnvFault::Task { is_scheduled: false, .. } => None,
         EnvFault::Deploy { .. } | EnvFault::Secrets { .. } | EnvFault::RoutePending { .. } => Some(waiting),
+        // The verdict mentions a crash for some minutes, but a single one that is over has not lasted.
+        EnvFault::Process { process, desired, ready, has_crashed: true, .. }
+            if ready >= desired && !has_crashed_again(state, env, process) =>
+        {
+            None
+        }
         // Scaling to zero is a way to stop.
         EnvFault::RouteUnreachable { cause: Unreachable::ScaledToZero { .. }, .. } => None,
         EnvFault::Task { task, outcome, .. } => {
@@ -275,6 +294,12 @@ fn classify_env(state: &State, env: EnvId, health: EnvHealth, fault: &EnvFault) 
             Some(class)
         }
     }
+}
+
+/// Whether an instance of a process has crashed several times in a row.
+fn has_crashed_again(state: &State, env: EnvId, process: &Name) -> bool {
+    let instances = state.replicas_of(env).filter(|(_, instance)| instance.process == *process);
+    instances.filter_map(|(_, instance)| instance.crash.as_ref()).any(|crash| crash.in_a_row > 1)
 }
 
 fn classify_volume(state: &State, env: EnvId, name: &str, id: Option<VolumeId>, fault: VolumeFault) -> Class {
@@ -362,6 +387,10 @@ fn sentence(state: &State, cause: &IncidentCause, fault: &Fault, text: &FaultTex
         _ if *part == EnvPart::Waiting => format!("{env} is waiting: {reason}"),
         EnvHealth::Down => format!("{env} is down: {reason}"),
         EnvHealth::Unknown => format!("{env} may be down: {reason}"),
+        // Such a fault can stand beside one that takes the app down.
+        _ if matches!(fault, EnvFault::Volume { .. } | EnvFault::Symptom { .. }) => {
+            format!("{env}: {reason}")
+        }
         _ => format!("{env} is degraded: {reason}"),
     }
 }

@@ -206,7 +206,7 @@ impl Writer<'_> {
         {
             details.push("So many incidents have opened that further ones may be reported late.".to_owned());
         }
-        if let Some(next) = &first.next {
+        if let Some(next) = seen.iter().find_map(|problem| problem.next.as_ref()) {
             details.push(format!("Next: {next}"));
         }
 

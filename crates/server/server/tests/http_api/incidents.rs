@@ -96,17 +96,27 @@ async fn each_lasting_condition_keeps_the_name_of_its_alert() {
 }
 
 #[tokio::test]
-async fn advice_and_a_stop_are_no_findings() {
+async fn advice_a_stop_and_one_crash_are_no_findings() {
     let api = TestServer::with_shop().await;
     let route = json!({ "http": { "host": "shop.example", "path": "/" } });
     let scaled_to_zero = json!({ "kind": "route_unreachable", "route": route, "cause": { "scaled_to_zero": { "process": "web" } } });
-    let faults: [(Value, &[&str]); 4] = [
+    let one_crash = json!({ "kind": "process", "process": "web", "desired": 1, "ready": 1, "has_crashed": true, "detail": "why" });
+    let faults: [(Value, &[&str]); 5] = [
+        (of_env("shop/prod", "degraded", one_crash), &[]),
         (json!({ "kind": "log_backup", "state": "disabled" }), &[]),
         (json!({ "kind": "no_channel" }), &[]),
         (of_host(json!("emulates_microvms")), &[]),
         (of_env("shop/prod", "down", scaled_to_zero), &[]),
     ];
     assert_eq!(survey(&api.core.state(), &faults).findings().count(), 0);
+}
+
+#[tokio::test]
+async fn commands_of_a_finding_name_its_environment() {
+    let api = TestServer::with_shop().await;
+    let survey = survey(&api.core.state(), &[(process_down("shop/prod", "try holdfast restart"), &[])]);
+    let line = &survey.findings().next().expect("a finding").problem.lines[0];
+    assert!(line.contains("holdfast restart --app shop --env prod"), "{line}");
 }
 
 #[tokio::test]

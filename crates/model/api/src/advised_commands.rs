@@ -1,4 +1,4 @@
-//! Finds the commands that a message advises, and gives them the scope of the command that prints the message.
+//! Finds the commands that a message advises, and gives them the scope of the command or the incident that shows it.
 //!
 //! A server does not know what the user has typed. Its advice `holdfast rollback`, after `apply --env staging` has failed,
 //! would roll back production (docs/internals/status.md).
