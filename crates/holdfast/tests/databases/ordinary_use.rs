@@ -129,6 +129,10 @@ fn sound_database_is_proven_and_its_snapshot_gets_todays_login() -> Outcome {
         "0"
     );
 
+    // The first backup after the restore must not have the damage, or nothing would become restorable.
+    cluster.wait_archived()?;
+    cluster.run(&["volumes", "verify", "db"])?;
+
     // The index keeps its order, and is declared to have the opposite one.
     cluster
         .sql("prod", "create table t as select generate_series(1, 9) n; create index reversed on t (n)")?;

@@ -174,8 +174,10 @@ fn run_daily_commands(output: Output, snapshot: &str) -> [String; 2] {
 fn list_and_delete(fixture: &mut Fixture) {
     deploy_notes(fixture);
     fixture.transcript.clear();
-    let lists =
-        ["apps", "ps", "releases", "logs", "volumes", "secrets", "vars"].map(|line| fixture.run(line, 0));
+
+    // Which lifecycle lines there are depends on how fast the volume is handed over.
+    let lists = ["apps", "ps", "releases", "logs --no-lifecycle", "volumes", "secrets", "vars"]
+        .map(|line| fixture.run(line, 0));
     if fixture.output == Output::Pipe {
         fixture.run("apps delete notes", 5);
         assert_transcript!("lists_and_delete_in_a_pipe", fixture.transcript);
@@ -188,7 +190,7 @@ fn list_and_delete(fixture: &mut Fixture) {
     }
     assert_eq!(long_id(&lists[1]), None, "{}", lists[1]);
     let instance = find_word(&lists[1], "ins_");
-    fixture.run(&format!("logs {instance}"), 0);
+    fixture.run(&format!("logs {instance} --no-lifecycle"), 0);
     assert!(fixture.run(&format!("exec --instance {instance} -- echo inside"), 0).contains("inside"));
     assert_colour_follows_no_color(fixture);
     for line in ["scale web=2", "rollback 1 --app hello"] {

@@ -11,14 +11,14 @@ use holdfast_api::{
     ChannelKind, ChannelMessage, ChannelRequest, ChannelRow, Client, ClientError, Code, Fault, Receipt,
     SecretText, TokenRole, routes,
 };
-use holdfast_domain::{BackupNote, Command, volumes::VolumeCommand};
+use holdfast_domain::{Alert, Command, SchedulerCommand, volumes::VolumeCommand};
 use holdfast_egress::Policy;
 use holdfast_log::AppendError;
 use holdfast_server::{
     Options,
     webhooks::{Settings, Webhooks},
 };
-use holdfast_types::{BackupStep, DurationMs, EventId, hex};
+use holdfast_types::{DurationMs, EventId, hex};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use std::{
@@ -48,7 +48,7 @@ async fn sending_server(settings: Settings) -> TestServer {
 fn request(channel: &str, kind: ChannelKind, url: &str) -> ChannelRequest {
     let mut request = ChannelRequest::new(name(channel), kind, SecretText::new(url.to_owned()));
     if kind != ChannelKind::Heartbeat {
-        request.alerts = vec!["backup.failed".to_owned()];
+        request.alerts = vec!["scheduler.restarted".to_owned()];
     }
     request
 }
@@ -81,8 +81,10 @@ async fn send_test(api: &TestServer, channel: &str) -> Result<(), String> {
     attempt.why.map_or(Ok(()), Err)
 }
 
-async fn fail_backup(api: &TestServer, why: &str) {
-    api.submit(Command::Backup(BackupNote::Failed { step: BackupStep::Backup, why: why.into() })).await;
+/// Raises an alert that is sent at once, because it is about a single event.
+async fn raise_alert(api: &TestServer, text: &str) {
+    api.submit(Command::Scheduler(SchedulerCommand::Raise { alert: Alert::Restarted, text: text.into() }))
+        .await;
 }
 
 /// aiosmtpd, with a certificate for 127.0.0.1 from a new authority.
@@ -149,7 +151,7 @@ async fn mail_arrives_at_real_smtp_server() {
     create(&api, &mail_request("starttls", &starttls, &["gone", "ann", "bob"])).await.expect("created");
     key_file(api.key_dir(), &[KEYS[1], KEYS[0]]);
     api.core.rewrap_keys().await.expect("rotated");
-    fail_backup(&api, "größe").await;
+    raise_alert(&api, "größe").await;
 
     let mail = eventually("a mail", async || smtp.mails().pop()).await;
     assert_eq!(mail["to"], json!(["ann@shop.example", "bob@shop.example"]));

@@ -52,6 +52,8 @@ impl Supervisor {
             Change::Unready { detail } => {
                 self.log(LogEvent::Unhealthy, &format!("failed its health check ({detail})"))
             }
+            // Its detail says the same.
+            Change::Waiting { reason: Reason::VolumeInUse, .. } => self.log_reason(Reason::VolumeInUse, ""),
             Change::Waiting { reason, detail } | Change::Failed { reason, detail } => {
                 self.log_reason(*reason, detail)
             }
