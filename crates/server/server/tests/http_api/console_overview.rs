@@ -391,3 +391,27 @@ async fn overview_lists_hosts_certificates_and_reviews() {
     }
     assert!(page.contains(">cannot tell<"), "this server has no cluster to read: {}", attention(&page));
 }
+
+#[tokio::test]
+async fn list_has_every_fault_that_is_the_cause_of_an_incident() {
+    let fixture = Fixture::with_apps(1).await;
+    let mut request = request("last", IMAGE);
+    let process = request.manifest.processes[&name("web")].clone();
+    for index in 0..6 {
+        request.manifest.processes.insert(name(&format!("worker-{index}")), process.clone());
+    }
+    fixture.api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    fixture.settle(&[fixture.last], Outcome::Succeeded).await;
+
+    let note = InstanceNote::new(NoteKind::WorkersKilled, WORKERS_KILLED);
+    fixture
+        .renew(|lease| lease.notes = lease.usage.keys().map(|id| (*id, vec![note.clone()])).collect())
+        .await;
+
+    let list = fixture.api.owner().read(routes::PROBLEMS, MAIN_ORG).await.expect("a list");
+    let symptoms = list
+        .problems
+        .iter()
+        .filter(|row| matches!(row.fault, Fault::Environment { fault: EnvFault::Symptom { .. }, .. }));
+    assert_eq!(symptoms.count(), request.manifest.processes.len(), "{list:#?}");
+}
