@@ -339,7 +339,7 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 
 /// Saves the generated Dockerfile, and its ignore file unless the project has one.
 fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
-    let generated = holdfast_dockerfile::generate_dockerfile(consent, "");
+    let generated = holdfast_dockerfile::generate_dockerfile(consent, "", &Default::default());
     require_consent(consent)?;
     let generated = generated.map_err(|why| Failure::of_manifest(vec![why.to_string()]))?;
 

@@ -63,7 +63,7 @@ impl Inputs {
             let path = context.join(name);
             let lacks_default_dockerfile = build.dockerfile.is_none() && path.symlink_metadata().is_err();
             if lacks_default_dockerfile {
-                let generated = generate_dockerfile(consent, &build.context);
+                let generated = generate_dockerfile(consent, &build.context, &build.settings());
                 generated.map_err(|why| unreadable(&context, &why))?.dockerfile
             } else {
                 read(&path, consent)?

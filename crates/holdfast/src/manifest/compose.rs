@@ -358,6 +358,8 @@ impl Project {
             profiles: Vec::new(),
             publish: Default::default(),
             deployed: Default::default(),
+            named_paths: Vec::new(),
+            settings: Default::default(),
         }
     }
 }

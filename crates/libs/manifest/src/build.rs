@@ -1,5 +1,6 @@
 //! `image.build`: a key that only the file has. Until the image is built, the manifest has `build:N` in its place.
 
+use holdfast_compose::Settings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,6 +23,24 @@ pub struct Build {
     pub args: BTreeMap<String, String>,
     /// By id.
     pub secrets: BTreeMap<String, BuildSecret>,
+    /// The labels that the image gets.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The language of a generated Dockerfile, for a project that has the files of several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub language: Option<String>,
+    /// The version of that language.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The script that builds the project in a generated Dockerfile. An empty one builds nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub build_command: Option<String>,
+    /// The script that starts the server in a generated Dockerfile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_command: Option<String>,
+    /// The folder that a generated Dockerfile serves as a static site after the build.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output_dir: Option<String>,
 }
 
 /// Where the value of a build secret is.
@@ -35,6 +54,19 @@ pub enum BuildSecret {
 }
 
 impl Build {
+    /// What it chooses for a generated Dockerfile.
+    pub fn settings(&self) -> Settings {
+        Settings {
+            language: self.language.clone(),
+            version: self.version.clone(),
+            build_command: self.build_command.clone(),
+            start_command: self.start_command.clone(),
+            output_dir: self.output_dir.clone(),
+            build_secrets: self.secrets.keys().cloned().collect(),
+            deployed: None,
+        }
+    }
+
     /// The variables of this machine that it gets.
     pub fn variables(&self) -> impl Iterator<Item = &String> {
         self.secrets
@@ -66,7 +98,8 @@ impl Builds {
         }
 
         // Builders take these names within lists of options, where a comma or a space would begin another option.
-        let mut names = build.secrets.keys().chain(build.args.keys()).chain(build.variables());
+        let mut names =
+            build.secrets.keys().chain(build.args.keys()).chain(build.labels.keys()).chain(build.variables());
         if let Some(name) = names.find(|name| !is_word(name)) {
             return Err(InvalidBuild::Name { name: name.clone() });
         }

@@ -111,9 +111,9 @@ impl Translator<'_> {
 
     /// The text of a Dockerfile for the folder, if its project is recognised.
     fn generate_dockerfile(&mut self, at: &At) -> Option<String> {
-        match generate_dockerfile(self.input.folder, "") {
+        match generate_dockerfile(self.input.folder, "", &self.input.settings) {
             Ok(generated) => {
-                self.note(at, format!("recognised {}", generated.description));
+                self.note(at, generated.summary());
                 for note in &generated.notes {
                     self.note(at, note);
                 }

@@ -30,7 +30,9 @@ mod yaml;
 
 pub use dockerfile_reader::{Instruction, possible_readings};
 pub use error::LoadError;
-pub use holdfast_dockerfile::{Entry, FILE_BYTES, Folder, ReadError};
+pub use holdfast_dockerfile::{
+    Answer, Choice, DeployedImage, Entry, FILE_BYTES, Folder, Question, ReadError, SettingKey, Settings,
+};
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -44,6 +46,9 @@ use yaml::{At, ValueProblem};
 /// The names of a Compose file, in the order in which Compose looks for them.
 pub const FILE_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The label of a built image that lists the files which its manifest was translated from, separated by commas. A later
+/// translation takes the same files.
+pub const FILES_LABEL: &str = "holdfast.files";
 /// The names in a mounted folder that are not deployed. Tools change them by themselves, and no app needs them.
 pub const UNSENT_NAMES: [&str; 2] = [".git", "__pycache__"];
 /// The bytes that files, variables and `extends` may add together.
@@ -79,6 +84,10 @@ pub struct Input<'a> {
     pub publish: BTreeSet<u16>,
     /// What the environment has from earlier applies.
     pub deployed: Deployed,
+    /// The files other than Compose files that the user has named, as in `Dockerfile`, relative to the directory.
+    pub named_paths: Vec<String>,
+    /// What the user has chosen for a generated Dockerfile.
+    pub settings: Settings,
 }
 
 /// The routes and volumes of an environment, which a translation does not take away unasked.
@@ -92,6 +101,21 @@ pub struct Deployed {
     pub mounts: Vec<(Name, Name, String)>,
     /// The secrets that each variable refers to, by its process and its name.
     pub secrets: BTreeMap<(Name, String), BTreeSet<SecretKey>>,
+    /// The release that serves. A preview without one has that of the environment that it is a preview of.
+    pub release: Option<DeployedRelease>,
+    /// The names of its variables and secrets that have a value, if a server has told them.
+    pub variables: Option<BTreeSet<SecretKey>>,
+}
+
+/// What a translation keeps of the release that an app runs already.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeployedRelease {
+    /// The command of each process and task. It is empty for one that runs the command of its image.
+    pub commands: BTreeMap<Name, Vec<String>>,
+    /// The names of its databases.
+    pub databases: BTreeSet<Name>,
+    /// The image that was built for it: that of `web`, or else the first one.
+    pub image: Option<DeployedImage>,
 }
 
 /// A manifest, and what belongs to it.
@@ -149,6 +173,8 @@ pub enum Topic {
     PrivatePort,
     /// A commit lacks a file of variables.
     MissingEnvFile,
+    /// The user has to choose.
+    Question(Question),
     Other,
 }
 
@@ -157,7 +183,7 @@ impl Message {
     pub fn missing_variable(&self) -> Option<&str> {
         match &self.topic {
             Topic::MissingVariable(name) => Some(name),
-            Topic::PrivatePort | Topic::MissingEnvFile | Topic::Other => None,
+            Topic::PrivatePort | Topic::MissingEnvFile | Topic::Question(_) | Topic::Other => None,
         }
     }
 }

@@ -43,6 +43,8 @@ impl Folder for NoFolder {
 pub fn translate_pasted(pasted: Pasted) -> Result<Translation, Vec<Message>> {
     let Pasted { file, variables, app, publish, deployed } = pasted;
     let input = Input {
+        named_paths: Vec::new(),
+        settings: crate::Settings::default(),
         folder: &NoFolder,
         files: vec![file],
         directory: String::new(),

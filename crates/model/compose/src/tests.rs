@@ -37,6 +37,8 @@ fn run_again(
 ) -> Result<Translation, Vec<Message>> {
     let named = files.iter().filter(|(name, _)| name.starts_with("compose"));
     translate(&Input {
+        named_paths: Vec::new(),
+        settings: crate::Settings::default(),
         folder: &Files(files),
         files: named.map(|(name, text)| File { name: (*name).into(), text: (*text).into() }).collect(),
         directory: String::new(),

@@ -1,10 +1,13 @@
 //! Why a project gets no Dockerfile. Each message says what the user can do about it.
 
-use super::{PROJECT_FILES, folder::ReadError};
+use super::{PROJECT_FILES, folder::ReadError, settings::Question};
 
 /// No Dockerfile can be generated for a project.
 #[derive(Debug, thiserror::Error)]
 pub enum GenerateError {
+    /// The evidence is weak or conflicts, so the user has to choose.
+    #[error("{0}")]
+    Undecided(Question),
     /// The project's directory cannot be listed.
     #[error(transparent)]
     Folder(#[from] ReadError),

@@ -20,6 +20,21 @@ pub trait Folder {
     fn is_commit(&self) -> bool {
         false
     }
+
+    /// The directories above the folder that are in its repository and have a `package.json`, with the nearest first.
+    /// Listing them needs no consent, but reading their files does.
+    fn parents(&self) -> Vec<Parent> {
+        Vec::new()
+    }
+}
+
+/// A directory above a [`Folder`], which may be the root of a workspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parent {
+    /// Its path relative to the folder, as in `../..`.
+    pub path: String,
+    /// The path of the folder relative to it, as in `apps/web`.
+    pub path_of_folder: String,
 }
 
 /// What is at a path.

@@ -2,8 +2,9 @@
 
 use super::{
     error::GenerateError,
+    generated::Generated,
     source::{Source, lines},
-    syntax::{Generated, PORT, is_word, start_instructions},
+    syntax::{PORT, is_word, start_instructions},
     versions::{tool_version, version_numbers},
 };
 

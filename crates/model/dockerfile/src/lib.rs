@@ -6,6 +6,8 @@
 
 mod error;
 mod folder;
+mod generated;
+mod settings;
 mod source;
 mod syntax;
 mod versions;
@@ -17,8 +19,10 @@ mod node_packages;
 mod python;
 
 pub use error::GenerateError;
-pub use folder::{Entry, FILE_BYTES, Folder, ReadError, resolve};
-pub use syntax::{GENERATED_HEADER, Generated, PORT, declare_build_args, with_exec};
+pub use folder::{Entry, FILE_BYTES, Folder, Parent, ReadError, resolve};
+pub use generated::{GENERATED_HEADER, Generated, Needs, Start};
+pub use settings::{Answer, Choice, DeployedImage, Question, SettingKey, Settings};
+pub use syntax::{PORT, declare_build_args, with_exec};
 
 use source::Source;
 
@@ -58,8 +62,12 @@ const OTHER_LANGUAGES: &str =
 ///
 /// # Errors
 /// Fails if the kind of project is not recognised. The message says which files were looked for, and what to do.
-pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, GenerateError> {
-    let source = Source::open(folder, directory)?;
+pub fn generate_dockerfile(
+    folder: &dyn Folder,
+    directory: &str,
+    settings: &Settings,
+) -> Result<Generated, GenerateError> {
+    let source = Source::open(folder, directory, settings)?;
     if let Some(file) = source.existing_paths(OTHER_LANGUAGES).first() {
         return Err(GenerateError::OtherLanguage { file });
     }

@@ -1,8 +1,9 @@
 //! The stage that serves a static site.
 
 use super::{
+    generated::Generated,
     source::Source,
-    syntax::{Generated, PORT, write_file},
+    syntax::{PORT, write_file},
 };
 
 /// The end of `try_files` for a site that routes in the browser.

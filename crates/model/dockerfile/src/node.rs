@@ -2,10 +2,11 @@
 
 use super::{
     error::GenerateError,
+    generated::Generated,
     nginx::{self, MANY_PAGES, SINGLE_PAGE, Site},
     node_packages::{Installer, Package},
     source::{Source, quoted_after},
-    syntax::{ARGS_COMMENT, Generated, PORT, copy_for_install, is_word, start_instructions, system_packages},
+    syntax::{ARGS_COMMENT, PORT, copy_for_install, is_word, run_build, start_instructions, system_packages},
     versions::NODE,
 };
 
@@ -211,8 +212,11 @@ fn app_instructions(
     let copy_after = if needs_source { "" } else { COPY_SOURCE };
 
     let has_build = package.script("build").is_some();
-    let build =
-        if has_build { build_step(package, installer, copy_after) + "\n" } else { copy_after.to_owned() };
+    let build = if has_build {
+        build_step(source, package, installer, copy_after) + "\n"
+    } else {
+        copy_after.to_owned()
+    };
 
     let script = match output {
         Output::Site(site) => {
@@ -242,7 +246,7 @@ fn app_instructions(
 
     // Build in a separate stage that has all dependencies, and copy only its result into the final image.
     let build_and_clean =
-        build_step(package, installer, copy_after) + " && rm -rf node_modules .next/cache\n";
+        build_step(source, package, installer, copy_after) + " && rm -rf node_modules .next/cache\n";
     Ok(format!(
         "{copy_before}\nFROM base AS build\n{install_all}{build_and_clean}\n# The final image has no devDependencies.\n\
          FROM base\n{install_production}{run}COPY --from=build --chown=node:node /app ./\n"
@@ -262,16 +266,16 @@ fn copy_install_inputs(source: &Source<'_>, installer: &Installer) -> String {
     instructions
 }
 
-fn build_step(package: &Package, installer: &Installer, copy: &str) -> String {
+fn build_step(source: &Source<'_>, package: &Package, installer: &Installer, copy: &str) -> String {
     let adapter = if package.has("@sveltejs/adapter-auto") {
         "# This variable makes SvelteKit's adapter-auto install and use adapter-node.\nENV GCP_BUILDPACKS=1\n"
     } else {
         ""
     };
+    let mount = "--mount=type=secret,id=env,target=/app/.env.production.local,uid=1000";
     format!(
-        "{adapter}{ARGS_COMMENT}{copy}# The optional build secret `env` holds the variables that must stay out of the image.\n\
-         RUN --mount=type=secret,id=env,target=/app/.env.production.local,uid=1000 \\\n    {} run build",
-        installer.program,
+        "{adapter}{ARGS_COMMENT}{copy}# The optional build secret `env` holds the variables that must stay out of the image.\n{}",
+        run_build(source.settings, &[mount], &format!("{} run build", installer.program)),
     )
 }
 

@@ -2,8 +2,9 @@
 
 use super::{
     error::GenerateError,
+    generated::Generated,
     source::{Source, lines, quoted_after},
-    syntax::{Generated, PORT, copy_for_install, is_word, start_instructions, system_packages, write_file},
+    syntax::{PORT, copy_for_install, is_word, start_instructions, system_packages, write_file},
     versions::PYTHON,
 };
 use serde_json::Value;

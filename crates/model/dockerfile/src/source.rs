@@ -3,6 +3,7 @@
 use super::{
     error::GenerateError,
     folder::{Entry, Folder, resolve},
+    settings::Settings,
     syntax::is_word,
 };
 
@@ -12,6 +13,7 @@ const SEARCHED_MAX: usize = 64;
 pub(super) struct Source<'a> {
     folder: &'a dyn Folder,
     directory: &'a str,
+    pub settings: &'a Settings,
     /// The names in the directory. A lock file may be too large to read, but it is listed here.
     names: Vec<String>,
     /// The command of the Procfile's `web` or, without `web`, of its first process.
@@ -19,12 +21,16 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn open(folder: &'a dyn Folder, directory: &'a str) -> Result<Self, GenerateError> {
+    pub fn open(
+        folder: &'a dyn Folder,
+        directory: &'a str,
+        settings: &'a Settings,
+    ) -> Result<Self, GenerateError> {
         let path = resolve(directory, ".");
         let Entry::Directory(names) = folder.read(&path)? else {
             return Err(GenerateError::NoDirectory { path });
         };
-        let mut source = Self { folder, directory, names, procfile_command: None };
+        let mut source = Self { folder, directory, settings, names, procfile_command: None };
 
         let procfile = source.text("Procfile")?;
         source.procfile_command = main_command(&procfile).map(str::to_owned);

@@ -45,7 +45,8 @@ fn check(output: &str, wanted: &[&str]) {
 }
 
 fn output(files: Project<'_>) -> String {
-    generate_dockerfile(&Files(files), "").map_or_else(|error| format!("error: {error}"), |it| it.dockerfile)
+    generate_dockerfile(&Files(files), "", &Settings::default())
+        .map_or_else(|error| format!("error: {error}"), |it| it.dockerfile)
 }
 
 fn package(dependencies: &str) -> String {
@@ -102,7 +103,9 @@ fn declarations_are_followed() {
     for (files, wanted) in cases {
         check(&output(files), &[wanted]);
     }
-    assert!(generate_dockerfile(&Files(&[("apps/web/index.html", "")]), "apps/web").is_ok());
+    assert!(
+        generate_dockerfile(&Files(&[("apps/web/index.html", "")]), "apps/web", &Settings::default()).is_ok()
+    );
 }
 
 #[test]

@@ -300,6 +300,7 @@ impl Buildah {
             command.arg(format!("--target={stage}"));
         }
         command.args(build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
+        command.args(build.labels.iter().map(|(name, value)| format!("--label={name}={value}")));
         for (id, name) in build.secrets.keys().zip(build.variables()) {
             command.arg(format!("--secret=id={id},src={}", secret_file(name).display()));
         }

@@ -1,0 +1,106 @@
+//! Prints the manifest that a folder translates to, without the rest of the program. It is for work on the templates,
+//! because it builds in seconds.
+//!
+//! ```text
+//! cargo run -p holdfast-compose --example translate -- FOLDER [FILE…] [KEY=VALUE…]
+//! ```
+//! `FILE` is as for `apply -f`, and `KEY` is a key of `[image.build]`. The notes and the errors go to standard error.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "this is a program"
+)]
+
+use holdfast_compose::{Entry, FILE_NAMES, File, Folder, Input, ReadError, SettingKey, Settings, translate};
+use holdfast_dockerfile::Parent;
+use std::{fs, path::PathBuf, process::ExitCode};
+
+struct Disk(PathBuf);
+
+impl Folder for Disk {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
+        let path = self.0.join(path);
+        if !path.exists() {
+            return Ok(Entry::Missing);
+        }
+        if path.is_file() {
+            return Ok(Entry::File { bytes: fs::read(path).map_err(ReadError::Io)?, is_executable: false });
+        }
+
+        let entries = fs::read_dir(path).map_err(ReadError::Io)?.flatten();
+        let mut names: Vec<String> =
+            entries.map(|it| it.file_name().to_string_lossy().into_owned()).collect();
+        names.sort();
+        Ok(Entry::Directory(names))
+    }
+
+    fn variable(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    fn parents(&self) -> Vec<Parent> {
+        let mut parents = Vec::new();
+        for (height, directory) in self.0.ancestors().enumerate().skip(1) {
+            if directory.join("package.json").exists()
+                && let Ok(below) = self.0.strip_prefix(directory)
+            {
+                parents.push(Parent {
+                    path: vec![".."; height].join("/"),
+                    path_of_folder: below.display().to_string(),
+                });
+            }
+        }
+        parents
+    }
+}
+
+fn main() -> ExitCode {
+    let mut arguments = std::env::args().skip(1);
+    let path = fs::canonicalize(arguments.next().expect("a folder is named")).expect("the folder exists");
+
+    let mut settings = Settings::default();
+    let mut named_paths = Vec::new();
+    for argument in arguments {
+        match argument.split_once('=') {
+            Some((name, value)) => {
+                let key = SettingKey::ALL.into_iter().find(|key| key.name() == name).expect("a known key");
+                settings.set(key, value.to_owned());
+            }
+            None => named_paths.push(argument),
+        }
+    }
+
+    let mut files = Vec::new();
+    if named_paths.is_empty()
+        && let Some(name) = FILE_NAMES.into_iter().find(|name| path.join(name).exists())
+    {
+        files
+            .push(File { name: name.to_owned(), text: fs::read_to_string(path.join(name)).expect("a text") });
+    }
+
+    let input = Input {
+        directory_name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        folder: &Disk(path),
+        files,
+        directory: String::new(),
+        app: None,
+        env_files: Vec::new(),
+        profiles: Vec::new(),
+        publish: Default::default(),
+        deployed: Default::default(),
+        named_paths,
+        settings,
+    };
+    match translate(&input) {
+        Ok(translation) => {
+            translation.notes.iter().for_each(|note| eprintln!("note: {note}"));
+            print!("{}", translation.text);
+            ExitCode::SUCCESS
+        }
+        Err(errors) => {
+            errors.iter().for_each(|error| eprintln!("error: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
