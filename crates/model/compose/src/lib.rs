@@ -11,7 +11,6 @@
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
-mod dockerfile;
 mod dockerfile_reader;
 mod error;
 mod extension;
@@ -20,6 +19,7 @@ mod manifest_text;
 mod mounts;
 mod passwords;
 mod pasted;
+mod plain;
 mod ports;
 mod project;
 mod service;
@@ -130,6 +130,8 @@ pub struct Translation {
     pub notes: Vec<Message>,
     /// The ports that are public, or can become so.
     pub ports: Vec<Port>,
+    /// The files other than Compose files that were used. Naming them in [`Input::named_paths`] chooses them again.
+    pub files: Vec<String>,
     /// Where each line of the text comes from.
     origins: Vec<At>,
 }
@@ -171,6 +173,8 @@ pub struct Message {
 pub enum Topic {
     /// The variable with this name has no value.
     MissingVariable(String),
+    /// Variables have no value. The text ends with the command that sets them all, so a caller can add flags to it.
+    MissingValues,
     /// A port stays private unless the user publishes it.
     PrivatePort,
     /// A commit lacks a file of variables.
@@ -185,7 +189,11 @@ impl Message {
     pub fn missing_variable(&self) -> Option<&str> {
         match &self.topic {
             Topic::MissingVariable(name) => Some(name),
-            Topic::PrivatePort | Topic::MissingEnvFile | Topic::Question(_) | Topic::Other => None,
+            Topic::MissingValues
+            | Topic::PrivatePort
+            | Topic::MissingEnvFile
+            | Topic::Question(_)
+            | Topic::Other => None,
         }
     }
 }
@@ -197,7 +205,7 @@ impl fmt::Display for Message {
     }
 }
 
-/// Translates the Compose files or, without any, the folder's `Dockerfile` and `Procfile`.
+/// Translates the Compose files or, without any, the folder's `Dockerfile`, `Procfile` and files of other platforms.
 /// A folder without a `Dockerfile` gets one from [`holdfast_dockerfile::generate_dockerfile`].
 ///
 /// The parser of manifests may still refuse the text: see [`Translation::message_at`].
@@ -206,7 +214,7 @@ impl fmt::Display for Message {
 /// All that is refused.
 pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     if input.files.is_empty() {
-        return dockerfile::translate(input);
+        return plain::translate(input);
     }
     translate_files(Translator::new(input))
 }

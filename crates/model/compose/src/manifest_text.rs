@@ -195,6 +195,7 @@ impl Translator<'_> {
             secrets: self.secrets.settled_values(),
             notes: self.notes,
             ports: self.ports,
+            files: Vec::new(),
             origins,
         })
     }
@@ -269,6 +270,10 @@ impl Translator<'_> {
     /// `owner` names the passwords that are found in it.
     fn render_key(&mut self, owner: &str, name: &str, key: &Key) -> KeyText {
         let mut pieces = Vec::new();
+        if let Toml::Comment(_) = key.value {
+            pieces.push((self.render_value(owner, &key.value), key.at.clone()));
+            return KeyText { name: key.name.clone(), pieces };
+        }
         if let Toml::Lines(lines) = &key.value {
             pieces.push((format!("{name} = ["), key.at.clone()));
             for line in lines {
@@ -303,6 +308,7 @@ impl Translator<'_> {
         match value {
             Toml::Raw(text) => text.clone(),
             Toml::Text(text) => quoted(text),
+            Toml::Comment(text) => format!("# {}", text.replace(char::is_control, " ")),
             Toml::SecretName(reference) => quoted(&self.secrets.route_password(reference)),
             Toml::Template(text) => {
                 let hidden = self.secrets.hide_within(owner, text);

@@ -23,6 +23,8 @@ pub(crate) enum Toml {
     Table(Vec<(String, Self)>),
     /// A list with a line for each item.
     Lines(Vec<Key>),
+    /// A line of comment, which stands in the place of its key.
+    Comment(String),
 }
 
 impl Toml {
@@ -45,7 +47,9 @@ impl Toml {
             Self::Words(words) => words.iter().map(String::as_str).collect(),
             Self::Table(entries) => entries.iter().flat_map(|(_, value)| value.templates()).collect(),
             Self::Lines(lines) => lines.iter().flat_map(|line| line.value.templates()).collect(),
-            Self::Raw(_) | Self::Text(_) | Self::SecretName(_) | Self::List(_) => Vec::new(),
+            Self::Raw(_) | Self::Text(_) | Self::SecretName(_) | Self::List(_) | Self::Comment(_) => {
+                Vec::new()
+            }
         }
     }
 }
@@ -72,7 +76,7 @@ impl Key {
 /// A table with its heading.
 #[derive(Clone)]
 pub(crate) struct Table {
-    pub heading: &'static str,
+    pub heading: String,
     pub keys: Vec<Key>,
     pub at: At,
     /// Whether it is only shown.
@@ -80,8 +84,8 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    pub fn new(heading: &'static str, keys: Vec<(&str, Toml)>, at: &At) -> Self {
+    pub fn new(heading: &str, keys: Vec<(&str, Toml)>, at: &At) -> Self {
         let keys = keys.into_iter().map(|(name, value)| Key::new(name, value, at)).collect();
-        Self { heading, keys, at: at.clone(), is_comment: false }
+        Self { heading: heading.to_owned(), keys, at: at.clone(), is_comment: false }
     }
 }

@@ -1,0 +1,178 @@
+//! The variables that a project lists in a file such as `.env.example`.
+//!
+//! The values in that file are made for a laptop, so none is used. Most of its variables are optional, so only three
+//! kinds get a value: the URLs of data servers, secrets that only need to be random, and the app's own URL.
+
+use super::{
+    app::{App, Basis, OWN_URL, Part, Value, Variable},
+    document::listed,
+    own_dockerfile::Stage,
+};
+use crate::{
+    Translator,
+    passwords::has_word,
+    yaml::{At, ENTRIES_MAX},
+};
+use holdfast_dockerfile::{Start, resolve};
+use holdfast_types::SecretKey;
+
+/// The names of the file, in their order.
+const FILE_NAMES: [&str; 5] =
+    [".env.example", ".env.sample", ".env.template", ".env.local.example", "example.env"];
+/// The secrets that no other party has to know.
+const RANDOM_SECRETS: &str = "SECRET_KEY SECRET_KEY_BASE DJANGO_SECRET_KEY FLASK_SECRET_KEY APP_SECRET SESSION_SECRET \
+    COOKIE_SECRET CSRF_SECRET JWT_SECRET JWT_SECRET_KEY JWT_ACCESS_SECRET JWT_REFRESH_SECRET ACCESS_TOKEN_SECRET \
+    REFRESH_TOKEN_SECRET AUTH_SECRET NEXTAUTH_SECRET BETTER_AUTH_SECRET NUXT_SESSION_PASSWORD PAYLOAD_SECRET \
+    ADMIN_JWT_SECRET API_TOKEN_SALT TRANSFER_TOKEN_SALT";
+/// The variables that name the app's own URL, if their example is on `localhost`.
+const OWN_URLS: &str = "BASE_URL APP_URL SITE_URL SITE_ROOT ORIGIN AUTH_URL NEXTAUTH_URL BETTER_AUTH_URL";
+/// The variables that the platform or the image decides.
+const IGNORED: &str = "PORT HOST HOSTNAME NODE_ENV";
+/// The words in the name of a server's URL that production does without.
+const NOT_FOR_PRODUCTION: &str = "TEST TESTING DEV DEVELOPMENT LOCAL SHADOW E2E REPLICA";
+
+/// A kind of data server.
+struct ServerKind {
+    title: &'static str,
+    /// The schemes of its URLs, separated by spaces.
+    schemes: &'static str,
+    /// The variables that name it whatever their example is, separated by spaces.
+    variables: &'static str,
+}
+
+const POSTGRES: &str = "PostgreSQL";
+const SERVER_KINDS: &[ServerKind] = &[
+    ServerKind { title: POSTGRES, schemes: "postgres postgresql", variables: "POSTGRES_URL" },
+    ServerKind { title: "MySQL", schemes: "mysql mysql2 mariadb", variables: "MYSQL_URL" },
+    ServerKind {
+        title: "MongoDB",
+        schemes: "mongodb",
+        variables: "MONGO_URI MONGO_URL MONGODB_URI MONGODB_URL",
+    },
+    ServerKind { title: "Redis", schemes: "redis rediss", variables: "" },
+    ServerKind { title: "RabbitMQ", schemes: "amqp amqps", variables: "" },
+    ServerKind { title: "database", schemes: "", variables: "DATABASE_URL DATABASE_URI" },
+];
+
+/// One line of the file.
+struct Example<'a> {
+    name: &'a str,
+    value: &'a str,
+    at: At,
+}
+
+/// Adds the variables that each build's example file shows to be needed, and names the others in a note.
+pub(super) fn add(translator: &mut Translator<'_>, app: &mut App) {
+    for index in 0..app.builds.len() {
+        let Some(path) = file_of(translator, app, index) else { continue };
+        let text = translator.optional_text(&path);
+        let build = &app.builds[index];
+        let is_site = build.generated.as_ref().is_some_and(|it| matches!(it.start, Start::Site(_)));
+        let stage_env = Stage::read(&build.dockerfile, None).env;
+
+        let mut others = Vec::new();
+        for example in examples(&text, &path) {
+            let name = example.name;
+            let value = if is_site { None } else { value_of(app, &example) };
+            match (app.value_for(index, name), value) {
+                // The example may explain a variable that the framework requires, or provide it.
+                (Some(Value::FromUser { basis: Basis::Inferred, .. }), Some(value)) => {
+                    if !is_compiled_in(app, index, &value) {
+                        for workload in app.users_of(index) {
+                            workload.set_variable(Variable::new(name, value.clone(), &example.at));
+                        }
+                    }
+                }
+                (Some(_), _) => {}
+                _ if stage_env.contains_key(name) || has_word(IGNORED, name) => {}
+                (None, Some(value)) => app.add_default(index, &Variable::new(name, value, &example.at)),
+                (None, None) if translator.has_value(name) => {}
+                (None, None) => others.push(name.to_owned()),
+            }
+        }
+
+        if !others.is_empty() {
+            let text = format!(
+                "the app may also read {}; they get no value from this file, so set those that you need with \
+                 `holdfast secrets set` or `holdfast vars set`",
+                listed(&others)
+            );
+            translator.note(&At::new(&path, ""), text);
+        }
+    }
+}
+
+/// Whether a required variable would get a value that its build cannot have. The build may write it into the image.
+fn is_compiled_in(app: &App, index: usize, value: &Value) -> bool {
+    let reads_variables =
+        app.builds[index].generated.as_ref().is_some_and(|it| it.needs.build_reads_variables);
+    reads_variables && !matches!(value, Value::FromUser { .. })
+}
+
+/// The example file of a build. An app in a workspace may have it at the workspace's root.
+fn file_of(translator: &mut Translator<'_>, app: &App, index: usize) -> Option<String> {
+    let build = &app.builds[index];
+    let mut directories = vec![build.context.clone()];
+    let workspace = build.generated.as_ref().and_then(|generated| generated.context.as_ref());
+    directories.extend(workspace.map(|root| resolve(&build.context, root)));
+
+    let mut paths = directories.iter().flat_map(|directory| FILE_NAMES.map(|name| resolve(directory, name)));
+    paths.find(|path| translator.exists(path))
+}
+
+/// The assignments of the file. It is documentation, so a line that is none is skipped.
+fn examples<'a>(text: &'a str, path: &str) -> Vec<Example<'a>> {
+    let start = At::new(path, "");
+    let mut examples = Vec::new();
+    for (line, number) in text.lines().zip(1..) {
+        let Some((name, value)) = line.trim().trim_start_matches("export ").split_once('=') else { continue };
+        let name = name.trim();
+        if name.parse::<SecretKey>().is_ok() && examples.len() < ENTRIES_MAX {
+            let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
+            examples.push(Example { name, value, at: start.on(number) });
+        }
+    }
+    examples
+}
+
+/// The value that a variable gets, if the app evidently needs one.
+fn value_of(app: &App, example: &Example<'_>) -> Option<Value> {
+    let Example { name, value, .. } = *example;
+    if has_word(RANDOM_SECRETS, name) {
+        return Some(Value::generated(name));
+    }
+
+    let local_address = value.strip_prefix("http://localhost").or(value.strip_prefix("http://127.0.0.1"));
+    if has_word(OWN_URLS, name)
+        && app.has_website()
+        && local_address.is_some_and(|rest| !rest.trim_end_matches('/').contains('/'))
+    {
+        return Some(Value::Expression(OWN_URL.to_owned()));
+    }
+
+    let kind = server_kind(example)?;
+    let is_postgres = kind.title == POSTGRES;
+    if is_postgres && let Some(database) = app.first_database() {
+        return Some(Value::Server { name: database, part: Part::Url });
+    }
+
+    let way =
+        if is_postgres { "declare as [databases.db] after `holdfast init`" } else { "run as another app" };
+    let hint = format!("the URL of a {} server, which you rent or {way}", kind.title);
+    Some(Value::from_user(name, &hint, Basis::Inferred))
+}
+
+fn server_kind(example: &Example<'_>) -> Option<&'static ServerKind> {
+    let is_file = example.value.starts_with("file:")
+        || example.value.contains("sqlite")
+        || example.value.ends_with(".db");
+    if is_file || example.name.split('_').any(|word| has_word(NOT_FOR_PRODUCTION, word)) {
+        return None;
+    }
+
+    // A scheme may name a driver too, as in `postgresql+asyncpg`.
+    let scheme = example.value.split_once("://").and_then(|(scheme, _)| scheme.split('+').next());
+    let by_scheme =
+        SERVER_KINDS.iter().find(|kind| scheme.is_some_and(|scheme| has_word(kind.schemes, scheme)));
+    by_scheme.or(SERVER_KINDS.iter().find(|kind| has_word(kind.variables, example.name)))
+}

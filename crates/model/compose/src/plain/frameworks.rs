@@ -1,0 +1,286 @@
+//! What the frameworks behind a user's own Dockerfile expect of their host, although no file of the project declares it.
+
+use super::{
+    app::{App, Basis, DATABASE_URL, OWN_HOST, OWN_URL, Part, Recipe, Value, Variable},
+    own_dockerfile::Stage,
+};
+use crate::{Translator, yaml::At};
+use holdfast_dockerfile::resolve;
+use holdfast_types::SecretKey;
+
+/// A framework, or a way in which one is set up. One more is one more row of [`FRAMEWORKS`].
+struct Framework {
+    title: &'static str,
+    /// All of these must be found.
+    signs: &'static [Sign],
+    needs: &'static [Need],
+}
+
+/// A text on a line that is no comment, in one of the files, which are separated by spaces.
+struct Sign {
+    files: &'static str,
+    text: &'static str,
+}
+
+enum Need {
+    /// This variable is a random secret.
+    Secret(&'static str),
+    /// This variable is a random key in Laravel's format.
+    LaravelKey(&'static str),
+    /// The variable with this name has this value.
+    Value { name: &'static str, value: &'static str },
+    /// This variable has a part of the address of a PostgreSQL database.
+    Postgres(&'static str, Part),
+    /// The variables that `config/database.yml` reads have the address of a PostgreSQL database.
+    RailsDatabase,
+    /// This variable names a server that only the user can provide.
+    Server { name: &'static str, kind: &'static str },
+    /// This directory, below the image's working directory, outlives deploys.
+    Volume(&'static str),
+}
+
+const RAILS: Sign = Sign { files: "config/application.rb", text: "Rails::Application" };
+const PHOENIX: Sign = Sign { files: "mix.exs", text: "{:phoenix," };
+const LARAVEL: Sign = Sign { files: "composer.json", text: "\"laravel/framework\"" };
+const LARAVEL_MYSQL: Sign = Sign { files: ".env.example", text: "DB_CONNECTION=mysql" };
+const PYTHON_DEPENDENCIES: &str = "requirements.txt pyproject.toml Pipfile";
+const PYTHON_SETTINGS: &str = "config.py settings.py app.py main.py app/config.py app/__init__.py";
+const PSYCOPG: Sign = Sign { files: PYTHON_DEPENDENCIES, text: "psycopg" };
+
+const FRAMEWORKS: &[Framework] = &[
+    Framework {
+        title: "Rails",
+        signs: &[RAILS],
+        needs: &[Need::Secret("SECRET_KEY_BASE"), Need::Value { name: "RAILS_LOG_TO_STDOUT", value: "true" }],
+    },
+    Framework {
+        title: "PostgreSQL",
+        signs: &[RAILS, Sign { files: "config/database.yml", text: "adapter: postg" }],
+        needs: &[Need::Postgres(DATABASE_URL, Part::Url), Need::RailsDatabase],
+    },
+    Framework {
+        title: "MySQL",
+        signs: &[RAILS, Sign { files: "config/database.yml", text: "adapter: mysql" }],
+        needs: &[Need::Server { name: DATABASE_URL, kind: "MySQL" }],
+    },
+    Framework {
+        title: "SQLite",
+        signs: &[RAILS, Sign { files: "config/database.yml", text: "database: storage/" }],
+        needs: &[Need::Volume("storage")],
+    },
+    Framework {
+        title: "Sidekiq",
+        signs: &[RAILS, Sign { files: "Gemfile", text: "sidekiq" }],
+        needs: &[Need::Server { name: "REDIS_URL", kind: "Redis" }],
+    },
+    Framework {
+        title: "a list of allowed hosts",
+        signs: &[RAILS, Sign { files: "config/environments/production.rb", text: "APP_HOST" }],
+        needs: &[Need::Value { name: "APP_HOST", value: OWN_HOST }],
+    },
+    Framework {
+        title: "Phoenix",
+        signs: &[PHOENIX],
+        needs: &[Need::Secret("SECRET_KEY_BASE"), Need::Value { name: "PHX_HOST", value: OWN_HOST }],
+    },
+    Framework {
+        title: "PostgreSQL",
+        signs: &[PHOENIX, Sign { files: "mix.exs", text: "{:postgrex," }],
+        needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
+    },
+    Framework {
+        title: "Laravel",
+        signs: &[LARAVEL],
+        needs: &[Need::LaravelKey("APP_KEY"), Need::Value { name: "APP_URL", value: OWN_URL }],
+    },
+    Framework {
+        title: "PostgreSQL",
+        signs: &[LARAVEL, Sign { files: ".env.example", text: "DB_CONNECTION=pgsql" }],
+        needs: &[
+            Need::Value { name: "DB_CONNECTION", value: "pgsql" },
+            Need::Postgres(DATABASE_URL, Part::Url),
+            Need::Postgres("DB_HOST", Part::Host),
+            Need::Postgres("DB_DATABASE", Part::Database),
+            Need::Postgres("DB_USERNAME", Part::User),
+            Need::Postgres("DB_PASSWORD", Part::Password),
+        ],
+    },
+    Framework {
+        title: "MySQL",
+        signs: &[LARAVEL, Sign { files: "config/database.php", text: "'DB_URL'" }, LARAVEL_MYSQL],
+        needs: &[
+            Need::Value { name: "DB_CONNECTION", value: "mysql" },
+            Need::Server { name: "DB_URL", kind: "MySQL" },
+        ],
+    },
+    Framework {
+        title: "MySQL",
+        signs: &[LARAVEL, Sign { files: "config/database.php", text: "'DATABASE_URL'" }, LARAVEL_MYSQL],
+        needs: &[Need::Server { name: DATABASE_URL, kind: "MySQL" }],
+    },
+    Framework {
+        title: "Python with a secret key",
+        signs: &[Sign { files: PYTHON_SETTINGS, text: "SECRET_KEY" }],
+        needs: &[Need::Secret("SECRET_KEY")],
+    },
+    Framework {
+        title: "PostgreSQL",
+        signs: &[PSYCOPG, Sign { files: PYTHON_SETTINGS, text: DATABASE_URL }],
+        needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
+    },
+    Framework {
+        title: "Django with PostgreSQL",
+        signs: &[PSYCOPG, Sign { files: PYTHON_DEPENDENCIES, text: "dj-database-url" }],
+        needs: &[Need::Secret("SECRET_KEY"), Need::Postgres(DATABASE_URL, Part::Url)],
+    },
+    Framework {
+        title: "Prisma with PostgreSQL",
+        signs: &[
+            Sign { files: "prisma/schema.prisma", text: "\"postgresql\"" },
+            Sign { files: "prisma/schema.prisma prisma.config.ts", text: DATABASE_URL },
+        ],
+        needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
+    },
+];
+
+/// The keys of `config/database.yml` whose values may come from variables.
+const RAILS_DATABASE_KEYS: [(&str, Part); 6] = [
+    ("url:", Part::Url),
+    ("host:", Part::Host),
+    ("port:", Part::Port),
+    ("username:", Part::User),
+    ("password:", Part::Password),
+    ("database:", Part::Database),
+];
+
+/// Adds what the frameworks in the user's own images need. What a file or the Dockerfile sets stays as it is.
+pub(super) fn add_needs(translator: &mut Translator<'_>, app: &mut App) {
+    for index in 0..app.builds.len() {
+        let build = &app.builds[index];
+        let Recipe::Dockerfile { path, target } = &build.recipe else { continue };
+        if build.generated.is_some() {
+            continue;
+        }
+        let image = OwnImage {
+            index,
+            at: At::new(path, ""),
+            context: build.context.clone(),
+            stage: Stage::read(&build.dockerfile, target.as_deref()),
+        };
+
+        let mut titles = Vec::new();
+        let mut evidence = Vec::new();
+        for framework in FRAMEWORKS {
+            let Some(files) = image.files_with(translator, framework.signs) else { continue };
+            for need in framework.needs {
+                image.add(translator, app, need);
+            }
+            titles.push(framework.title);
+            evidence.extend(files);
+        }
+
+        evidence.sort();
+        evidence.dedup();
+        if !titles.is_empty() {
+            let text = format!("recognised {}, from {}", titles.join(" and "), evidence.join(", "));
+            translator.note(&image.at, text);
+        }
+    }
+}
+
+/// A build of the user's own Dockerfile.
+struct OwnImage {
+    index: usize,
+    at: At,
+    context: String,
+    stage: Stage,
+}
+
+impl OwnImage {
+    /// The file of each sign, if all signs are found.
+    fn files_with(&self, translator: &mut Translator<'_>, signs: &[Sign]) -> Option<Vec<String>> {
+        signs.iter().map(|sign| self.file_with(translator, sign)).collect()
+    }
+
+    fn file_with(&self, translator: &mut Translator<'_>, sign: &Sign) -> Option<String> {
+        for file in sign.files.split(' ') {
+            let path = resolve(&self.context, file);
+            if code_lines(&translator.optional_text(&path)).any(|line| line.contains(sign.text)) {
+                return Some(path);
+            }
+        }
+        None
+    }
+
+    fn add(&self, translator: &mut Translator<'_>, app: &mut App, need: &Need) {
+        match *need {
+            Need::Secret(name) => self.set(app, name, Value::generated(name)),
+            Need::LaravelKey(name) => {
+                let secret = format!("{name}_BASE64");
+                self.set(
+                    app,
+                    name,
+                    Value::Generated { prefix: "base64:", secret, format: Some("base64_32") },
+                );
+            }
+            Need::Value { name, value } => self.set(app, name, Value::Expression(value.to_owned())),
+            Need::Postgres(name, part) => self.connect(app, name, part),
+            Need::RailsDatabase => {
+                let text = translator.optional_text(&resolve(&self.context, "config/database.yml"));
+                for line in code_lines(&text) {
+                    let key = RAILS_DATABASE_KEYS.iter().find(|(key, _)| line.starts_with(key));
+                    if let (Some((_, part)), Some(name)) = (key, variable_in_ruby(line)) {
+                        self.connect(app, name, *part);
+                    }
+                }
+            }
+            Need::Server { name, kind } => {
+                let hint = format!("the URL of a {kind} server, which you rent or run as another app");
+                self.set(app, name, Value::from_user(name, &hint, Basis::Inferred));
+            }
+            Need::Volume(directory) => match &self.stage.working_dir {
+                Some(base) => {
+                    app.add_inferred_volume(self.index, directory, &resolve(base, directory), &self.at)
+                }
+                None => {
+                    let text = format!(
+                        "the app keeps data in {directory}, which each deploy discards; name a WORKDIR, so that this \
+                         directory can become a volume"
+                    );
+                    translator.note(&self.at, text);
+                }
+            },
+        }
+    }
+
+    fn is_set(&self, app: &App, name: &str) -> bool {
+        self.stage.env.contains_key(name) || app.value_for(self.index, name).is_some()
+    }
+
+    fn set(&self, app: &mut App, name: &str, value: Value) {
+        if !self.is_set(app, name) {
+            app.add_default(self.index, &Variable::new(name, value, &self.at));
+        }
+    }
+
+    /// Gives a variable a part of the database's address, unless the app has been given a database elsewhere.
+    fn connect(&self, app: &mut App, name: &str, part: Part) {
+        let is_elsewhere = self.is_set(app, DATABASE_URL) && app.first_database().is_none();
+        if !self.is_set(app, name) && !is_elsewhere {
+            let value = Value::Server { name: app.database(&self.at), part };
+            self.set(app, name, value);
+        }
+    }
+}
+
+fn code_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.starts_with('#') && !line.starts_with("//"))
+}
+
+/// The name in `ENV["NAME"]` or `ENV.fetch("NAME")`, unless it is that of a test's or a further database's variable.
+fn variable_in_ruby(line: &str) -> Option<&str> {
+    let name = line.split_once("ENV")?.1.split(['"', '\'']).nth(1)?;
+    let is_valid = name.parse::<SecretKey>().is_ok();
+    let is_other = ["TEST", "REPLICA", "CACHE", "QUEUE", "CABLE"].iter().any(|word| name.contains(word));
+    if is_valid && !is_other { Some(name) } else { None }
+}
