@@ -141,7 +141,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
     let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };
 
-    let (loaded, mut secrets, notes) = match translated {
+    let is_translated = translated.is_some();
+    let (loaded, mut secrets, mut notes) = match translated {
         Some(translated) => translated,
         None => {
             let consent = Rc::new(Consent::new(files::parent(file), &grants));
@@ -169,6 +170,12 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let sources = Sources::find(context, &loaded).await?;
     // Ask for consent again. The images and the manifest of a preview may read more than the user has allowed so far.
     require_consent(&loaded.consent)?;
+
+    // A translation has shown these notes already.
+    if !is_translated {
+        notes = Notes::of_builds(&loaded, &sources.notes_of_generated_builds());
+        notes.show_new(context.form);
+    }
 
     let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
     let manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;

@@ -4,9 +4,10 @@
 
 use crate::{
     files,
+    manifest::Loaded,
     output::{self, Form},
 };
-use holdfast_compose::Message;
+use holdfast_compose::{Message, Topic};
 use holdfast_oci::digest_of;
 use std::{
     fs,
@@ -26,6 +27,20 @@ impl Notes {
     pub fn new(folder: &Path, all: Vec<Message>) -> Self {
         let name = folder.canonicalize().ok().map(|folder| hash(&folder.to_string_lossy()));
         Self { all, record: files::cache_dir("notes").zip(name).map(|(dir, name)| dir.join(name)) }
+    }
+
+    /// The notes on the generated Dockerfiles of a manifest.
+    pub fn of_builds(manifest: &Loaded, texts: &[&str]) -> Self {
+        if texts.is_empty() {
+            return Self::default();
+        }
+
+        let mut all = Vec::new();
+        for &text in texts {
+            let file = manifest.name.clone();
+            all.push(Message { file, lines: vec![1], column: 1, text: text.to_owned(), topic: Topic::Other });
+        }
+        Self::new(&manifest.home, all)
     }
 
     /// Prints all notes.
@@ -68,7 +83,6 @@ fn hash(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_compose::Topic;
 
     #[test]
     fn note_is_new_until_remembered_and_again_for_another_line() {

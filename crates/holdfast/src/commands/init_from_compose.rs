@@ -9,6 +9,7 @@ use crate::{
     consent::{Consent, Grants},
     context::Context,
     failure::Failure,
+    images::built_release::{self, if_visible},
     manifest::{
         self, Loaded, Target,
         compose::{self, Project},
@@ -17,9 +18,9 @@ use crate::{
     prompt::{ask, has_terminal},
 };
 use clap::Args;
-use holdfast_api::{ClientError, Code, SecretText, operation::PathParams, routes};
+use holdfast_api::{Code, SecretText, operation::PathParams, routes};
 use holdfast_compose::{Deployed, Input, Message, Translation};
-use holdfast_manifest::{at_origins, deployed};
+use holdfast_manifest::{at_origins, deployed, deployed_release};
 use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -113,6 +114,8 @@ pub async fn translate_unless_manifest(
     if let Some(current) = if_visible(context.client.read(routes::ENV_MANIFEST, path).await)? {
         input.deployed.secrets = secrets_of_variables(&current.manifest);
     }
+    input.deployed.release = built_release::read(context, &app).await?.as_ref().map(deployed_release);
+    input.deployed.variables = names_with_values(context, &app).await?;
     let (translation, loaded) = translate_with_port_consent(&project, input, port_consent, target)?;
 
     let notes = Notes::new(&project.home, translation.notes);
@@ -124,15 +127,6 @@ pub async fn translate_unless_manifest(
 
     let secrets = translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value)));
     Ok(Some((loaded, secrets.collect(), notes)))
-}
-
-/// Treats an environment that is missing or forbidden as empty. The plan creates it, or says which role is missing.
-fn if_visible<T>(response: Result<T, ClientError>) -> Result<Option<T>, Failure> {
-    match response {
-        Ok(value) => Ok(Some(value)),
-        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(None),
-        Err(error) => Err(Failure::of_read(error)),
-    }
 }
 
 /// The secrets that each variable of a manifest refers to, by its process and its name.
@@ -208,16 +202,19 @@ fn live_routes(global: &Global, app: &Name) -> Option<Deployed> {
 
 /// The names of the secrets and variables that an app has already, if a server tells.
 fn live_secrets(global: &Global, app: &Name) -> Option<BTreeSet<SecretKey>> {
-    let answer = ask_server(global, async |context: &Context| {
-        Some(context.client.read(routes::SECRETS, &[&context.org, app, &context.env]).await)
-    });
-    match answer? {
+    ask_server(global, async |context: &Context| names_with_values(context, app).await.ok()?)
+}
+
+/// The names of the secrets and variables that an environment has. There is no answer if the user may not list them.
+async fn names_with_values(context: &Context, app: &Name) -> Result<Option<BTreeSet<SecretKey>>, Failure> {
+    match context.client.read(routes::SECRETS, &[&context.org, app, &context.env]).await {
         Ok(status) => {
             let secrets = status.secrets.into_iter().map(|row| row.name);
-            Some(secrets.chain(status.variables.into_iter().map(|row| row.name)).collect())
+            Ok(Some(secrets.chain(status.variables.into_iter().map(|row| row.name)).collect()))
         }
-        Err(error) if error.code() == Some(Code::NotFound) => Some(BTreeSet::new()),
-        Err(_) => None,
+        Err(error) if error.code() == Some(Code::NotFound) => Ok(Some(BTreeSet::new())),
+        Err(error) if error.code() == Some(Code::Forbidden) => Ok(None),
+        Err(error) => Err(Failure::of_read(error)),
     }
 }
 

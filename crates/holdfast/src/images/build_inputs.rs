@@ -10,9 +10,12 @@ use crate::{
     files::{self, directory::Entry},
     manifest::{Build, BuildSecret},
 };
-use holdfast_api::Code;
-use holdfast_dockerfile::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, generate_dockerfile};
-use holdfast_types::SecretKey;
+use holdfast_api::{Code, built_release::BuiltRelease};
+use holdfast_dockerfile::{
+    DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, Settings, declare_build_args, generate_dockerfile,
+};
+use holdfast_manifest::deployed_image;
+use holdfast_types::{SecretKey, manifest::Manifest};
 use std::{
     collections::BTreeMap,
     fmt::Display,
@@ -39,21 +42,44 @@ pub(super) struct Inputs {
     /// The text of the context's ignore file. It is empty unless there is exactly one, because builders differ in which
     /// they read.
     pub(super) context_ignore_rules: String,
+    /// If the Dockerfile was generated: what was recognised, and what was assumed.
+    pub(super) notes: Vec<String>,
+}
+
+/// The deployed image of the first process or task that gets the image `reference` from a new manifest.
+pub(super) fn deployed_image_of(
+    release: Option<&BuiltRelease>,
+    manifest: &Manifest,
+    reference: &str,
+) -> Option<DeployedImage> {
+    let release = release?;
+    for (name, workload) in manifest.workloads() {
+        let gets_it = workload.image.as_ref().unwrap_or(&manifest.image.reference) == reference;
+        if gets_it && let Some(image) = release.images.get(name) {
+            return Some(deployed_image(image));
+        }
+    }
+    None
 }
 
 impl Inputs {
     /// Reads the Dockerfile and the ignore files of a build. Paths outside the project are recorded in `consent`, so
-    /// that the user can be asked about them.
+    /// that the user can be asked about them. `deployed` is the image that this build will replace.
     ///
     /// # Errors
     /// Fails with `build_failed` if a file is missing, or if there is no Dockerfile and none can be generated.
-    pub(super) fn find(build: &Build, consent: &Consent) -> Result<Self, Failure> {
+    pub(super) fn find(
+        build: &Build,
+        deployed: Option<DeployedImage>,
+        consent: &Consent,
+    ) -> Result<Self, Failure> {
         let declared_context = Path::new(&build.context);
-        let context =
+        let mut context =
             consent.register_path(declared_context).map_err(|error| unreadable(declared_context, &error))?;
 
         // A Dockerfile may have an ignore file of its own, such as `Dockerfile.dockerignore`.
         let mut dockerfile_ignore_rules = None;
+        let mut notes = Vec::new();
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
             text.clone()
         } else {
@@ -63,8 +89,18 @@ impl Inputs {
             let path = context.join(name);
             let lacks_default_dockerfile = build.dockerfile.is_none() && path.symlink_metadata().is_err();
             if lacks_default_dockerfile {
-                let generated = generate_dockerfile(consent, &build.context, &build.settings());
-                generated.map_err(|why| unreadable(&context, &why))?.dockerfile
+                let settings = Settings { deployed, ..build.settings() };
+                let generated = generate_dockerfile(consent, &build.context, &settings)
+                    .map_err(|why| unreadable(&context, &why))?;
+
+                // An app in a workspace is built from the root of that workspace.
+                if let Some(root) = &generated.context {
+                    let path = declared_context.join(root);
+                    context = consent.register_path(&path).map_err(|error| unreadable(&path, &error))?;
+                }
+                notes.push(generated.summary());
+                notes.extend(generated.notes);
+                generated.dockerfile
             } else {
                 read(&path, consent)?
             }
@@ -86,7 +122,14 @@ impl Inputs {
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
             dockerfile_ignore_rules = Some(DEFAULT_IGNORE.to_owned());
         }
-        Ok(Self { build: build.clone(), context, dockerfile, dockerfile_ignore_rules, context_ignore_rules })
+        Ok(Self {
+            build: build.clone(),
+            context,
+            dockerfile,
+            dockerfile_ignore_rules,
+            context_ignore_rules,
+            notes,
+        })
     }
 
     /// The value of `--secret` for each secret of a build on this machine. Notes those that need consent.

@@ -17,6 +17,7 @@ mod build_inputs;
 mod build_output;
 #[cfg(feature = "roles")]
 pub mod builder;
+pub mod built_release;
 mod file_sync;
 mod folder_layers;
 mod layers;
@@ -30,7 +31,7 @@ use crate::{
     manifest::{LOCAL, Loaded, absolute_reference},
 };
 use build_engine::Engine;
-use build_inputs::Inputs;
+use build_inputs::{Inputs, deployed_image_of};
 use holdfast_api::{Code, builds::BuildRequest, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
@@ -107,13 +108,22 @@ impl Sources {
         let folders = folder_layers::Layers::find(&loaded.manifest, consent)?;
         let mut sources = Self { images: BTreeMap::new(), unsent: Vec::new(), folders };
 
+        let has_builds =
+            loaded.manifest.images().any(|(_, reference)| loaded.builds.get(reference).is_some());
+        let release =
+            if has_builds { built_release::read(context, &loaded.manifest.app).await? } else { None };
+        if release.as_ref().is_some_and(|release| release.lacks_image) {
+            context.form.note(built_release::LACKS_IMAGE);
+        }
+
         for (_, reference) in loaded.manifest.images() {
             if sources.images.contains_key(reference) {
                 continue;
             }
 
             let source = if let Some(build) = loaded.builds.get(reference) {
-                let inputs = Inputs::find(build, consent)?;
+                let deployed = deployed_image_of(release.as_ref(), &loaded.manifest, reference);
+                let inputs = Inputs::find(build, deployed, consent)?;
                 let builder = match local_engine(context, &loaded.manifest.app).await {
                     // The image is built on this machine. If no engine is installed, `Builder::Local` keeps the error,
                     // and `send` reports it.
@@ -151,6 +161,17 @@ impl Sources {
             Source::Cluster(_) | Source::Build(..) => {}
         }
         source
+    }
+
+    /// What was recognised and assumed for the builds that have no Dockerfile.
+    pub fn notes_of_generated_builds(&self) -> Vec<&str> {
+        let mut notes = Vec::new();
+        for source in self.images.values() {
+            if let Source::Build(inputs, _) = source {
+                notes.extend(inputs.notes.iter().map(String::as_str));
+            }
+        }
+        notes
     }
 
     /// The flags with which the layouts that the server is left to find on its own disk are sent from this machine.

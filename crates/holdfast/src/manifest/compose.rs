@@ -8,7 +8,7 @@ use crate::{
     files::{self, directory},
 };
 use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input, LoadError, ReadError};
-use holdfast_dockerfile::PROJECT_FILES;
+use holdfast_dockerfile::{PROJECT_FILES, Parent};
 use holdfast_types::Name;
 use std::{
     io::{self, ErrorKind},
@@ -390,5 +390,25 @@ impl Folder for Consent {
 
     fn variable(&self, name: &str) -> Option<String> {
         Consent::variable(self, name)
+    }
+
+    fn parents(&self) -> Vec<Parent> {
+        let folder = self.folder();
+        // Outside a repository, a `package.json` further up is more likely a stray one in the user's home directory.
+        let repository = folder.ancestors().find(|directory| directory.join(".git").exists());
+
+        let mut parents = Vec::new();
+        for (height, directory) in folder.ancestors().enumerate().skip(1) {
+            let is_in_reach = repository.is_some_and(|root| directory.starts_with(root))
+                || self.allows(&Thing::Path(directory.to_owned()));
+            if is_in_reach
+                && directory.join("package.json").is_file()
+                && let Ok(below) = folder.strip_prefix(directory)
+            {
+                let path = vec![".."; height].join("/");
+                parents.push(Parent { path, path_of_folder: below.display().to_string() });
+            }
+        }
+        parents
     }
 }

@@ -1,8 +1,11 @@
 //! What stands between a translation of Compose files and its apply.
 
 use super::error::ManifestErrors;
-use holdfast_api::EnvStatus;
-use holdfast_compose::{Deployed, Message, Translation};
+use holdfast_api::{
+    EnvStatus,
+    built_release::{BuiltImage, BuiltRelease},
+};
+use holdfast_compose::{Deployed, DeployedImage, DeployedRelease, Message, Translation};
 use holdfast_types::{Name, manifest::RouteMode};
 
 /// The errors of a translated manifest, at the lines that they come from.
@@ -33,4 +36,19 @@ pub fn deployed(status: EnvStatus) -> Deployed {
         deployed.mounts.extend(all.map(|(process, path)| (name.clone(), process, path)));
     }
     deployed
+}
+
+/// What a translation keeps of a release.
+pub fn deployed_release(release: &BuiltRelease) -> DeployedRelease {
+    DeployedRelease {
+        commands: release.commands.clone(),
+        databases: release.databases.clone(),
+        image: release.main_image().map(deployed_image),
+    }
+}
+
+/// What a generated Dockerfile keeps of an image.
+pub fn deployed_image(image: &BuiltImage) -> DeployedImage {
+    let BuiltImage { command, versions, labels } = image.clone();
+    DeployedImage { command, versions, labels }
 }

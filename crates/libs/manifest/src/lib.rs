@@ -20,7 +20,7 @@ mod spans;
 mod tree;
 
 pub use build::{Build, BuildSecret, Builds, LOCAL};
-pub use compose::{at_origins, deployed};
+pub use compose::{at_origins, deployed, deployed_image, deployed_release};
 pub use database_keys::{DATABASE_MEMORY, DATABASE_PROCESS_KEYS, DATABASE_SIZE, DATABASE_VOLUME_KEYS};
 pub use error::{Location, ManifestError, ManifestErrors};
 pub use expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, ReadFile, SourceError, TMPFS_SIZE};

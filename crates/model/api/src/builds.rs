@@ -53,6 +53,9 @@ pub struct BuildJob {
     pub checkout: Option<Checkout>,
     /// What the environment has from earlier deploys, if a commit is built.
     pub status: Option<crate::EnvStatus>,
+    /// How the environment's release was built, if a commit is built. A new preview has that of its connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<crate::built_release::BuiltRelease>,
 }
 
 impl BuildJob {

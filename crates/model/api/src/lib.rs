@@ -19,6 +19,7 @@ mod apps;
 mod audit;
 mod backups;
 pub mod builds;
+pub mod built_release;
 mod certificates;
 mod channels;
 mod client;

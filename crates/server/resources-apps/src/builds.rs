@@ -1,6 +1,6 @@
 //! Builds on the cluster: their start by a user, and what their agents ask and report.
 
-use crate::{environments::status, git, previews, secrets};
+use crate::{environments::status, git, manifest_diff, previews, secrets};
 use axum::{
     Json, extract,
     response::{IntoResponse as _, Response},
@@ -8,6 +8,7 @@ use axum::{
 use holdfast_api::{
     ApplyRequest, Code,
     builds::{BuildCall, BuildJob, BuildRequest, Checkout, CommitApply},
+    built_release::BuiltRelease,
 };
 use holdfast_domain::{
     Command, Feature, State,
@@ -20,7 +21,7 @@ use holdfast_server_http::{
     lookup::{NodeBuild, parsed},
     missing, refused, submission,
 };
-use holdfast_types::{Digest, EnvId, OrgId, git::PushState, manifest::EnvLabel};
+use holdfast_types::{Digest, EnvId, OrgId, git::PushState, manifest::EnvLabel, registry::Repository};
 use std::collections::BTreeMap;
 
 /// `POST …/builds`
@@ -155,9 +156,15 @@ async fn describe_job(
         variables: secrets::plain_values(http, &state, &build.env).await,
         checkout: None,
         status: None,
+        release: None,
     };
 
-    if let Some(BuiltPush { connection, push, .. }) = source {
+    if let Some(BuiltPush { env: connected_env, connection, push, .. }) = source {
+        job.release = built_release(http, &state, &job.repository(), [build.env.id, connected_env]).await?;
+        if push.is_of_fork() {
+            job.release.iter_mut().for_each(BuiltRelease::hide_commands);
+        }
+
         job.checkout = Some(Checkout {
             source: connection.settings.source.clone(),
             commit: push.commit.id.clone(),
@@ -168,6 +175,26 @@ async fn describe_job(
         job.status = Some(status::of(&read, &build.env)?);
     }
     Ok(job)
+}
+
+/// How the release was built that serves in the first of these environments that has one.
+async fn built_release(
+    http: &Http,
+    state: &State,
+    repository: &Repository,
+    envs: [EnvId; 2],
+) -> Result<Option<BuiltRelease>> {
+    let mut environments = envs.iter().filter_map(|id| state.envs.get(id));
+    let deployed = environments.find(|env| env.serving.is_some());
+    let Some(release) = deployed.and_then(|env| manifest_diff::target(state, env)) else { return Ok(None) };
+
+    let reading = BuiltRelease::read(release.declared(), repository, |digest| async move {
+        match http.pushed_images()?.document(repository, &digest).await {
+            Ok(bytes) => Ok(bytes),
+            Err(why) => Err(refused(Code::Unavailable, format!("the deployed image cannot be read: {why}"))),
+        }
+    });
+    reading.await.map(Some)
 }
 
 /// Refuses to give a build the values of its environment if they have an author who was not known when it started.

@@ -4,7 +4,13 @@ use super::checkout::FOLDER;
 use crate::{
     consent::{Consent, Grants},
     failure::Failure,
-    images::{build_engine::failure, build_inputs::Inputs, folder_layers::Layers, push::Target},
+    images::{
+        build_engine::failure,
+        build_inputs::{Inputs, deployed_image_of},
+        built_release::LACKS_IMAGE,
+        folder_layers::Layers,
+        push::Target,
+    },
     manifest::{self, Loaded, compose, project_id},
     output,
 };
@@ -13,8 +19,9 @@ use holdfast_api::{
     builds::{BuildJob, Checkout, CommitApply},
     git::VALUES_OF_PREVIEWS,
 };
-use holdfast_compose::{Entry, Folder, Input, Message, ReadError, Topic, Translation};
-use holdfast_manifest::{at_origins, deployed};
+use holdfast_compose::{Deployed, Entry, Folder, Input, Message, ReadError, Topic, Translation};
+use holdfast_dockerfile::Parent;
+use holdfast_manifest::{at_origins, deployed, deployed_release};
 use holdfast_types::SecretKey;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +56,11 @@ pub(super) async fn read(
     };
     let manifest_path = Path::new(manifest::HERE);
     let mut notes = Vec::new();
-    let (loaded, secrets) = if manifest_path.symlink_metadata().is_ok() {
+    if job.release.as_ref().is_some_and(|release| release.lacks_image) {
+        output::note(LACKS_IMAGE);
+    }
+    let has_manifest = manifest_path.symlink_metadata().is_ok();
+    let (loaded, secrets) = if has_manifest {
         let consent = Rc::new(Consent::new(Path::new("."), &grants));
         (manifest::read(manifest_path, env, &consent)?, BTreeMap::new())
     } else {
@@ -67,7 +78,12 @@ pub(super) async fn read(
     let mut builds = BTreeMap::new();
     for (_, reference) in manifest.images() {
         let Some(build) = declared_builds.get(reference) else { continue };
-        let inputs = Inputs::find(build, &consent)?.with_variables(&job.variables);
+        let deployed = deployed_image_of(job.release.as_ref(), &manifest, reference);
+        let inputs = Inputs::find(build, deployed, &consent)?.with_variables(&job.variables);
+        // A translation has printed these notes already.
+        if has_manifest && !builds.contains_key(reference) {
+            inputs.notes.iter().for_each(|note| output::note(&format!("note: {note}")));
+        }
         builds.insert(reference.to_owned(), inputs);
     }
 
@@ -122,7 +138,11 @@ fn translate(
         folder: &WithVariables { project: &project, job },
         app: Some(job.app.clone()),
         publish: checkout.source.publish.clone(),
-        deployed: job.status.clone().map(deployed).unwrap_or_default(),
+        deployed: Deployed {
+            release: job.release.as_ref().map(deployed_release),
+            variables: Some(job.variables.keys().cloned().collect()),
+            ..job.status.clone().map(deployed).unwrap_or_default()
+        },
         ..project.input()
     };
     let mut translation =
@@ -198,6 +218,10 @@ impl Folder for WithVariables<'_> {
     fn variable(&self, name: &str) -> Option<String> {
         let (name, value) = self.job.variables.get_key_value(&name.parse::<SecretKey>().ok()?)?;
         Some(value.clone().unwrap_or_else(|| placeholder(name)))
+    }
+
+    fn parents(&self) -> Vec<Parent> {
+        self.project.consent.parents()
     }
 
     fn is_commit(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::Stream;
-use holdfast_types::{Digest, registry::Repository};
+use holdfast_types::{Digest, limits, registry::Repository};
 use reqwest::{Body, Method, header};
 use std::io;
 
@@ -33,6 +33,20 @@ impl Client {
             Err(ClientError::BadAnswer { .. }) => Ok(false),
             answer => answer.map(|_| true),
         }
+    }
+
+    /// The manifest or the configuration of one of an app's images.
+    ///
+    /// # Errors
+    /// As any call, and if the document is larger than [`limits::IMAGE_METADATA_BYTES`].
+    pub async fn image_document(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+    ) -> Result<Vec<u8>, ClientError> {
+        let path = routes::BLOB.filled(&names(repository, digest.as_str()));
+        let response = self.wire.send(self.wire.call(Method::GET, &path)).await?;
+        self.wire.body_within(response, limits::IMAGE_METADATA_BYTES.bytes() as usize).await
     }
 
     /// Starts the upload of a blob, or finds this caller's earlier one. Returns its path, and the bytes that it has.

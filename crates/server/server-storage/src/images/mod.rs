@@ -207,6 +207,20 @@ impl PushedImages {
             .ok_or_else(|| FetchError::not_in_cluster(digest))
     }
 
+    /// The manifest or the configuration of an image, up to [`limits::IMAGE_METADATA_BYTES`]. There is none if every
+    /// server has answered that it lacks it.
+    pub async fn document(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+    ) -> Result<Option<Vec<u8>>, FetchError> {
+        match self.ensure(repository, digest).await {
+            Ok(_size) => Ok(self.with_store(repository, digest, read_document).await),
+            Err(FetchError::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Those of `blobs` that are closed to a caller who may pull these images. A digest is no secret, so a role on only
     /// previews gets a blob only if one of its images has it, or if such a role has sent the content to this server.
     pub async fn closed_blobs(
@@ -596,15 +610,20 @@ fn chunk(file: &std::fs::File, offset: u64, size: u64) -> io::Result<Bytes> {
     file.read_exact_at(&mut chunk, offset.min(size)).map(|()| chunk.into())
 }
 
+fn read_document(store: &ImageStore, repository: &Repository, digest: &Digest) -> Option<Vec<u8>> {
+    let (file, _) = store.blob(repository, digest)?;
+    let mut bytes = Vec::new();
+    file.take(limits::IMAGE_METADATA_BYTES.bytes()).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}
+
 /// Reads a manifest and the blobs that it names. A manifest that does not match its digest is deleted.
 fn read_manifest(
     store: &ImageStore,
     repository: &Repository,
     digest: &Digest,
 ) -> Option<(Vec<u8>, References)> {
-    let (file, _) = store.blob(repository, digest)?;
-    let mut bytes = Vec::new();
-    file.take(limits::IMAGE_METADATA_BYTES.bytes()).read_to_end(&mut bytes).ok()?;
+    let bytes = read_document(store, repository, digest)?;
     if holdfast_oci::digest_of(&bytes) != *digest {
         store.remove(repository, digest);
         return None;
