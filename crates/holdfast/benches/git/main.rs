@@ -2,6 +2,8 @@
 //!
 //! The peer is a hook that Gitea's webhook starts, and that runs `git pull`, `podman build` and `podman run`. It builds the
 //! Dockerfile that Holdfast generates. Writes `git.json`.
+//!
+//! With `HOLDFAST_BEFORE=PROGRAM`, the pushes are also measured with that older build, which uses its own Dockerfile.
 
 use holdfast_testkit::{
     Builder, Cli, Platform, Registry, bench, clean_command, get_from_host,
@@ -112,14 +114,14 @@ impl Bench {
         checkout
     }
 
-    fn with_holdfast(&self, project: &Project) -> Vec<Marks> {
+    fn with_holdfast(&self, project: &Project, repository: &str) -> Vec<Marks> {
         let Self { platform, gitea, .. } = self;
         let app = project.name;
-        let checkout = self.repository(app, project);
+        let checkout = self.repository(repository, project);
         project.push(&checkout, 0);
-        let url = format!("{}/team/{app}.git", gitea::URL);
+        let url = format!("{}/team/{repository}.git", gitea::URL);
         platform.run_with_input(&["git", "connect", &url, "--app", app, "--with-token"], &gitea.token);
-        gitea.add_webhook(app, &platform.json(&["git", "webhook", "--app", app]));
+        gitea.add_webhook(repository, &platform.json(&["git", "webhook", "--app", app]));
         let round = |number| {
             let mut marks = project.push(&checkout, number);
             let answered = project.first_answer(platform.http_port(), number);
@@ -164,7 +166,7 @@ impl Bench {
     }
 
     fn pushes(&self, project: &Project) -> Value {
-        let (ours, phases) = summarize(&self.with_holdfast(project));
+        let (ours, phases) = summarize(&self.with_holdfast(project, project.name));
         let (peer, peer_phases) = summarize(&self.with_hook(project));
         let ratio = ratio(ours as f64, peer as f64);
         json!({"ms": ours, "phases": phases, "hook ms": peer, "hook phases": peer_phases, "ratio": ratio})
@@ -230,15 +232,39 @@ fn main() {
     let registries = dir.join("registries.toml");
     fs::write(&registries, format!("'docker.io'.mirrors = ['http://{}']", mirror.address()))
         .expect("written");
-    let mut platform = Platform::new(&program(), &dir).expect("a platform");
+
+    let platform = start_platform(&program(), &dir, &mirror, &registries);
+    let mut bench = Bench { dir, platform, gitea, podman };
+    let [express, django] = PROJECTS.map(|project| bench.pushes(&project));
+    let mut figures = json!({"express": express, "django": django, "during a build": bench.latency()});
+
+    if let Some(older_program) = std::env::var_os("HOLDFAST_BEFORE") {
+        // The endless build must end before anything else is measured.
+        drop(bench.platform);
+        let older_dir = bench.dir.join("before");
+        fs::create_dir(&older_dir).expect("a folder");
+        bench.platform = start_platform(Path::new(&older_program), &older_dir, &mirror, &registries);
+
+        for project in PROJECTS {
+            let (before, phases) =
+                summarize(&bench.with_holdfast(&project, &format!("before-{}", project.name)));
+            let row = &mut figures[project.name];
+            row["ratio to before"] = ratio(row["ms"].as_f64().expect("a time"), before as f64).into();
+            row["before ms"] = before.into();
+            row["before phases"] = phases.into();
+        }
+    }
+    bench::report("git", &figures);
+}
+
+fn start_platform(program: &Path, dir: &Path, mirror: &Registry, registry_config: &Path) -> Platform {
+    let mut platform = Platform::new(program, dir).expect("a platform");
     platform.serve_with(&[gitea::SERVER_FLAG]);
     platform.run_agent_with(&[
         &format!("{},{}", gitea::AGENT_FLAG, mirror.address()),
-        &format!("--registry-config={}", registries.display()),
+        &format!("--registry-config={}", registry_config.display()),
     ]);
     platform.allow_builds();
     platform.start().expect("it starts");
-    let bench = Bench { dir, platform, gitea, podman };
-    let [express, django] = PROJECTS.map(|project| bench.pushes(&project));
-    bench::report("git", &json!({"express": express, "django": django, "during a build": bench.latency()}));
+    platform
 }
