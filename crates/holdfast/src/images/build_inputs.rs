@@ -87,8 +87,10 @@ impl Inputs {
             dockerfile_ignore_rules = read_optional(&context.join(format!("{name}.dockerignore")), consent)?;
 
             let path = context.join(name);
-            let lacks_default_dockerfile = build.dockerfile.is_none() && path.symlink_metadata().is_err();
-            if lacks_default_dockerfile {
+            // A build that names its language is generated although the context has a Dockerfile.
+            let is_generated =
+                build.dockerfile.is_none() && (build.language.is_some() || path.symlink_metadata().is_err());
+            if is_generated {
                 let settings = Settings { deployed, ..build.settings() };
                 let generated = generate_dockerfile(consent, &build.context, &settings)
                     .map_err(|why| unreadable(&context, &why))?;
