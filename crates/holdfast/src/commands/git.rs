@@ -96,6 +96,9 @@ pub struct ConnectArgs {
     /// Make this published port of a Compose file public. Can be repeated
     #[arg(long, value_name = "PORT")]
     publish: Option<Vec<u16>>,
+    /// The port that the app listens on, if it has no manifest and no Compose file [default: from EXPOSE, else 8080]
+    #[arg(long, value_name = "PORT")]
+    port: Option<std::num::NonZeroU16>,
     /// Give the token or the deploy key to the submodule with this URL too. Can be repeated; '' means none
     #[arg(long = "submodule", value_name = "URL")]
     submodules: Option<Vec<String>>,
@@ -292,6 +295,7 @@ impl ConnectArgs {
             dir: self.dir,
             paths: self.paths,
             publish: self.publish.map(|ports| ports.into_iter().collect()),
+            port: self.port,
             previews: is_preview_choice_given.then_some(self.previews),
             token,
             web_url: self.web_url,

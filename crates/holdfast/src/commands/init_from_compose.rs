@@ -36,6 +36,10 @@ pub struct ComposeArgs {
     /// Make this published port of a Compose file public. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "PORT")]
     publish: Vec<u16>,
+    /// The port that the app listens on, if it has no manifest and no Compose file. Later deploys keep it [default:
+    /// from EXPOSE, else 8080]
+    #[arg(long, value_name = "PORT")]
+    port: Option<std::num::NonZeroU16>,
     /// Also run the Compose services of this profile. Can be repeated
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
@@ -89,6 +93,11 @@ pub async fn translate_unless_manifest(
     target: Target<'_>,
 ) -> Result<Option<(Loaded, Secrets, Notes)>, Failure> {
     if !compose::is_wanted(files) {
+        if let Some(port) = args.port {
+            let next =
+                format!("write ports = [{port}] for the process in the manifest, and leave --port out");
+            return Err(Failure::usage("--port is only for a project without a manifest", next));
+        }
         if files.len() > 1 || *args != ComposeArgs::default() {
             let what = "several -f, --publish, --profile, --env-file and --folder are only for Compose files";
             return Err(Failure::usage(what, "leave them out, or: holdfast apply -f compose.yaml"));
@@ -202,8 +211,8 @@ fn live_routes(global: &Global, app: &Name) -> Option<Deployed> {
     let status = ask_server(global, async |context: &Context| {
         context.client.read(routes::ENV, &[&context.org, app, &context.env]).await.ok()
     });
-    let Deployed { routes, udp_routes, .. } = deployed(status?);
-    Some(Deployed { routes, udp_routes, ..Deployed::default() })
+    let Deployed { routes, udp_routes, web_port, .. } = deployed(status?);
+    Some(Deployed { routes, udp_routes, web_port, ..Deployed::default() })
 }
 
 /// The names of the secrets and variables that an app has already, if a server tells.
@@ -287,7 +296,8 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
 
     // A port that is already public on the server needs no question.
     let has_private_port = first_translation.ports.iter().any(|port| !port.is_public);
-    if writes_manifest && has_private_port {
+    let may_keep_port = input.files.is_empty() && input.port.is_none();
+    if writes_manifest && (has_private_port || may_keep_port) {
         input.deployed = live_routes(global, app).unwrap_or_default();
     }
     let port_consent = if writes_manifest { PortConsent::Ask } else { PortConsent::FlagsOnly };
@@ -378,6 +388,7 @@ fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> In
     input.app = global.app.clone();
     input.profiles = args.profile.clone();
     input.publish.extend(&args.publish);
+    input.port = args.port.map(u16::from);
     input
 }
 
@@ -386,6 +397,13 @@ fn translate(
     input: &Input<'_>,
     target: Target<'_>,
 ) -> Result<(Translation, Loaded), Failure> {
+    if let Some(port) = input.port
+        && !input.files.is_empty()
+    {
+        let next = format!("write ports: [\"{port}:{port}\"] for the service, and leave --port out");
+        return Err(Failure::usage("--port is only for a project without a Compose file", next));
+    }
+
     let translation = holdfast_compose::translate(input).map_err(|messages| refused(&messages))?;
     let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target, &project.consent)
         .map_err(|errors| refused(&at_origins(&translation, &errors)))?;

@@ -11,10 +11,8 @@ use crate::{
     manifest::{Build, BuildSecret},
 };
 use holdfast_api::Code;
-use holdfast_dockerfile::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, generate_dockerfile};
-use holdfast_types::SecretKey;
+use holdfast_dockerfile::{DEFAULT_IGNORE, GENERATED_HEADER, generate_dockerfile};
 use std::{
-    collections::BTreeMap,
     fmt::Display,
     io,
     path::{Path, PathBuf},
@@ -22,9 +20,6 @@ use std::{
 
 /// The largest Dockerfile or ignore file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
-
-/// The prefixes of the variables that frameworks write into the files for browsers while they build.
-const PUBLIC_PREFIXES: [&str; 4] = ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"];
 
 /// A build with its files.
 #[derive(Clone, Debug)]
@@ -97,27 +92,6 @@ impl Inputs {
             values.push(format!("id={id},{source}"));
         }
         Ok(values)
-    }
-
-    /// Whether [`Self::with_variables`] can make a difference.
-    pub(super) fn takes_variables(&self) -> bool {
-        self.dockerfile.starts_with(GENERATED_HEADER)
-            || PUBLIC_PREFIXES.iter().any(|prefix| self.dockerfile.contains(prefix))
-    }
-
-    /// Adds the environment's plain variables for browsers to the arguments. A secret has no value in `variables`.
-    pub(super) fn with_variables(mut self, variables: &BTreeMap<SecretKey, Option<String>>) -> Self {
-        for (name, value) in variables {
-            let is_public = PUBLIC_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
-            if is_public
-                && self.takes_variables()
-                && let Some(value) = value
-            {
-                self.build.args.entry(name.to_string()).or_insert_with(|| value.clone());
-            }
-        }
-        self.dockerfile = declare_build_args(&self.dockerfile, self.build.args.keys().map(String::as_str));
-        self
     }
 
     /// The name of its folder.

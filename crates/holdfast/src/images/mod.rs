@@ -11,6 +11,7 @@
 
 mod agent_link;
 mod base_images;
+mod build_args;
 mod build_context;
 mod build_engine;
 mod build_inputs;
@@ -29,9 +30,10 @@ use crate::{
     failure::Failure,
     manifest::{LOCAL, Loaded, absolute_reference},
 };
+use build_args::BuildValues;
 use build_engine::Engine;
 use build_inputs::Inputs;
-use holdfast_api::{Code, builds::BuildRequest, routes};
+use holdfast_api::{ApplyRequest, ClientError, Code, builds::BuildRequest, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
     Digest, Name,
@@ -70,6 +72,7 @@ enum Source {
 }
 
 /// What builds an image.
+#[derive(Clone)]
 enum Builder {
     /// This engine if one was found, with these values of `--secret`.
     Local(Result<Engine, Failure>, Vec<String>),
@@ -181,6 +184,8 @@ impl Sources {
 
         let mut references_in_cluster = BTreeMap::new();
         for (reference, source) in &self.images {
+            let with_values = source.with_values(context, &manifest, reference).await?;
+            let source = with_values.as_ref().unwrap_or(source);
             let in_cluster = source.send(context, &manifest.app, &consent, request).await?;
             references_in_cluster.insert(reference.clone(), in_cluster);
         }
@@ -235,6 +240,31 @@ impl Source {
         }
     }
 
+    /// This build with the URL and the variables of its app; none if it is no build, or has no use for them.
+    async fn with_values(
+        &self,
+        context: &Context,
+        manifest: &Manifest,
+        reference: &str,
+    ) -> Result<Option<Self>, Failure> {
+        let Self::Build(inputs, builder) = self else { return Ok(None) };
+        if !build_args::takes_values(inputs) {
+            return Ok(None);
+        }
+
+        let secrets =
+            context.client.read(routes::SECRETS, &[&context.org, &manifest.app, &context.env]).await;
+        let rows = or_empty(secrets.map(|status| status.variables))?;
+        let variables = rows.into_iter().map(|row| (row.name, row.value)).collect();
+
+        let request = ApplyRequest::new(context.env.clone(), manifest.clone());
+        let urls = or_empty(context.client.post(routes::ROUTE_URLS, &[&context.org], &request).await)?;
+
+        let values = BuildValues { manifest, reference, variables: &variables, urls: &urls };
+        let inputs = values.give_to(Inputs::clone(inputs))?;
+        Ok(Some(Self::Build(Box::new(inputs), builder.clone())))
+    }
+
     /// Makes this image available to the cluster, and returns the reference by which the cluster can pull it. Depending
     /// on its source, the image is built or uploaded first.
     async fn send(
@@ -258,13 +288,12 @@ impl Source {
             Self::Build(inputs, builder) => {
                 let env =
                     EnvironmentName { org: context.org.clone(), app: app.clone(), env: context.env.clone() };
-                let inputs = with_variables(context, &env, Inputs::clone(inputs)).await?;
                 match builder {
-                    Builder::Cluster => remote::build(context, &env, request, &inputs, consent).await?,
+                    Builder::Cluster => remote::build(context, &env, request, inputs, consent).await?,
                     Builder::Local(engine_or_error, secrets) => {
                         let target = target_of(context, &repository).await?;
                         let engine = engine_or_error.clone()?;
-                        let name = engine.build(&target, &inputs, secrets, consent)?;
+                        let name = engine.build(&target, inputs, secrets, consent)?;
                         layers::send(&target, engine, &name).await?
                     }
                 }
@@ -274,17 +303,12 @@ impl Source {
     }
 }
 
-/// Gives a build the variables of its environment that are meant for it.
-async fn with_variables(context: &Context, env: &EnvironmentName, inputs: Inputs) -> Result<Inputs, Failure> {
-    if !inputs.takes_variables() {
-        return Ok(inputs);
+/// Treats an answer that is missing or forbidden as empty. The apply creates the environment, or says which role is missing.
+fn or_empty<T: Default>(response: Result<T, ClientError>) -> Result<T, Failure> {
+    match response {
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(T::default()),
+        response => response.map_err(Failure::of_read),
     }
-    let rows = match context.client.read(routes::SECRETS, &env.names()).await {
-        // The apply creates it, or says which role is missing.
-        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Vec::new(),
-        status => status.map_err(Failure::of_read)?.variables,
-    };
-    Ok(inputs.with_variables(&rows.into_iter().map(|row| (row.name, row.value)).collect()))
 }
 
 /// Asks the server for the architecture of its hosts.

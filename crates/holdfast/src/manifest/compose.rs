@@ -355,6 +355,7 @@ impl Project {
             directory_name: self.directory_name.clone(),
             app: None,
             env_files: self.env_files.clone(),
+            port: None,
             profiles: Vec::new(),
             publish: Default::default(),
             deployed: Default::default(),

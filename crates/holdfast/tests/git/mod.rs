@@ -1,6 +1,7 @@
 //! Builds on the cluster and deploys from Git, with a real Buildah and a real Gitea.
 
 mod faults;
+mod ports_and_urls;
 mod pushes;
 mod remote_builds;
 

@@ -3,7 +3,11 @@
 use super::error::ManifestErrors;
 use holdfast_api::EnvStatus;
 use holdfast_compose::{Deployed, Message, Translation};
-use holdfast_types::{Name, manifest::RouteMode};
+use holdfast_types::{
+    Name,
+    manifest::RouteMode,
+    web_port::{WEB_PROCESS, WebPort},
+};
 
 /// The errors of a translated manifest, at the lines that they come from.
 pub fn at_origins(translation: &Translation, errors: &ManifestErrors) -> Vec<Message> {
@@ -24,6 +28,13 @@ pub fn deployed(status: EnvStatus) -> Deployed {
         let routes =
             if route.mode == RouteMode::Udp { &mut deployed.udp_routes } else { &mut deployed.routes };
         routes.extend(route.process.zip(port).map(|(process, port)| (process, port, route.listen)));
+    }
+    deployed.web_port = status.web_port;
+    // A server of version 1.0 tells the port only with the route.
+    if deployed.web_port.is_none() && status.serving.is_some() {
+        let web_route = deployed.routes.iter().find(|(process, ..)| process.as_str() == WEB_PROCESS);
+        deployed.web_port =
+            web_route.map(|(_, port, _)| WebPort { number: *port, exposed: Default::default() });
     }
     // Those of further replicas, as in `data.1`, go with the first.
     for volume in status.volumes {

@@ -53,6 +53,9 @@ pub struct BuildJob {
     pub checkout: Option<Checkout>,
     /// What the environment has from earlier deploys, if a commit is built.
     pub status: Option<crate::EnvStatus>,
+    /// Whether the server answers [`BuildCall::Urls`]. One of version 1.0 does not.
+    #[serde(default)]
+    pub has_urls: bool,
 }
 
 impl BuildJob {
@@ -115,6 +118,8 @@ pub enum BuildCall {
     },
     /// Answered with the values of these secrets of the environment, by name.
     Secrets(BTreeSet<SecretKey>),
+    /// Answered with the URLs that the processes of this manifest will have.
+    Urls(Box<holdfast_types::manifest::Manifest>),
     /// The images of a commit are pushed.
     Built {
         /// The apply of the commit, as it was read before any step of a build ran.

@@ -57,6 +57,9 @@ pub struct EnvStatus {
     /// The release that serves, and who deployed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<crate::Deployed>,
+    /// The port of the process `web` in that release. The preview of a pull request begins with that of its parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub web_port: Option<holdfast_types::web_port::WebPort>,
     /// The `depends_on` of each process and task that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depends_on: BTreeMap<Name, Vec<Name>>,

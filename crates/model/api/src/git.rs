@@ -29,6 +29,9 @@ pub struct GitConnectRequest {
     pub paths: Option<Vec<String>>,
     /// The published ports of a Compose file that become public.
     pub publish: Option<BTreeSet<u16>>,
+    /// The port of an app that has neither a manifest nor a Compose file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<std::num::NonZeroU16>,
     /// Whether each pull request for the branch gets a preview. That needs a token.
     pub previews: Option<bool>,
     /// An access token of the forge, or `USER:TOKEN`.

@@ -211,7 +211,7 @@ proptest! {
         same(EnvStatus {
             id: EnvId::from_u128(seed.bits), org: seed.name.clone(), app: seed.name.clone(), env: seed.name.clone(),
             release: seed.maybe(seed.release()), deploy: seed.maybe(seed.deploy()), expires: None,
-            serving: None, depends_on: [(seed.name.clone(), vec![seed.name.clone()])].into(),
+            serving: None, web_port: None, depends_on: [(seed.name.clone(), vec![seed.name.clone()])].into(),
             processes: vec![ProcessStatus {
                 process: seed.name.clone(), desired: seed.small(), stopped: seed.some, placed: 1, ready: 2, current: 3, starting: 4,
                 draining: 5, failing: 6, routed: 7, why: seed.maybe(seed.text.clone()),

@@ -86,6 +86,7 @@ fn main() -> ExitCode {
         directory: String::new(),
         app: None,
         env_files: Vec::new(),
+        port: None,
         profiles: Vec::new(),
         publish: Default::default(),
         deployed: Default::default(),

@@ -7,9 +7,10 @@ use crate::{
     passwords::has_word,
     toml_tree::{Key, Table, Toml},
     translated_service::Service,
+    web_port::StatedPort,
     yaml::At,
 };
-use holdfast_dockerfile::{PORT, PROJECT_FILES, generate_dockerfile, with_exec};
+use holdfast_dockerfile::{PROJECT_FILES, generate_dockerfile, with_exec};
 use std::collections::BTreeMap;
 
 /// Lines of a Procfile that are read; more than a valid manifest has.
@@ -37,7 +38,6 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let generated = if should_generate { translator.generate_dockerfile(&at) } else { None };
 
     let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
-    let port = exposed.unwrap_or(PORT);
 
     // In a generated image, the commands are run with `exec`, so that signals reach the app and not its shell.
     let to_script = if generated.is_some() { with_exec } else { str::to_owned };
@@ -54,8 +54,11 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
         services.insert(0, Service::new(name_of("web"), &at));
     }
 
-    // The app is told its port in `PORT`, unless the user's own Dockerfile has both the port and the command.
-    let has_own_port_and_command = generated.is_none() && exposed.is_some() && procfile.is_none();
+    let stated_port = match exposed {
+        Some(port) if generated.is_none() && procfile.is_none() => StatedPort::WithCommand(port),
+        Some(port) => StatedPort::InVariable(port),
+        None => StatedPort::Unknown,
+    };
 
     let mut tables = Vec::new();
     for service in &mut services {
@@ -71,14 +74,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
         service.keys.push(memory);
 
         if is_web {
-            service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
-            if !has_own_port_and_command {
-                service.env.push(Key::new("PORT", Toml::text(port), &at));
-            }
-            if exposed.is_none() {
-                translator.note(&at, format!("no port is exposed: web must listen on {port}, which it gets in PORT; EXPOSE names another"));
-            }
-            translator.note(&at, format!("port {port} of web becomes public"));
+            translator.set_web_port(service, stated_port, &at);
             tables.push(Table::new("[[routes]]", vec![("process", Toml::text("web"))], &at));
         }
     }

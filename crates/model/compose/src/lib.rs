@@ -11,6 +11,7 @@
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
+mod bound_volumes;
 mod dockerfile;
 mod dockerfile_reader;
 mod error;
@@ -25,7 +26,9 @@ mod service;
 mod untranslated_keys;
 mod value_syntax;
 mod variables;
+mod volume_names;
 mod volumes;
+mod web_port;
 mod yaml;
 
 pub use dockerfile_reader::{Instruction, possible_readings};
@@ -82,6 +85,8 @@ pub struct Input<'a> {
     pub profiles: Vec<String>,
     /// The published ports that the user agreed to make public.
     pub publish: BTreeSet<u16>,
+    /// The port that the user has chosen for a project without Compose files.
+    pub port: Option<u16>,
     /// What the environment has from earlier applies.
     pub deployed: Deployed,
     /// The files other than Compose files that the user has named, as in `Dockerfile`, relative to the directory.
@@ -97,6 +102,8 @@ pub struct Deployed {
     pub routes: Vec<(Name, u16, Option<u16>)>,
     /// The same of each UDP route.
     pub udp_routes: Vec<(Name, u16, Option<u16>)>,
+    /// The port of `web` in the release that serves.
+    pub web_port: Option<holdfast_types::web_port::WebPort>,
     /// Of each mount: the volume, the process and the path.
     pub mounts: Vec<(Name, Name, String)>,
     /// The secrets that each variable refers to, by its process and its name.

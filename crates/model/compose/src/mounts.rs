@@ -6,7 +6,9 @@ pub(crate) use folders::VolumeFolders;
 
 use crate::yaml::ValueProblem;
 use crate::{
-    Entry, Translator, name_of,
+    Entry, Translator,
+    bound_volumes::{BoundFolder, copy_advice},
+    name_of,
     passwords::{MARK, has_word, is_password_name, reference, secret_name},
     pasted,
     project::{Project, inside, text_of},
@@ -14,6 +16,7 @@ use crate::{
     translated_service::{Mount, Service, Source},
     untranslated_keys::POWER,
     value_syntax,
+    volume_names::volume_name,
     yaml::{At, Node, Value},
 };
 use holdfast_dockerfile::resolve;
@@ -33,6 +36,8 @@ struct Item {
     source: String,
     target: String,
     is_read_only: bool,
+    /// The name of the volume that the item names, if `source` is the folder which that volume binds.
+    bound_volume: Option<String>,
 }
 
 /// A service whose `volumes` are mounted: one in `volumes_from`, or the service itself.
@@ -191,7 +196,7 @@ impl Translator<'_> {
             }
 
             for entry in owner.node.items_of("volumes") {
-                let Some(mut item) = self.parse_item(&owner.name, entry) else { continue };
+                let Some(mut item) = self.read_item(project, &owner.name, entry) else { continue };
                 item.is_read_only |= owner.is_read_only;
                 items.retain(|earlier| earlier.target != item.target);
                 items.push(item);
@@ -235,10 +240,42 @@ impl Translator<'_> {
         };
 
         let options = self.checked_mapping(&item.node, "volumes.volume", "subpath");
-        let subdir = self.plain_text_of(&options, "subpath");
+        let subpath = self.plain_text_of(&options, "subpath");
+        // The path of a bound folder includes the subpath.
+        let subdir = if item.bound_volume.is_some() { None } else { subpath };
 
         let source = source?;
         Some(Mount { at: item.node.at, source, subdir, target: item.target, is_read_only: item.is_read_only })
+    }
+
+    /// Reads one entry of the `volumes` list of a service. A named volume that binds a folder becomes a bind mount.
+    fn read_item(&mut self, project: &Project, owner: &Name, node: &Node) -> Option<Item> {
+        let mut item = self.parse_item(owner, node)?;
+        let declared = project.root.get("volumes").and_then(|all| all.get(&item.source));
+        let Some(folder) = declared.and_then(BoundFolder::of) else { return Some(item) };
+
+        let name = volume_name(project, &item.source, declared).name;
+        if self.has_volume_instead_of(&folder, &name) {
+            let text =
+                format!("{name} keeps the volume that it has, so the files of this folder are not used");
+            self.note(&folder.device.at, text);
+            return Some(item);
+        }
+
+        let mut path = self.plain_text(folder.device)?;
+        if !path.starts_with(['.', '/', '~']) {
+            path = format!("./{path}");
+        }
+        if let Some(subpath) = node.get("volume").and_then(|options| options.text_of("subpath")) {
+            path = format!("{path}/{subpath}");
+        }
+
+        // The path begins at the file that declares the volume.
+        item.node.at.directory = folder.device.at.directory.clone();
+        item.source = path;
+        item.is_read_only |= folder.is_read_only;
+        item.bound_volume = Some(name);
+        Some(item)
     }
 
     /// Parses one entry of the `volumes` list of the service `owner`. Returns `None` after recording an error.
@@ -252,6 +289,7 @@ impl Translator<'_> {
             source: String::new(),
             target: String::new(),
             is_read_only: false,
+            bound_volume: None,
         };
 
         // The long form is a mapping with a `target`.
@@ -362,7 +400,10 @@ impl Translator<'_> {
             // A relative path such as `../shared` is read like a path of the project.
             return self.mount_path(project, item, resolve(&at.directory, source), context, extras);
         } else {
-            let advice = "use a named volume for data, or copy files into the project's folder";
+            let advice = match &item.bound_volume {
+                Some(name) => copy_advice(name),
+                None => "use a named volume for data, or copy files into the project's folder".to_owned(),
+            };
             self.refuse(
                 at,
                 format!("{source} is a path of the host, outside the project's folder; {advice}"),

@@ -51,6 +51,7 @@ pub fn translate_pasted(pasted: Pasted) -> Result<Translation, Vec<Message>> {
         directory_name: String::new(),
         app,
         env_files: vec![variables],
+        port: None,
         profiles: Vec::new(),
         publish,
         deployed,

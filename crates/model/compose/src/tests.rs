@@ -2,7 +2,7 @@ use super::*;
 use holdfast_dockerfile::GENERATED_HEADER;
 
 /// Files by their paths. One whose name begins with `$` is a variable of the shell.
-struct Files<'a>(&'a [(&'a str, &'a str)]);
+pub(crate) struct Files<'a>(pub(crate) &'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
     fn read(&self, path: &str) -> Result<Entry, ReadError> {
@@ -30,7 +30,7 @@ fn run(files: &[(&str, &str)], publish: &[u16]) -> Result<Translation, Vec<Messa
 }
 
 /// The same for an environment that has something.
-fn run_again(
+pub(crate) fn run_again(
     files: &[(&str, &str)],
     publish: &[u16],
     deployed: Deployed,
@@ -45,6 +45,7 @@ fn run_again(
         directory_name: "My Shop".into(),
         app: None,
         env_files: Vec::new(),
+        port: None,
         profiles: vec!["on".into()],
         publish: publish.iter().copied().collect(),
         deployed,
@@ -52,20 +53,20 @@ fn run_again(
 }
 
 /// The manifest with its notes, or the errors.
-fn output(files: &[(&str, &str)], publish: &[u16]) -> String {
+pub(crate) fn output(files: &[(&str, &str)], publish: &[u16]) -> String {
     let lines = |all: &[Message], kind| all.iter().map(|it| format!("{kind}: {it}\n")).collect::<String>();
     run(files, publish)
         .map_or_else(|errors| lines(&errors, "error"), |it| it.text + &lines(&it.notes, "note"))
 }
 
 /// A file whose service `web` has these keys, on line 4.
-fn web(keys: &str) -> String {
+pub(crate) fn web(keys: &str) -> String {
     format!("services:\n  web:\n    image: shop:1\n    {keys}\n")
 }
 
 /// Each wanted text appears; one that begins with `!` does not.
 #[track_caller]
-fn check(output: &str, wanted: &[&str]) {
+pub(crate) fn check(output: &str, wanted: &[&str]) {
     for text in wanted {
         let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
         assert!(is_right, "{text}\n\n{output}");
@@ -401,7 +402,7 @@ fn dockerfile_and_procfile_give_a_routed_web_process() {
         (&[("Dockerfile", "FROM a\nENV P=82 NOTE=\"not P=81\"\nEXPOSE $P")], &["ports = [82]"]),
         (&[("Dockerfile", stages)], &["ports = [3000]", "!PORT", "\n[[routes]]\nprocess = \"web\""]),
         (&[("Dockerfile", "FROM nginx:1")], &["ports = [80]", "image.build = \".\""]),
-        (&[("Dockerfile", "FROM a")], &["env.PORT = \"8080\"", "no port is exposed"]),
+        (&[("Dockerfile", "FROM a")], &["env.PORT = \"${routes.web.port}\"", "!ports ="]),
         (
             &[procfile],
             &["\"serve $PORT\"", "[tasks.release]", "when = \"deploy\"", "a Procfile names no image"],

@@ -148,6 +148,11 @@ impl Translator<'_> {
         let copied = self.variables.from_files.get(name).and_then(Node::text).map_or(0, str::len);
         self.charge_bytes(copied)?;
 
+        // A commit has no shell, but it has a folder.
+        if name == "PWD" && self.input.folder.is_commit() {
+            return Ok(Some(".".to_owned()));
+        }
+
         // A stranger's file must not get the token of this very command.
         if let Some(value) = self.input.folder.variable(name)
             && !name.starts_with("HOLDFAST_")

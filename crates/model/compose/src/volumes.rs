@@ -2,6 +2,7 @@
 
 use crate::{
     Translator,
+    bound_volumes::BoundFolder,
     extension::is_renamed,
     mounts::path_below,
     name_of,
@@ -9,6 +10,7 @@ use crate::{
     toml_tree::{Key, Table, Toml},
     translated_service::{Mount, Service, Source},
     value_syntax,
+    volume_names::{VolumeName, volume_name},
     yaml::Node,
 };
 use holdfast_types::Name;
@@ -79,7 +81,8 @@ impl Translator<'_> {
         let at = &first.mount.at;
         let declared = match &first.mount.source {
             Source::Named(source) => declaration(project, source),
-            Source::Folder(_) | Source::Anonymous(_) => None,
+            Source::Folder(path) => declaration_of_folder(project, path),
+            Source::Anonymous(_) => None,
         };
 
         // The size comes from the volume's declaration, or else from `extension_keys`. It is removed from those keys,
@@ -87,7 +90,7 @@ impl Translator<'_> {
         let mut extension_keys = self.extend_volume(project, declared, name);
         let size_index = extension_keys.iter().position(|key| key.name == "size");
         let extension_size = size_index.map(|index| extension_keys.remove(index).value);
-        let declared_size = declared.and_then(|declared| self.declared_size(declared));
+        let declared_size = declared.and_then(|declared| self.declared_size(declared, name));
         let size = match declared_size.or(extension_size) {
             Some(size) => Key::new("size", size, at),
             None => {
@@ -176,16 +179,9 @@ impl Translator<'_> {
         });
     }
 
-    fn declared_size(&mut self, declared: &Node) -> Option<Toml> {
+    fn declared_size(&mut self, declared: &Node, name: &Name) -> Option<Toml> {
         self.check_keys(declared, "volumes", "name external driver driver_opts");
-        if declared.get("driver_opts").is_some()
-            || declared.text_of("driver").is_some_and(|driver| driver != "local")
-        {
-            self.refuse(
-                &declared.at,
-                "a volume with a driver or its options needs storage of the host; remove them",
-            );
-        }
+        self.check_driver(declared, name.as_str());
         if declared.get("external").is_some_and(|external| external.text() != Some("false")) {
             self.note(&declared.at, "an external volume becomes a new, empty one");
         }
@@ -198,27 +194,6 @@ fn encloses(outer: &Mount, inner: &Mount) -> bool {
     !outer.is_read_only && path_below(&inner.target, &outer.target).is_some_and(|rest| !rest.is_empty())
 }
 
-/// What identifies a named volume within its environment.
-struct VolumeName {
-    name: String,
-    /// Whether Compose has the project's name before it, as in `shop_data`.
-    has_prefix: bool,
-}
-
-/// Compose calls the volume `data` of the project `shop` `shop_data`, so that `name` stands for the same volume.
-fn volume_name(project: &Project, key: &str, declared: Option<&Node>) -> VolumeName {
-    let named = declared
-        .and_then(|volume| volume.text_of("name").or_else(|| volume.get("external")?.text_of("name")));
-    let Some(name) = named.filter(|name| !name.is_empty()) else {
-        return VolumeName { name: key.to_owned(), has_prefix: true };
-    };
-    let mut ends = name.match_indices('_').map(|(index, _)| index);
-    match ends.find(|end| (1..name.len() - 1).contains(end) && name_of(&name[..*end]) == project.app) {
-        Some(end) => VolumeName { name: name[end + 1..].to_owned(), has_prefix: true },
-        None => VolumeName { name: name.to_owned(), has_prefix: false },
-    }
-}
-
 /// The first entry of `volumes` at the top that declares anything for the volume with this name.
 fn declaration<'p>(project: &'p Project, name: &str) -> Option<&'p Node> {
     for (key, declared) in project.root.entries_of("volumes") {
@@ -227,6 +202,12 @@ fn declaration<'p>(project: &'p Project, name: &str) -> Option<&'p Node> {
         }
     }
     None
+}
+
+/// The first entry of `volumes` at the top that binds this folder.
+fn declaration_of_folder<'p>(project: &'p Project, path: &str) -> Option<&'p Node> {
+    let mut declarations = project.root.entries_of("volumes").iter().map(|(_, declared)| declared);
+    declarations.find(|declared| BoundFolder::of(declared).is_some_and(|folder| folder.path() == path))
 }
 
 /// A folder below one that another service mounts is a directory of that volume.

@@ -17,6 +17,8 @@
 //! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
 //! - `NewRun.skips_entrypoint`: [`Event::feature`]. Version 1.0 would give the command to the entry point.
 //! - `DeployFailure::Answers`: [`Event::feature`]. Until then edges are not asked for answers, and no deploy is judged by them.
+//! - `DeployFailure::WrongPort`: [`Event::feature`]. Until then `plan/wrong_ports.rs` lets such a deploy wait for its deadline.
+//! - `GitSource.port`: [`Event::feature`] asks for it in the settings of a connection.
 //! - `DeployPolicy.check_answers`: [`Event::feature`] asks for it in a new release that turns it off.
 //! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
 //! - `Event::Incident`: [`Event::feature`]. Until then `alert_routing.rs` sends the alerts that version 1.0 sends.

@@ -3,7 +3,7 @@
 use crate::{NamespacePath, manifest::EnvLabel, named_enum, plan::RouteMatch};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, num::NonZeroU16};
 
 /// The environment whose variables and secrets the previews of pull requests get, except those of forks.
 pub const VALUES_OF_PREVIEWS: &str = "preview";
@@ -24,6 +24,9 @@ pub struct GitSource {
     pub paths: Vec<String>,
     /// The published ports of a Compose file that become public.
     pub publish: BTreeSet<u16>,
+    /// The port of an app that has neither a manifest nor a Compose file, if the user has chosen one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<NonZeroU16>,
     /// Whether each pull request for the branch gets a preview.
     pub previews: bool,
     /// The forge that lists pull requests and takes commit statuses, if Holdfast has a token for it.

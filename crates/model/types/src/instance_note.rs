@@ -1,6 +1,6 @@
 //! What an agent has noticed about an instance, as its lease reports it.
 
-use crate::{Name, manifest::RouteMode};
+use crate::{Name, manifest::RouteMode, web_port::WrongPort};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -9,6 +9,10 @@ use std::fmt;
 pub struct InstanceNote {
     pub kind: NoteKind,
     pub text: String,
+    /// Present if the app listens in the wrong place. This is no [`NoteKind`], because hosts are upgraded before servers,
+    /// and a server of version 1.0 would refuse a lease with a kind that it does not know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrong_port: Option<WrongPort>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +42,12 @@ pub enum NoteKind {
 
 impl InstanceNote {
     pub fn new(kind: NoteKind, text: impl Into<String>) -> Self {
-        Self { kind, text: text.into() }
+        Self { kind, text: text.into(), wrong_port: None }
+    }
+
+    /// The note about an app that listens in the wrong place.
+    pub fn of_wrong_port(wrong_port: WrongPort) -> Self {
+        Self { wrong_port: Some(wrong_port), ..Self::info(format!("the app {wrong_port}")) }
     }
 
     pub fn info(text: impl Into<String>) -> Self {

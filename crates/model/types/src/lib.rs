@@ -60,6 +60,7 @@ pub mod upgrade;
 mod usage;
 pub mod volume;
 pub mod wait;
+pub mod web_port;
 
 pub use alert_kind::AlertKind;
 pub use backoff::Backoff;

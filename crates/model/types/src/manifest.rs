@@ -34,6 +34,7 @@ pub use folder::Folder;
 pub use placement::Placement;
 pub use restart::Restart;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
+pub use route_references::{RouteUrl, RouteUrls, has_route_reference, port_reference};
 pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules};
 pub use schedule::Schedule;
 pub use secrets::SecretFormat;

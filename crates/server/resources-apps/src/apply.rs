@@ -1,7 +1,7 @@
 //! Plan and apply: what a manifest would change, and changing it.
 
 use crate::{
-    deploy_command::{check, check_volumes, command, existing_env, existing_env_id},
+    deploy_command::{check, check_volumes, command, existing_env, existing_env_id, route_urls},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
     secrets,
@@ -50,6 +50,19 @@ pub(crate) async fn apply(
         prepare(&http, &caller, author, org, body).await
     });
     Ok(receipt.await?.into_response())
+}
+
+/// `POST …/urls`: the URLs that an apply of this request would assign. Its images need not be built yet.
+pub(crate) async fn urls(
+    extract::State(http): extract::State<Http>,
+    caller: Caller,
+    Path(org_name): Path<String>,
+    request: RawRequest,
+) -> Result<Response> {
+    let org = caller.org(&http.core.state(), &org_name)?;
+    let body = read_body(&http, &caller, org, &request)?;
+    let urls = route_urls(&http, org, &body.env, &body.manifest)?;
+    Ok(axum::Json(urls).into_response())
 }
 
 /// Parses the body of an apply, and checks that the caller may apply it.

@@ -117,6 +117,11 @@ pub(crate) async fn of_node(
             let should_continue = source.is_still_building(&http);
             Ok(Json(should_continue).into_response())
         }
+        BuildCall::Urls(mut manifest) => {
+            manifest.app = build.repository.app.clone();
+            let urls = crate::deploy_command::route_urls(&http, org, &build.env.record.name, &manifest)?;
+            Ok(Json(urls).into_response())
+        }
         BuildCall::Built { request: reported, images } => {
             let source = source.ok_or_else(missing_push)?;
             if source.push.state == PushState::Building {
@@ -155,6 +160,7 @@ async fn describe_job(
         variables: secrets::plain_values(http, &state, &build.env).await,
         checkout: None,
         status: None,
+        has_urls: true,
     };
 
     if let Some(BuiltPush { connection, push, .. }) = source {

@@ -4,7 +4,12 @@ use crate::routes::ports;
 use holdfast_api::{ApplyRequest, Code, HIDDEN_FILE, Problem};
 use holdfast_domain::{Command, DeployCommand, Ports, State, state::Environment};
 use holdfast_server_http::{Http, Result, refused, submission};
-use holdfast_types::{EnvId, OrgId, image::Pins, limits, manifest::Manifest};
+use holdfast_types::{
+    EnvId, Name, OrgId,
+    image::Pins,
+    limits,
+    manifest::{Manifest, RouteUrls},
+};
 use std::sync::Arc;
 
 /// The command that applies a manifest with these images.
@@ -12,6 +17,12 @@ pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, imag
     let ApplyRequest { env, manifest, take_ports, .. } = request;
     let ports = Ports { confirmed: take_ports, ..ports::for_manifest(http, &manifest).await.1 };
     Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
+}
+
+/// The URLs that the processes of a manifest would have in an environment.
+pub(crate) fn route_urls(http: &Http, org: OrgId, env: &Name, manifest: &Manifest) -> Result<RouteUrls> {
+    check(manifest)?;
+    Ok(http.core.state().route_urls(org, env, manifest, ports::now(http).edges))
 }
 
 /// Refuses volumes that cannot work by what the leases of nodes say.

@@ -39,6 +39,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
     let failed_instance = match &deploy.failure {
         Some(DeployFailure::Task { run, .. }) => Some(*run),
         Some(DeployFailure::Answers(regression)) => Some(regression.instance),
+        Some(DeployFailure::WrongPort { instance, .. }) => Some(*instance),
         Some(DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. }) => deploy.timeline.suspect(),
         Some(DeployFailure::Superseded { .. } | DeployFailure::Deleted) | None => None,
     };

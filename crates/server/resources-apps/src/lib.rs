@@ -74,6 +74,7 @@ handlers! {
     RUNS: read(tasks::runs),
     RUN_START: write(tasks::start),
     BUILD_START: write(builds::start),
+    ROUTE_URLS: custom(apply::urls),
     GIT: read(git::show),
     GIT_CONNECT: write(git::connect::connect),
     GIT_ACTION: write(git::act),

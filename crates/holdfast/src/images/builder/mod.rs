@@ -124,7 +124,7 @@ async fn build_commit(
         return Ok(());
     }
 
-    let project = project::read(target, job, checkout).await?;
+    let project = project::read(agent, target, job, checkout).await?;
     let recipes: Vec<_> = project.builds.values().map(|inputs| inputs.recipe()).collect();
     let buildah = Buildah::begin(agent, &recipes, Some(Box::new(project.apply))).await?;
 

@@ -4,18 +4,21 @@ use super::checkout::FOLDER;
 use crate::{
     consent::{Consent, Grants},
     failure::Failure,
-    images::{build_engine::failure, build_inputs::Inputs, folder_layers::Layers, push::Target},
+    images::{
+        agent_link::AgentLink, build_args::BuildValues, build_engine::failure, build_inputs::Inputs,
+        folder_layers::Layers, push::Target,
+    },
     manifest::{self, Loaded, compose, project_id},
     output,
 };
 use holdfast_api::{
     ApplyRequest, SecretText,
-    builds::{BuildJob, Checkout, CommitApply},
+    builds::{BuildCall, BuildJob, Checkout, CommitApply},
     git::VALUES_OF_PREVIEWS,
 };
 use holdfast_compose::{Entry, Folder, Input, Message, ReadError, Topic, Translation};
 use holdfast_manifest::{at_origins, deployed};
-use holdfast_types::SecretKey;
+use holdfast_types::{SecretKey, manifest::RouteUrls};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -35,6 +38,7 @@ pub(super) struct Project {
 /// The project is described by its manifest or, if it has none, by its Compose files or Dockerfile. The folders that it
 /// mounts are uploaded to `target`.
 pub(super) async fn read(
+    agent: &AgentLink,
     target: &Target<'_>,
     job: &BuildJob,
     checkout: &Checkout,
@@ -64,10 +68,16 @@ pub(super) async fn read(
         ));
     }
 
+    let mut urls = RouteUrls::default();
+    if job.has_urls {
+        urls = agent.ask_server(BuildCall::Urls(Box::new(manifest.clone()))).await?;
+    }
+
     let mut builds = BTreeMap::new();
     for (_, reference) in manifest.images() {
         let Some(build) = declared_builds.get(reference) else { continue };
-        let inputs = Inputs::find(build, &consent)?.with_variables(&job.variables);
+        let values = BuildValues { manifest: &manifest, reference, variables: &job.variables, urls: &urls };
+        let inputs = values.give_to(Inputs::find(build, &consent)?)?;
         builds.insert(reference.to_owned(), inputs);
     }
 
@@ -122,6 +132,7 @@ fn translate(
         folder: &WithVariables { project: &project, job },
         app: Some(job.app.clone()),
         publish: checkout.source.publish.clone(),
+        port: checkout.source.port.map(u16::from),
         deployed: job.status.clone().map(deployed).unwrap_or_default(),
         ..project.input()
     };

@@ -1,6 +1,7 @@
 //! Probes a running instance and reports changes of its health.
 
 mod waking;
+mod wrong_port;
 
 use crate::{
     instance::{status::InstanceStatus, subsystems::Subsystems},
@@ -17,7 +18,7 @@ use holdfast_agent_host::{command::detail, tenant::Tenant};
 use holdfast_types::{
     Backoff, DurationMs, InstanceId, InstanceNote, Name, NoteKind,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, RouteMode, Scheme},
-    plan::{Change, InstanceSpec, RoutedPort},
+    plan::{Change, InstanceSpec, Reason, RoutedPort},
     proxy_header,
 };
 use parking_lot::Mutex;
@@ -173,21 +174,37 @@ impl<'a> Prober<'a> {
             ready.notify_one();
         }
 
-        let probes = self.probe(since, |change| {
-            if change == Change::Ready {
-                ready.notify_one();
-            }
-            report(change);
-        });
         let routes = async {
             ready.notified().await;
             self.check_routes().await;
             std::future::pending().await
         };
-        tokio::select! {
+        let evidence = Mutex::new(wrong_port::Evidence::default());
+        let sockets = async {
+            if *since == Since::Start {
+                self.watch_for_wrong_port(&evidence).await;
+            }
+            std::future::pending().await
+        };
+
+        let probes = self.probe(since, |change| {
+            if change == Change::Ready {
+                evidence.lock().was_ready = true;
+                ready.notify_one();
+            }
+            report(change);
+        });
+        let exit = tokio::select! {
             exit = probes => exit,
             never = routes => never,
+            never = sockets => never,
+        };
+
+        // The grace period is over, so a finding that has waited for its end counts now.
+        if exit.reason == Reason::HealthTimeout {
+            self.status.lock().wrong_port = evidence.lock().finding;
         }
+        exit
     }
 
     /// Checks repeatedly that each routed port speaks the protocol that its route needs, until all of them do. Each

@@ -4,6 +4,7 @@ use crate::runtime::Usage;
 use holdfast_agent_host::cgroup::MemoryNeed;
 use holdfast_types::{
     ByteSize, EnvId, HostPattern, InstanceNote, InstanceUsage, Name, NoteKind, limits, plan::InstanceSpec,
+    web_port::WrongPort,
 };
 use parking_lot::Mutex;
 use std::{
@@ -37,6 +38,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) notes: Vec<String>,
     /// Routes that cannot work with the protocol of the app.
     pub(crate) wrong_routes: Vec<InstanceNote>,
+    /// Where the app listens instead of the port of its route. It outlasts a restart, until that port opens.
+    pub(crate) wrong_port: Option<WrongPort>,
     /// Other hosts that the certificates at the ports of its TLS routes are for.
     pub(crate) certified: BTreeSet<HostPattern>,
     /// Why it is not ready yet, while it wakes.
@@ -50,6 +53,11 @@ pub(crate) struct InstanceStatus {
 }
 
 impl InstanceStatus {
+    /// Forgets what was true only of the run that has ended.
+    pub(crate) fn end_run(&mut self) {
+        *self = Self { wrong_port: self.wrong_port, ..Self::default() };
+    }
+
     /// Takes over the counters of an instance that an earlier agent has started.
     pub(crate) fn adopt(&mut self, usage: &Usage) {
         self.update_oom_kills(usage.oom_kills);
@@ -142,7 +150,7 @@ impl InstanceStatus {
             (NoteKind::Info, "killed at its memory cap, over an hour ago")
         };
 
-        let mut notes = Vec::new();
+        let mut notes = Vec::from_iter(self.wrong_port.map(InstanceNote::of_wrong_port));
         match self.oom_kills {
             0 => {}
             1 => notes.push(InstanceNote::new(kind, format!("1 process was {what}"))),

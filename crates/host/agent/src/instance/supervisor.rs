@@ -265,7 +265,7 @@ impl Supervisor {
     }
 
     fn mark_ended(&self) {
-        *self.status.lock() = InstanceStatus::default();
+        self.status.lock().end_run();
     }
 
     /// Reports an exit with 0 that is no crash.

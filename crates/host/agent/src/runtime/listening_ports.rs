@@ -14,6 +14,8 @@ struct Reach {
     ipv4: bool,
     /// Whether connections wait to be accepted by the app.
     has_backlog: bool,
+    /// An address of localhost at which the port is open.
+    loopback: Option<IpAddr>,
 }
 
 /// The addresses of an instance.
@@ -58,7 +60,7 @@ fn open_ports_hint(open_ports: &[u16]) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Ports {
     own: InstanceAddresses,
-    /// Ports that are open only on localhost have an empty [`Reach`].
+    /// Ports that are open only on localhost have neither family in their [`Reach`].
     all: BTreeMap<u16, Reach>,
 }
 
@@ -116,6 +118,10 @@ impl Ports {
             // `[::]` usually includes IPv4, but others use IPv6 anyway.
             IpAddr::V6(ip) if ip.is_unspecified() || ip == self.own.ipv6 => reach.ipv6 = true,
             IpAddr::V4(ip) if ip.is_unspecified() || Some(ip) == self.own.ipv4 => reach.ipv4 = true,
+            ip if ip.is_loopback() => {
+                reach.loopback = Some(ip);
+                return;
+            }
             _ => return,
         }
         reach.has_backlog |= has_backlog;
@@ -140,6 +146,16 @@ impl Ports {
     /// The ports that others can connect to.
     pub(crate) fn open(&self) -> impl Iterator<Item = u16> {
         self.all.iter().filter(|(_, reach)| reach.ipv4 || reach.ipv6).map(|(port, _)| *port)
+    }
+
+    /// An address for each port, at which a program in the instance can connect to it.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        let mut addresses = Vec::new();
+        for (port, reach) in &self.all {
+            let on_loopback = reach.loopback.map(|ip| SocketAddr::new(ip, *port));
+            addresses.extend(self.address_of(*port).ok().or(on_loopback));
+        }
+        addresses
     }
 
     /// The given ports that are open only for IPv4.

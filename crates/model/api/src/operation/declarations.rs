@@ -142,6 +142,9 @@ operations! {
     RUN_START: Write<crate::RunRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/runs", Deploy) => Command;
     /// Start a build whose files the caller sends; app and environment are created if they are new
     BUILD_START: Write<crate::builds::BuildRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/builds", Deploy) => Command;
+    /// Get the URLs that a manifest's processes would have in an environment, which need not exist
+    ROUTE_URLS: Operation<ApplyRequest, holdfast_types::manifest::RouteUrls> =
+        post("/v1/orgs/{org}/urls", May(Deploy)).filtered() => Nothing;
     /// Get the Git connection of an environment, with its latest pushes
     GIT: One<crate::git::GitStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/git").by_leader_first() => Nothing;
     /// Connect an environment to a branch; app and environment are created if they are new

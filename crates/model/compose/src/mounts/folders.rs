@@ -255,12 +255,12 @@ impl Translator<'_> {
         for (index, (name, service)) in project.services.iter().enumerate() {
             let context = service.get("build").map(build_context);
             for node in service.items_of("volumes") {
-                let Some(item) = self.parse_item(&name_of(name), node) else { continue };
+                let Some(item) = self.read_item(project, &name_of(name), node) else { continue };
 
                 let is_path = item.source.starts_with('.')
                     || item.source.contains('/')
                     || node.text_of("type") == Some("bind");
-                let path = resolve(&node.at.directory, &item.source);
+                let path = resolve(&item.node.at.directory, &item.source);
                 let contains_build_context =
                     context.as_ref().is_some_and(|context| path_below(context, &path).is_some());
                 if !is_path || contains_build_context {

@@ -22,6 +22,7 @@ use holdfast_types::{
     manifest::Manifest,
     plan::Reason,
     run::{Outcome, RunEnd},
+    web_port::{PortSetting, WrongPort},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,12 +54,14 @@ pub enum DeployFailure {
     },
     /// The new instances failed clearly more HTTP requests than the old ones.
     Answers(AnswerRegression),
+    /// A new instance answers HTTP, but not where its route leads.
+    WrongPort { process: Name, instance: InstanceId, port: WrongPort, setting: PortSetting },
 }
 
 impl DeployFailure {
     /// Whether version 1.0 cannot read this failure.
     pub(crate) const fn is_new_in_1_1(&self) -> bool {
-        matches!(self, Self::Answers(_))
+        matches!(self, Self::Answers(_) | Self::WrongPort { .. })
     }
 
     /// Why a deploy failed, as users read it.
@@ -66,6 +69,7 @@ impl DeployFailure {
         match self {
             Self::Attempts { reason, detail } => format!("an instance {}", reason.predicate(detail)),
             Self::Deadline { waiting } => format!("it timed out: {waiting}"),
+            Self::WrongPort { process, port, setting, .. } => port.with_advice(process, *setting),
             Self::Superseded { by } => {
                 format!("it was superseded by deploy {}", holdfast_types::short_id(by))
             }

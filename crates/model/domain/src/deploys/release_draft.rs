@@ -9,7 +9,7 @@ use crate::{
 use holdfast_types::{
     Name, OrgId,
     image::{Pins, ResolvedImage},
-    manifest::{HealthKind, Manifest, Route, RouteMode, Scheme},
+    manifest::{HealthKind, Manifest, Route, RouteMode, RouteUrls, Scheme},
 };
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -55,6 +55,8 @@ impl State {
     ) -> Result<Draft, Rejection> {
         let names = Names::of(self, org, &manifest.app, env);
         let mut declared = self.with_ceilings(org, env, manifest);
+        declared.fill_ports(images);
+
         let mut warnings = Vec::new();
         for route in &mut declared.routes {
             warnings.extend(fill_mode(manifest, route));
@@ -64,6 +66,12 @@ impl State {
         warnings.extend(names.fill(&mut declared, images, ports)?);
         let images = Pins::new(&declared, |name, _| Arc::new(ResolvedImage::clone(images.get(name))));
         Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images, warnings })
+    }
+
+    /// The URLs that the processes of a valid manifest would have in an environment. A build needs them, so they do not
+    /// depend on images.
+    pub fn route_urls(&self, org: OrgId, env: &Name, manifest: &Manifest, ports: EdgePorts) -> RouteUrls {
+        Names::of(self, org, &manifest.app, env).urls(manifest, ports)
     }
 }
 

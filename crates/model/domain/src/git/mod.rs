@@ -125,7 +125,10 @@ pub enum GitChange {
 
 impl GitChange {
     /// Whether version 1.0 cannot read it.
-    pub(crate) const fn is_new_in_1_1(&self) -> bool {
+    pub(crate) fn is_new_in_1_1(&self) -> bool {
+        if let Self::Connected(settings) = self {
+            return settings.source.port.is_some();
+        }
         matches!(
             self,
             Self::Identified { .. }

@@ -453,6 +453,8 @@ impl Settings {
 
     /// Whether both make the same release of a commit of the same branch.
     pub(super) fn deploys_like(&self, other: &Self) -> bool {
-        self.has_same_code(other) && self.source.publish == other.source.publish
+        self.has_same_code(other)
+            && self.source.publish == other.source.publish
+            && self.source.port == other.source.port
     }
 }

@@ -48,6 +48,7 @@ mod volume_alerts;
 mod volume_handover;
 mod volume_placement;
 mod waits;
+mod wrong_ports;
 
 pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
 pub use alerts::{alert, alerts};

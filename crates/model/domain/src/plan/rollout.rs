@@ -240,7 +240,9 @@ impl Pass<'_, '_> {
             DeployFailure::Deadline { waiting } => format!("it timed out: {waiting}"),
             DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
             DeployFailure::Deleted => "its environment is deleted".to_owned(),
-            DeployFailure::Task { .. } | DeployFailure::Answers(_) => failure.description(),
+            DeployFailure::Task { .. } | DeployFailure::Answers(_) | DeployFailure::WrongPort { .. } => {
+                failure.description()
+            }
         };
         self.push(
             Command::Deploy(DeployCommand::Fail { deploy: id, failure }),
@@ -565,6 +567,9 @@ pub(super) fn placement_request(inventory: &Inventory<'_>, name: &Name, count: u
 }
 
 fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {
+    if let Some(failure) = inventory.wrong_port() {
+        return Some(failure);
+    }
     if deploy.failures >= deploy.attempts {
         let (reason, detail) = match &deploy.last_failure {
             Some(failure) => (failure.reason, failure.detail.clone()),

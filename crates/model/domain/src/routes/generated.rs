@@ -22,7 +22,7 @@ use crate::{
 use holdfast_types::{
     EnvId, HostName, HostPattern, Name, OrgId, PathPrefix, hex,
     image::Pins,
-    manifest::{Manifest, Route, RouteMode},
+    manifest::{Manifest, Route, RouteMode, RouteUrls},
     plan::RouteMatch,
 };
 use sha2::{Digest as _, Sha256};
@@ -235,26 +235,34 @@ impl<'a> Names<'a> {
         let has_references =
             manifest.route_references().any(|(_, name)| manifest.processes.contains_key(&name));
         if has_references || manifest.routes.iter().any(Route::needs_host) {
-            warnings.extend(self.fill_hosts(manifest, images)?);
+            let completed = manifest.with_image_defaults(images)?;
+            warnings.extend(self.fill_hosts(manifest, &completed));
             manifest.fill_route_references(|host| ports.url(host));
             manifest.check()?;
         }
         Ok(warnings)
     }
 
-    /// Generates a host name for each route that has none.
+    /// The URLs that [`Self::fill`] will give the processes of a valid manifest.
+    pub(crate) fn urls(&self, manifest: &Manifest, ports: EdgePorts) -> RouteUrls {
+        // The ports that images supply are not known yet. They tell only further routes of a process from its first.
+        let mut with_hosts = manifest.clone();
+        self.fill_hosts(&mut with_hosts, manifest);
+        with_hosts.route_urls(|host| ports.url(host))
+    }
+
+    /// Generates a host name for each route that has none. `completed` is a copy of the manifest with the same routes,
+    /// in which the ports are filled in.
     ///
     /// Returns a warning for each address that will lead to a different process than before.
-    fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<Vec<String>, Rejection> {
-        // Work out the hosts from a copy in which all ports are known. That copy has the same routes, in order.
-        let completed = manifest.with_image_defaults(images)?;
-        let short_name_holder = self.short_name_holder(&completed);
+    fn fill_hosts(&self, manifest: &mut Manifest, completed: &Manifest) -> Vec<String> {
+        let short_name_holder = self.short_name_holder(completed);
         let short_name_holder = short_name_holder.as_deref();
 
         // A site is a route for a whole host. Collect the paths that are already taken on each site's host.
-        let sites: Vec<&Route> = hostless_routes(&completed).filter(|route| route.path.is_root()).collect();
+        let sites: Vec<&Route> = hostless_routes(completed).filter(|route| route.path.is_root()).collect();
         let mut site_paths = BTreeSet::new();
-        for route in hostless_routes(&completed).filter(|route| has_site(route, &sites)) {
+        for route in hostless_routes(completed).filter(|route| has_site(route, &sites)) {
             site_paths.insert((&route.process, &route.path));
         }
 
@@ -270,7 +278,7 @@ impl<'a> Names<'a> {
 
             // Routes with the same process and path need different hosts if they lead to different ports. All ports
             // but the first are therefore included in the host name.
-            let port = port_number(&completed, completed_route);
+            let port = port_number(completed, completed_route);
             let first_port =
                 *first_ports.entry((&completed_route.process, &completed_route.path)).or_insert(port);
             let port_in_name = if port == first_port { None } else { port };
@@ -299,7 +307,7 @@ impl<'a> Names<'a> {
                 }
             }
         }
-        Ok(warnings)
+        warnings
     }
 
     /// Fails if a new route of a completed manifest has a host that is reserved for another environment than `env`.

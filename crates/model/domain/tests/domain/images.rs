@@ -200,3 +200,54 @@ fn route_is_http_by_default() {
     shop.routes[0].listen = Some(20_000);
     assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Tcp, 0));
 }
+
+/// An app whose variable `PORT` refers to the port that its manifest leaves open.
+fn without_port() -> Manifest {
+    let mut shop = manifest("shop", "1", &[("web", 1, 64)], Some("shop.test"));
+    shop.routes[0].port = None;
+    let web = shop.processes.get_mut("web").expect("declared");
+    web.ports.clear();
+    web.health = Some(Health::new(HealthKind::Tcp, None));
+    web.env.insert("PORT".into(), "${routes.web.port}".into());
+    shop
+}
+
+#[test]
+fn reference_to_the_port_declares_that_of_the_image() {
+    for (exposed, port) in [(&[80, 443, 9000][..], 80), (&[2368], 2368), (&[], 8080)] {
+        let (mut sim, node) = cluster();
+        deploy(&mut sim, &without_port(), &defaults(exposed));
+
+        let (_, spec) = running(&sim, node, "web");
+        assert_eq!(Vec::from_iter(spec.ports.into_values()), [port]);
+        assert_eq!(spec.variables["PORT"], port.to_string());
+        assert_eq!(spec.health.and_then(|health| health.port), Some(name(&port.to_string())));
+    }
+}
+
+#[test]
+fn reference_to_the_port_prefers_the_manifest_to_the_image() {
+    let (mut sim, node) = cluster();
+    let mut shop = without_port();
+    shop.processes.get_mut("web").expect("declared").health = None;
+    shop.routes[0].port = Some(name("3000"));
+    deploy(&mut sim, &shop, &defaults(&[80]));
+    assert_eq!(running(&sim, node, "web").1.variables["PORT"], "3000");
+}
+
+#[test]
+fn url_before_the_build_is_that_of_the_release() {
+    let (sim, _) = cluster();
+    let mut shop = without_port();
+    shop.routes[0].host = None;
+    shop.routes[0].mode = None;
+
+    for (env, url) in [("prod", "http://shop.localhost"), ("pr-7", "http://shop--pr-7.localhost")] {
+        let before = sim.state.route_urls(sim.org, &name(env), &shop, Default::default());
+        assert_eq!(before.fill("${routes.web.url}"), url);
+
+        let images = pins_with(&shop, &defaults(&[80]));
+        let draft = sim.state.draft(sim.org, &name(env), &shop, &images, Default::default()).expect("valid");
+        assert_eq!(draft.manifest.route_urls(|host| format!("http://{host}")), before);
+    }
+}

@@ -408,3 +408,41 @@ fn rejects_log_that_oversubscribes_memory() {
         state.apply(&again);
     }
 }
+
+/// Applies a release whose instances never become ready, and whose agents report that they listen on port 3000.
+fn deploy_on_wrong_port(sim: &mut SimCluster, env: holdfast_types::EnvId) -> holdfast_types::DeployId {
+    sim.apply(shop("2")).expect("accepted");
+    let deploy = sim.state.envs[&env].rolling.expect("under way");
+    let report = |state: &holdfast_domain::State, id| {
+        if state.instances[&id].deploy == deploy { Change::Booting } else { Change::Ready }
+    };
+    sim.run_with(5, report);
+
+    let port = holdfast_types::web_port::WrongPort { expected: 8080, actual: 3000, is_only_local: false };
+    let (id, instance) = sim.state.instances.iter().find(|(_, it)| it.deploy == deploy).expect("placed");
+    let notes = [(*id, vec![holdfast_types::InstanceNote::of_wrong_port(port)])];
+    let node = instance.node;
+    sim.agent_status(node).notes = std::sync::Arc::new(notes.into());
+    sim.run_with(2, report);
+    deploy
+}
+
+#[test]
+fn app_on_another_port_fails_its_deploy_at_once() {
+    let (mut sim, env) = serving();
+    let served: Vec<_> = sim.state.instances.keys().copied().collect();
+    let deploy = deploy_on_wrong_port(&mut sim, env);
+
+    let why = sim.state.deploys[&deploy].failure_description().expect("it has failed");
+    assert!(why.starts_with("web listens on port 3000, but requests go to port 8080; "), "{why}");
+    assert!(!why.contains("--port"), "the flag is no use for an image of a registry: {why}");
+    assert!(served.iter().all(|id| sim.state.instances[id].state == InstanceState::Ready));
+}
+
+#[test]
+fn app_on_another_port_waits_until_the_upgrade_is_finalised() {
+    let (mut sim, env) = serving();
+    sim.state.format = 1;
+    let deploy = deploy_on_wrong_port(&mut sim, env);
+    assert!(sim.state.deploys[&deploy].state.is_active());
+}

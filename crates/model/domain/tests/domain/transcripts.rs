@@ -490,6 +490,7 @@ fn render(event: &Event) -> String {
             }
             DeployFailure::Superseded { by } => format!("{kind} {deploy}: superseded by {by}"),
             DeployFailure::Answers(regression) => format!("{kind} {deploy}: {regression}"),
+            DeployFailure::WrongPort { process, port, .. } => format!("{kind} {deploy}: {process} {port}"),
             DeployFailure::Deleted => format!("{kind} {deploy}: deleted"),
             DeployFailure::Task { task, .. } => format!("{kind} {deploy}: task {task} failed"),
         },

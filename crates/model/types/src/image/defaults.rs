@@ -4,7 +4,7 @@ use crate::{
     Name,
     image::{ImageDefaults, Pins},
     manifest::{Manifest, Port, Process, ValidationError},
-    secret_reference,
+    secret_reference, web_port,
 };
 use std::{collections::BTreeMap, path::Path};
 
@@ -60,6 +60,33 @@ impl Manifest {
         Ok(manifest)
     }
 
+    /// Replaces each `${routes.PROCESS.port}`. If neither that process nor its route names a port, the process gets the
+    /// one that its image suggests, as if the manifest declared it.
+    ///
+    /// The result is stored with the release, so this choice may change between versions.
+    pub fn fill_ports(&mut self, images: &Pins) {
+        let names: Vec<Name> = self.processes.keys().cloned().collect();
+        for name in &names {
+            let Some(route) = self.referenced_route(name) else { continue };
+            let named_port = route.port.clone();
+            if !self.refers_to_port_of(name) {
+                continue;
+            }
+
+            let image = &images.get(Some(name)).defaults;
+            let process = self.processes.get_mut(name).expect("the name is that of a process");
+            if named_port.is_none() && process.ports.is_empty() {
+                declare_port(process, web_port::of_image(&image.ports));
+            }
+
+            // A route whose port is not clear is refused later, with the reason.
+            let port = named_port.or_else(|| only_port(name, process, image).ok());
+            if let Some(number) = port.and_then(|port| process.port_number(&port)) {
+                self.fill_port_reference(name, number);
+            }
+        }
+    }
+
     /// The paths that the image of a process declares with `VOLUME`, and that are in none of its volumes or `tmpfs`.
     pub fn ephemeral_paths<'a>(&self, images: &'a Pins, name: &Name) -> Vec<&'a str> {
         let Some(process) = self.processes.get(name) else { return Vec::new() };
@@ -84,6 +111,17 @@ impl Manifest {
         }
         warnings
     }
+}
+
+/// Gives a process its only port, which its probe then uses too.
+fn declare_port(process: &mut Process, number: u16) {
+    let name: Name = number.to_string().parse().expect("a number is a name");
+    if let Some(health) = &mut process.health
+        && health.lacks_port()
+    {
+        health.port = Some(name.clone());
+    }
+    process.ports.push(Port { name, port: number, protocol: None });
 }
 
 /// The port of a route that names none; else the problem.

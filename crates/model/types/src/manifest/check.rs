@@ -336,7 +336,10 @@ impl Process {
             }
         }
 
-        if let Some(health) = &self.health {
+        // A probe that waits for the port of the image is checked when a server has filled in that port.
+        if let Some(health) = &self.health
+            && !(health.lacks_port() && self.may_get_port_of_image())
+        {
             health.check(&format!("{path}.health"), &port_names, errors);
         }
         errors.add_if_failed(self.placement.check(&format!("{path}.placement")));
@@ -378,6 +381,11 @@ impl Process {
 }
 
 impl Health {
+    /// Whether the probe connects to a port, and does not say to which.
+    pub(crate) fn lacks_port(&self) -> bool {
+        self.port.is_none() && !matches!(self.kind, HealthKind::Exec | HealthKind::None)
+    }
+
     /// Checks the settings of a health probe. `ports` holds the names of the probed process's ports.
     fn check(&self, path: &str, ports: &BTreeSet<&Name>, errors: &mut Errors) {
         if self.kind == HealthKind::None {

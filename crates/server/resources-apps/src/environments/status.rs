@@ -14,7 +14,13 @@ use holdfast_domain::{
     state::{Instance, InstanceState},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
-use holdfast_types::{Generation, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel, plan::Reason};
+use holdfast_types::{
+    Generation, Name, RoleScope,
+    env_fault::EnvFault,
+    manifest::EnvLabel,
+    plan::Reason,
+    web_port::{WEB_PROCESS, WebPort},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Gathers the full status of an environment: its release, deploy, processes, routes, volumes and health.
@@ -36,6 +42,7 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         release: target_deploy.and_then(|deploy| releases::row(state, &env.record, deploy.release)),
         deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
         serving: deploys::serving(snapshot, env.id),
+        web_port: web_port(state, env),
         depends_on: depends_on(snapshot, env),
         processes: processes(snapshot, env, &verdict.reasons),
         routes: routes.collect(),
@@ -46,6 +53,21 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         verdict: to_api(env, verdict),
         event: state.head,
     })
+}
+
+/// The port of `web` in the release that serves, which a project without a manifest keeps.
+fn web_port(state: &State, env: &EnvironmentRef) -> Option<WebPort> {
+    let mut serving = env.record.serving;
+    if serving.is_none() {
+        let parent = EnvLabel { app: env.app.clone(), env: env.record.parent.clone()? };
+        serving = state.envs.get(&state.env_of(env.org, &parent)?)?.serving;
+    }
+
+    let release = state.release_of(serving)?;
+    let name: Name = WEB_PROCESS.parse().expect("a valid name");
+    let port = release.manifest.referenced_route(&name)?.port.as_ref()?;
+    let number = release.manifest.processes.get(&name)?.port_number(port)?;
+    Some(WebPort { number, exposed: release.images.get(Some(&name)).defaults.ports.clone() })
 }
 
 /// The verdicts that this server can give.

@@ -124,6 +124,7 @@ fn merge_settings(http: &Http, old: Option<&Settings>, body: &GitConnectRequest)
         dir: dir_segments.join("/"),
         paths: paths.unwrap_or(old_source.paths).into_iter().filter(|path| !path.is_empty()).collect(),
         publish: publish.unwrap_or(old_source.publish),
+        port: body.port.or(old_source.port),
         previews: previews.unwrap_or(old_source.previews),
         ..old_source
     };

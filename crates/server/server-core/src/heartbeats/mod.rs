@@ -599,8 +599,8 @@ impl Heartbeats {
     }
 }
 
-/// Whether a new lease may change what planners decide. They do not use ports and notes, and one that lacks room for a
-/// volume tries again by itself.
+/// Whether a new lease may change what planners decide. They use neither ports nor most notes, and one that lacks room
+/// for a volume tries again by itself.
 fn differs_for_planners(old: &RoleStatus, new: &RoleStatus) -> bool {
     old.generation != new.generation
         || old.pressure != new.pressure
@@ -611,6 +611,13 @@ fn differs_for_planners(old: &RoleStatus, new: &RoleStatus) -> bool {
         || old.no_user_namespaces != new.no_user_namespaces
         || old.builds != new.builds
         || !probes(old).eq(probes(new))
+        || !on_wrong_ports(old).eq(on_wrong_ports(new))
+}
+
+/// The instances that an agent has found to listen in the wrong place.
+fn on_wrong_ports(status: &RoleStatus) -> impl Iterator<Item = &InstanceId> {
+    let wrong = status.notes.iter().filter(|(_, notes)| notes.iter().any(|note| note.wrong_port.is_some()));
+    wrong.map(|(instance, _)| instance)
 }
 
 /// What an edge's own requests got. Its counts change with every lease, so planners read those at their next tick.
@@ -643,7 +650,7 @@ fn limit_note(note: &InstanceNote) -> InstanceNote {
         NoteKind::WrongProtocol { host } => NoteKind::WrongProtocol { host: limit_text(host) },
         other => other.clone(),
     };
-    InstanceNote::new(kind, limit_text(&note.text))
+    InstanceNote { kind, text: limit_text(&note.text), wrong_port: note.wrong_port }
 }
 
 /// Limits the text of a node that cannot run microVMs: it becomes part of the failures of deploys.
