@@ -184,6 +184,7 @@ mod tests {
             dockerfile: dockerfile.to_owned(),
             dockerfile_ignore_rules: None,
             context_ignore_rules: String::new(),
+            notes: Vec::new(),
         })?;
         Ok(inputs.build.args.iter().map(|(name, value)| format!("{name}={value}")).collect())
     }

@@ -85,7 +85,7 @@ fn app_that_opens_side_ports_first_is_deployed() {
 fn commit_on_another_port_is_mended_by_the_advised_command() {
     let fixture = Fixture::new();
     fs::remove_file(fixture.shop.dir.join("web/holdfast.toml")).expect("removed");
-    fixture.shop.write("web/Dockerfile", &dockerfile(&listen("3000")));
+    fixture.shop.write("web/Dockerfile", dockerfile(&listen("3000")));
     fixture.push_page("one");
     fixture.connect("--dir web").exits(1).stderr_has(&["holdfast git connect --port 3000"]);
 
