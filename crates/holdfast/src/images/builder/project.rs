@@ -5,6 +5,8 @@ use crate::{
     consent::{Consent, Grants},
     failure::Failure,
     images::{
+        agent_link::AgentLink,
+        build_args::BuildValues,
         build_engine::failure,
         build_inputs::{Inputs, deployed_image_of},
         built_release::LACKS_IMAGE,
@@ -16,13 +18,13 @@ use crate::{
 };
 use holdfast_api::{
     ApplyRequest, SecretText,
-    builds::{BuildJob, Checkout, CommitApply},
+    builds::{BuildCall, BuildJob, Checkout, CommitApply},
     git::VALUES_OF_PREVIEWS,
 };
 use holdfast_compose::{Deployed, Entry, Folder, Input, Message, ReadError, Topic, Translation};
 use holdfast_dockerfile::Parent;
 use holdfast_manifest::{at_origins, deployed, deployed_release};
-use holdfast_types::SecretKey;
+use holdfast_types::{SecretKey, manifest::RouteUrls};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -42,6 +44,7 @@ pub(super) struct Project {
 /// The project is described by its manifest or, if it has none, by its Compose files or Dockerfile. The folders that it
 /// mounts are uploaded to `target`.
 pub(super) async fn read(
+    agent: &AgentLink,
     target: &Target<'_>,
     job: &BuildJob,
     checkout: &Checkout,
@@ -75,11 +78,17 @@ pub(super) async fn read(
         ));
     }
 
+    let mut urls = RouteUrls::default();
+    if job.has_urls {
+        urls = agent.ask_server(BuildCall::Urls(Box::new(manifest.clone()))).await?;
+    }
+
     let mut builds = BTreeMap::new();
     for (_, reference) in manifest.images() {
         let Some(build) = declared_builds.get(reference) else { continue };
+        let values = BuildValues { manifest: &manifest, reference, variables: &job.variables, urls: &urls };
         let deployed = deployed_image_of(job.release.as_ref(), &manifest, reference);
-        let inputs = Inputs::find(build, deployed, &consent)?.with_variables(&job.variables);
+        let inputs = values.give_to(Inputs::find(build, deployed, &consent)?)?;
         // A translation has printed these notes already.
         if has_manifest && !builds.contains_key(reference) {
             inputs.notes.iter().for_each(|note| output::note(&format!("note: {note}")));
@@ -138,6 +147,7 @@ fn translate(
         folder: &WithVariables { project: &project, job },
         app: Some(job.app.clone()),
         publish: checkout.source.publish.clone(),
+        port: checkout.source.port.map(u16::from),
         deployed: Deployed {
             release: job.release.as_ref().map(deployed_release),
             variables: Some(job.variables.keys().cloned().collect()),
