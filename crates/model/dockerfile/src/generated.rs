@@ -49,6 +49,8 @@ pub struct Needs {
     pub env: BTreeMap<String, String>,
     /// The secrets that get a random value of 64 hexadecimal digits at the first deploy.
     pub generated_secrets: BTreeSet<String>,
+    /// The formats of the generated secrets that need another one, as `secrets.formats` of a manifest names them.
+    pub secret_formats: BTreeMap<String, &'static str>,
     /// The variables without which the app cannot work, and whose values only the user has.
     pub required_variables: BTreeSet<String>,
     /// Whether the build runs the app's own code, which may read the required variables.
