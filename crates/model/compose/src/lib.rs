@@ -17,6 +17,7 @@ mod error;
 mod extension;
 mod file_kind;
 mod manifest_text;
+mod missing_values;
 mod mounts;
 mod passwords;
 mod pasted;
@@ -38,6 +39,7 @@ pub use file_kind::FileKind;
 pub use holdfast_dockerfile::{
     Answer, Choice, DeployedImage, Entry, FILE_BYTES, Folder, Question, ReadError, SettingKey, Settings,
 };
+pub use missing_values::join_missing_values;
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -144,6 +146,12 @@ pub struct Translation {
 }
 
 impl Translation {
+    /// The note on the variables without which the app cannot be deployed. Its text ends with the command that sets
+    /// them all, so a caller can add flags to it.
+    pub fn missing_values(&self) -> Option<&Message> {
+        self.notes.iter().find(|note| note.topic == Topic::MissingValues)
+    }
+
     /// A message about a line of the text, counted from 1, at the line that it was translated from.
     pub fn message_at(&self, line: usize, text: &str) -> Message {
         self.origins.get(line.saturating_sub(1)).unwrap_or(&self.origins[0]).message(text)
@@ -180,11 +188,11 @@ pub struct Message {
 pub enum Topic {
     /// The variable with this name has no value.
     MissingVariable(String),
-    /// Variables have no value. The text ends with the command that sets them all, so a caller can add flags to it.
+    /// Several variables may have no value, and the message names them all.
     MissingValues,
     /// A port stays private unless the user publishes it.
     PrivatePort,
-    /// A commit lacks a file of variables.
+    /// The project lacks a file of variables.
     MissingEnvFile,
     /// The user has to choose.
     Question(Question),
@@ -229,6 +237,7 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
 fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
     let Some(root) = translator.load_compose_files() else { return Err(translator.errors) };
     let project = translator.select(root);
+    translator.refuse_missing_env_files(&project);
     // Values that are missing would cause further errors.
     if !translator.errors.is_empty() {
         return Err(translator.errors);

@@ -127,8 +127,8 @@ pub(super) enum Value {
     Literal(String),
     /// A text that Holdfast has written, which may refer to routes and secrets.
     Expression(String),
-    /// A random secret, after a fixed prefix.
-    Generated { prefix: &'static str, secret: String, format: Option<&'static str> },
+    /// A random secret.
+    Generated { secret: String, format: Option<&'static str> },
     /// Only the user has the value of this secret. `hint` says what it is, and may be empty.
     FromUser { secret: String, hint: String, basis: Basis },
     /// The user may have set this secret. Otherwise the variable is left out.
@@ -261,6 +261,13 @@ impl App {
             if workload.variable(&variable.name).is_none() {
                 workload.env.push(variable.clone());
             }
+        }
+    }
+
+    /// Gives a variable to the users of a build, in the place of the value that they have.
+    pub fn replace(&mut self, build: usize, variable: &Variable) {
+        for workload in self.users_of(build) {
+            workload.set_variable(variable.clone());
         }
     }
 
@@ -410,7 +417,7 @@ impl Variable {
 impl Value {
     /// A secret of 64 hexadecimal digits.
     pub fn generated(secret: &str) -> Self {
-        Self::Generated { prefix: "", secret: secret.to_owned(), format: None }
+        Self::Generated { secret: secret.to_owned(), format: None }
     }
 
     pub fn from_user(secret: &str, hint: &str, basis: Basis) -> Self {

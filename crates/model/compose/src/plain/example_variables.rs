@@ -78,9 +78,7 @@ pub(super) fn add(translator: &mut Translator<'_>, app: &mut App) {
                 // The example may explain a variable that the framework requires, or provide it.
                 (Some(Value::FromUser { basis: Basis::Inferred, .. }), Some(value)) => {
                     if !is_compiled_in(app, index, &value) {
-                        for workload in app.users_of(index) {
-                            workload.set_variable(Variable::new(name, value.clone(), &example.at));
-                        }
+                        app.replace(index, &Variable::new(name, value, &example.at));
                     }
                 }
                 (Some(_), _) => {}

@@ -25,8 +25,8 @@ struct Sign {
 enum Need {
     /// This variable is a random secret.
     Secret(&'static str),
-    /// This variable is a random key in Laravel's format.
-    LaravelKey(&'static str),
+    /// This variable is a random secret of exactly 32 characters.
+    ShortSecret(&'static str),
     /// The variable with this name has this value.
     Value { name: &'static str, value: &'static str },
     /// This variable has a part of the address of a PostgreSQL database.
@@ -91,7 +91,7 @@ const FRAMEWORKS: &[Framework] = &[
     Framework {
         title: "Laravel",
         signs: &[LARAVEL],
-        needs: &[Need::LaravelKey("APP_KEY"), Need::Value { name: "APP_URL", value: OWN_URL }],
+        needs: &[Need::ShortSecret("APP_KEY"), Need::Value { name: "APP_URL", value: OWN_URL }],
     },
     Framework {
         title: "PostgreSQL",
@@ -215,13 +215,8 @@ impl OwnImage {
     fn add(&self, translator: &mut Translator<'_>, app: &mut App, need: &Need) {
         match *need {
             Need::Secret(name) => self.set(app, name, Value::generated(name)),
-            Need::LaravelKey(name) => {
-                let secret = format!("{name}_BASE64");
-                self.set(
-                    app,
-                    name,
-                    Value::Generated { prefix: "base64:", secret, format: Some("base64_32") },
-                );
+            Need::ShortSecret(name) => {
+                self.set(app, name, Value::Generated { secret: name.to_owned(), format: Some("hex32") });
             }
             Need::Value { name, value } => self.set(app, name, Value::Expression(value.to_owned())),
             Need::Postgres(name, part) => self.connect(app, name, part),

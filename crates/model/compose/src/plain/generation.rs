@@ -169,7 +169,13 @@ fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: usize, needs
         app.add_default(index, &Variable::new(variable, value, &at));
     }
     for name in &needs.generated_secrets {
-        app.add_default(index, &Variable::new(name, Value::generated(name), &at));
+        let format = needs.secret_formats.get(name).copied();
+        let variable = Variable::new(name, Value::Generated { secret: name.clone(), format }, &at);
+        // A framework that needs a certain format would reject what a platform's generator makes.
+        if format.is_some() && matches!(app.value_for(index, name), Some(Value::Generated { .. })) {
+            app.replace(index, &variable);
+        }
+        app.add_default(index, &variable);
     }
     for (name, text) in &needs.env {
         // A further website has an address of its own.

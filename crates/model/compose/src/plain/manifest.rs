@@ -215,12 +215,9 @@ impl Writer<'_, '_> {
                     Toml::Template(self.translator.secrets.hide_variable(name, text.clone()))
                 }
                 Value::Expression(text) => Toml::text(text),
-                Value::Generated { prefix, secret, .. } => {
-                    Toml::Text(format!("{prefix}${{secrets.{secret}}}"))
-                }
-                Value::FromUser { secret, .. } | Value::Optional(secret) => {
-                    Toml::Text(format!("${{secrets.{secret}}}"))
-                }
+                Value::Generated { secret, .. }
+                | Value::FromUser { secret, .. }
+                | Value::Optional(secret) => Toml::Text(format!("${{secrets.{secret}}}")),
                 Value::Server { name: server, part } => {
                     // `[databases]` gives its variable and its dependency to all that run the app's own code.
                     let database_variable = self.database_variables.get(server);

@@ -19,8 +19,25 @@ use std::collections::BTreeMap;
 /// The further Dockerfiles that a question offers.
 const DOCKERFILES_MAX: usize = 4;
 
+/// The ways to deploy a project.
+pub(super) struct Ways {
+    pub choices: Vec<Choice>,
+    /// Why the user has to choose, or to confirm the only choice.
+    pub conflict: Option<String>,
+}
+
 /// Reduces the files that a project has to those that belong together. A question is recorded if several sets remain.
 pub(super) fn choose_files(translator: &mut Translator<'_>, selection: &mut Selection) {
+    let Ways { choices, conflict } = ways(translator, selection);
+    if let Some(reason) = conflict {
+        ask(translator, &At::new(&selection.paths[0], ""), Question { reason, choices });
+    } else if let [Choice { answer: Answer::Files(paths), .. }] = choices.as_slice() {
+        selection.paths.clone_from(paths);
+    }
+}
+
+/// The sets of files that belong together, out of all that a project has.
+pub(super) fn ways(translator: &mut Translator<'_>, selection: &Selection) -> Ways {
     let dockerfile = selection.path_of(FileKind::Dockerfile).map(str::to_owned);
     let lines = procfile::peek(translator, "Procfile");
 
@@ -44,18 +61,11 @@ pub(super) fn choose_files(translator: &mut Translator<'_>, selection: &mut Sele
         reasons.extend(ways.conflict);
     }
 
-    if let [Choice { answer: Answer::Files(paths), .. }] = choices.as_slice()
-        && reasons.is_empty()
-    {
-        selection.paths.clone_from(paths);
-        return;
-    }
-
-    if selection.path_of(FileKind::Render).or(selection.path_of(FileKind::Fly)).is_some() {
+    let has_platform = selection.path_of(FileKind::Render).or(selection.path_of(FileKind::Fly)).is_some();
+    if has_platform && choices.len() > 1 {
         reasons.insert(0, format!("{} describe the app in different ways", selection.paths.join(", ")));
     }
-    let at = At::new(&selection.paths[0], "");
-    ask(translator, &at, Question { reason: reasons.join(", and "), choices });
+    Ways { choices, conflict: if reasons.is_empty() { None } else { Some(reasons.join(", and ")) } }
 }
 
 /// Whether the Procfile has a command that the file of Render or Fly would leave out.
@@ -88,12 +98,6 @@ fn platform_scripts(translator: &mut Translator<'_>, path: &str) -> Vec<String> 
 }
 
 /// The ways to deploy a project from its Dockerfile, its Procfile and Heroku's files.
-struct Ways {
-    choices: Vec<Choice>,
-    /// Why the user has to choose, or to confirm the only choice.
-    conflict: Option<String>,
-}
-
 fn procfile_choices(translator: &mut Translator<'_>, selection: &Selection, lines: &[Line]) -> Ways {
     let dockerfile = selection.path_of(FileKind::Dockerfile);
     let procfile = selection.path_of(FileKind::Procfile);
@@ -109,7 +113,8 @@ fn procfile_choices(translator: &mut Translator<'_>, selection: &Selection, line
     }
 
     let all: Vec<&str> = dockerfile.into_iter().chain(procfile).chain(others.iter().copied()).collect();
-    let unopposed = Ways { choices: vec![files_choice("deploy it as on Heroku", &all)], conflict: None };
+    let effect = format!("deploy it from {}", all.join(" and "));
+    let unopposed = Ways { choices: vec![files_choice(&effect, &all)], conflict: None };
     let (Some(dockerfile), Some(procfile)) = (dockerfile, procfile) else { return unopposed };
 
     let text = translator.optional_text(dockerfile);

@@ -4,7 +4,7 @@ use super::{
     app::{App, Basis, Image, Part, Value, Variable},
     document::listed,
 };
-use crate::{Message, Topic, Translator, add_message, passwords::is_password_name, yaml::At};
+use crate::{Message, Topic, Translator, add_message, passwords::is_password_name};
 use holdfast_dockerfile::Start;
 use holdfast_types::SecretKey;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const PLACEHOLDER_HOST: &str = "no-server-during-builds.invalid";
 /// What a build gets for a generated secret. It is as long as a real one, because frameworks check that.
 const PLACEHOLDER_SECRET: &str = "placeholder-during-builds-and-never-the-value-of-the-real-secret";
 
-/// Settles all variables. If the server has told which have a value, a missing one is an error, and otherwise a note.
+/// Settles all variables. Those that still need a value are named in one note.
 pub(super) fn settle(translator: &mut Translator<'_>, app: &mut App) {
     check_variables(translator, app);
     leave_out_unset(translator, app);
@@ -73,7 +73,7 @@ fn leave_out_unset(translator: &mut Translator<'_>, app: &mut App) {
 
     if !left_out.is_empty() {
         let text = format!("the app seems to need {}; {}", with_hints(&left_out), set_advice(&left_out));
-        add_missing(&mut translator.notes, &app.workloads[0].at, &text);
+        translator.note(&app.workloads[0].at, text);
     }
 }
 
@@ -100,7 +100,7 @@ fn give_to_build(translator: &mut Translator<'_>, app: &mut App, index: usize) {
             Value::Literal(text) | Value::Expression(text) if is_public || reads_all => {
                 let is_password =
                     !is_public && (is_password_name(name) || text.contains('@') && text.contains("://"));
-                if !is_password && !text.contains("${") {
+                if !is_password && !text.contains("${secrets.") {
                     args.insert(name.clone(), text.clone());
                 }
             }
@@ -178,8 +178,7 @@ fn report_missing(translator: &mut Translator<'_>, app: &App) {
     }
     text += &set_advice(&missing);
 
-    let is_known = translator.input.deployed.variables.is_some();
-    add_missing(if is_known { &mut translator.errors } else { &mut translator.notes }, at, &text);
+    add_message(&mut translator.notes, Message { topic: Topic::MissingValues, ..at.message(&text) });
 }
 
 fn with_hints(hints: &BTreeMap<String, String>) -> String {
@@ -194,8 +193,4 @@ fn set_advice(hints: &BTreeMap<String, String>) -> String {
     let names: Vec<&str> = hints.keys().map(String::as_str).collect();
     let pronoun = if names.len() == 1 { "it" } else { "them" };
     format!("set {pronoun} with: holdfast secrets set {}", names.join(" "))
-}
-
-fn add_missing(messages: &mut Vec<Message>, at: &At, text: &str) {
-    add_message(messages, Message { topic: Topic::MissingValues, ..at.message(text) });
 }

@@ -116,7 +116,7 @@ impl<'a> Blueprint<'a> {
             return Value::Literal(self.with_own_hosts(app, value.text().unwrap_or_default()));
         }
         if entry.get("generateValue").is_some_and(Node::is_true) {
-            return Value::Generated { prefix: "", secret: name.to_owned(), format: Some("base64_32") };
+            return Value::Generated { secret: name.to_owned(), format: Some("base64_32") };
         }
 
         let Some(source) = entry.get("fromDatabase").or(entry.get("fromService")) else {
