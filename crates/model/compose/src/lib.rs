@@ -15,6 +15,7 @@ mod dockerfile;
 mod dockerfile_reader;
 mod error;
 mod extension;
+mod file_kind;
 mod manifest_text;
 mod mounts;
 mod passwords;
@@ -30,6 +31,7 @@ mod yaml;
 
 pub use dockerfile_reader::{Instruction, possible_readings};
 pub use error::LoadError;
+pub use file_kind::FileKind;
 pub use holdfast_dockerfile::{
     Answer, Choice, DeployedImage, Entry, FILE_BYTES, Folder, Question, ReadError, SettingKey, Settings,
 };
