@@ -12,7 +12,10 @@
     reason = "this is a program"
 )]
 
-use holdfast_compose::{Entry, FILE_NAMES, File, Folder, Input, ReadError, SettingKey, Settings, translate};
+use holdfast_compose::{
+    Entry, FILE_NAMES, File, FileKind, Folder, Input, ReadError, SettingKey, Settings, translate,
+    translate_found,
+};
 use holdfast_dockerfile::Parent;
 use std::{fs, path::PathBuf, process::ExitCode};
 
@@ -71,12 +74,16 @@ fn main() -> ExitCode {
         }
     }
 
+    let names_compose_files = named_paths.iter().any(|name| FileKind::of(name) == Some(FileKind::Compose));
+    let compose_names: Vec<&str> = if names_compose_files {
+        named_paths.iter().map(String::as_str).collect()
+    } else {
+        FILE_NAMES.into_iter().filter(|name| path.join(name).exists()).take(1).collect()
+    };
     let mut files = Vec::new();
-    if named_paths.is_empty()
-        && let Some(name) = FILE_NAMES.into_iter().find(|name| path.join(name).exists())
-    {
-        files
-            .push(File { name: name.to_owned(), text: fs::read_to_string(path.join(name)).expect("a text") });
+    for name in compose_names {
+        let text = fs::read_to_string(path.join(name)).expect("a text");
+        files.push(File { name: name.to_owned(), text });
     }
 
     let input = Input {
@@ -92,7 +99,8 @@ fn main() -> ExitCode {
         named_paths,
         settings,
     };
-    match translate(&input) {
+    let outcome = if names_compose_files { translate(&input) } else { translate_found(&input) };
+    match outcome {
         Ok(translation) => {
             translation.notes.iter().for_each(|note| eprintln!("note: {note}"));
             print!("{}", translation.text);

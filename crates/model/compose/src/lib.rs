@@ -3,6 +3,8 @@
 //! The text goes through the parser of manifests like any other, so `apply -f compose.yaml` and `init` cannot differ.
 //! Nothing here does I/O: files and variables come from a [`Folder`], and pasted text has none.
 //!
+//! `choice` decides which files describe the app, from what `found_files` and `laptop` see.
+//!
 //! In order: `yaml`, `variables` and `project` give the services; `service` translates each, with `keys`, `mounts` and
 //! `passwords`; `volumes` and `ports` look at all of them; `write` makes the text.
 //!
@@ -11,11 +13,15 @@
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
+mod build_keys;
+mod choice;
 mod dockerfile;
 mod dockerfile_reader;
 mod error;
 mod extension;
 mod file_kind;
+mod found_files;
+mod laptop;
 mod manifest_text;
 mod mounts;
 mod passwords;
@@ -29,9 +35,11 @@ mod variables;
 mod volumes;
 mod yaml;
 
+pub use choice::translate_found;
 pub use dockerfile_reader::{Instruction, possible_readings};
 pub use error::LoadError;
 pub use file_kind::FileKind;
+pub use found_files::describes_app;
 pub use holdfast_dockerfile::{
     Answer, Choice, DeployedImage, Entry, FILE_BYTES, Folder, Question, ReadError, SettingKey, Settings,
 };
@@ -67,6 +75,7 @@ pub struct File {
 }
 
 /// What is translated.
+#[derive(Clone)]
 pub struct Input<'a> {
     /// Where other files and variables come from.
     pub folder: &'a dyn Folder,
@@ -87,6 +96,7 @@ pub struct Input<'a> {
     /// What the environment has from earlier applies.
     pub deployed: Deployed,
     /// The files other than Compose files that the user has named, as in `Dockerfile`, relative to the directory.
+    /// If the user has named Compose files instead, these are their paths, relative to the folder.
     pub named_paths: Vec<String>,
     /// What the user has chosen for a generated Dockerfile.
     pub settings: Settings,
@@ -175,6 +185,8 @@ pub enum Topic {
     PrivatePort,
     /// A commit lacks a file of variables.
     MissingEnvFile,
+    /// Other files than the translated ones could describe the app.
+    ChosenFiles,
     /// The user has to choose.
     Question(Question),
     Other,
@@ -185,7 +197,7 @@ impl Message {
     pub fn missing_variable(&self) -> Option<&str> {
         match &self.topic {
             Topic::MissingVariable(name) => Some(name),
-            Topic::PrivatePort | Topic::MissingEnvFile | Topic::Question(_) | Topic::Other => None,
+            _ => None,
         }
     }
 }
@@ -220,6 +232,7 @@ fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Me
     }
 
     let mut services = translator.services(&project);
+    translator.note_unused_settings();
     let volumes = translator.volumes(&project, &mut services);
     let routes = translator.routes(&mut services);
 
@@ -260,6 +273,8 @@ struct Translator<'a> {
     ports: Vec<Port>,
     /// Found when the first folder is mounted.
     volume_folders: Option<mounts::VolumeFolders>,
+    /// Whether a build of a Compose file has taken [`Input::settings`].
+    has_used_settings: bool,
     /// The files and directories that were read.
     reads: usize,
     spent_bytes: usize,
@@ -277,6 +292,7 @@ impl<'a> Translator<'a> {
             addresses: BTreeMap::new(),
             ports: Vec::new(),
             volume_folders: None,
+            has_used_settings: false,
             reads: 0,
             spent_bytes: 0,
             notes: Vec::new(),

@@ -197,7 +197,8 @@ impl Translator<'_> {
         }
 
         // A build that has only a context is written in the short form, which is just that path.
-        let table = self.build_table(project, &build, &context);
+        let mut table = self.build_table(project, &build, &context);
+        table.extend(self.chosen_build_keys(&build, &context));
         let has_only_context = table.len() == 1;
         let value = if has_only_context { Toml::text(&context) } else { Toml::Table(table) };
         service.set("image.build", value, &build.at);

@@ -1,0 +1,246 @@
+//! Finds the signs that a Compose file serves a developer's laptop, and does not describe the app for a server.
+//!
+//! The file is read without the variables of the shell, so that one which is left aside needs no consent for them.
+
+use crate::{
+    Entry, Folder, Input, ReadError, Translator,
+    dockerfile_reader::read_dockerfile,
+    name_of,
+    passwords::has_word,
+    project::inside,
+    yaml::{At, Node},
+};
+use holdfast_types::Name;
+use std::collections::BTreeSet;
+
+/// The images of databases, queues and developers' tools, by the last part of their names.
+const SUPPORT_IMAGES: &str = "adminer azurite cassandra clickhouse-server cockroach couchdb cp-kafka cp-zookeeper \
+    dragonfly dynamodb-local elasticmq elasticsearch etcd firebase-tools influxdb jaeger kafka kafka-ui keydb kibana \
+    localstack mailcatcher maildev mailhog mailpit mariadb mc meilisearch memcached minio mongo mongo-express mongodb \
+    mongodb-community-server mysql mysql-server nats neo4j opensearch pgadmin4 pgbouncer pgvector pgweb phpmyadmin \
+    postgis postgres postgresql qdrant rabbitmq redis redis-commander redis-stack redis-stack-server redisinsight \
+    redpanda smtp4dev solr stripe-cli timescaledb timescaledb-ha typesense valkey zipkin zookeeper";
+/// The publishers of which every image is such a one.
+const SUPPORT_PUBLISHERS: &str = "jaegertracing mssql selenium seleniarm";
+/// The names of a service that builds a database with its own extensions.
+const DATABASE_SERVICES: &str = "db database";
+/// The tags, and the words in a name, of an image that exists only where it was built.
+const LOCAL_WORDS: &str = "app dev local my";
+/// The words for development in the name of a stage or a Dockerfile.
+const DEVELOPMENT_WORDS: &str = "dev develop development local";
+/// The variables that choose the mode of a framework.
+const MODE_VARIABLES: [&str; 5] = ["NODE_ENV", "RAILS_ENV", "RACK_ENV", "FLASK_ENV", "MIX_ENV"];
+/// The words that start a development server or a watcher, or keep a container alive for an editor.
+const DEVELOPMENT_COMMANDS: &[&str] = &[
+    "--reload",
+    "--watch",
+    "air",
+    "artisan serve",
+    "bin/dev",
+    "bun dev",
+    "cargo watch",
+    "dotnet watch",
+    "fastapi dev",
+    "flask run",
+    "gatsby develop",
+    "hugo server",
+    "jekyll serve",
+    "next dev",
+    "ng serve",
+    "nodemon",
+    "nuxt dev",
+    "pnpm dev",
+    "run dev",
+    "runserver",
+    "runserver_plus",
+    "sleep infinity",
+    "start:dev",
+    "tail -f /dev/null",
+    "ts-node-dev",
+    "tsx watch",
+    "webpack-dev-server",
+    "yarn dev",
+];
+
+/// What the active services of Compose files do with the project.
+pub(crate) struct Stack {
+    /// The start of the first file.
+    pub at: At,
+    pub services: Vec<ServiceUse>,
+}
+
+/// What one service does with the project.
+pub(crate) struct ServiceUse {
+    pub name: String,
+    pub image: ImageUse,
+    /// Whether it mounts the project's folder, or the source that its image is built from.
+    pub mounts_source: bool,
+    /// What shows that it runs for development, as in ``runs `runserver` ``.
+    pub development_sign: Option<String>,
+}
+
+/// Where the image of a service comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ImageUse {
+    /// It is a database or a tool.
+    Support,
+    /// It is built in this context, relative to the folder.
+    Built(String),
+    /// No registry is likely to have an image of this name.
+    Local(String),
+    /// Any other image.
+    Ready,
+    /// The service has neither `image` nor `build`, so its file only adds to another one.
+    Missing,
+}
+
+/// A folder whose shell has only the settings of Compose itself.
+struct WithoutVariables<'a>(&'a dyn Folder);
+
+impl Folder for WithoutVariables<'_> {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
+        self.0.read(path)
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        if name == "COMPOSE_PROFILES" { self.0.variable(name) } else { None }
+    }
+}
+
+impl Stack {
+    /// Reads the Compose files of an input. There is no stack if they cannot be parsed, or have no active service.
+    pub fn of(input: &Input<'_>) -> Option<Self> {
+        let input = Input { folder: &WithoutVariables(input.folder), ..input.clone() };
+        let mut translator = Translator::new(&input);
+        let root = translator.load_compose_files()?;
+        let project = translator.select(root);
+
+        let mut services = Vec::new();
+        for (name, node) in &project.services {
+            let image = image_use(name, node);
+            let mounts_source = mounts_source(node, &image);
+            let development_sign = development_sign(node);
+            services.push(ServiceUse { name: name.clone(), image, mounts_source, development_sign });
+        }
+        if services.is_empty() { None } else { Some(Self { at: project.at, services }) }
+    }
+
+    /// The services that are neither databases nor tools.
+    pub fn apps(&self) -> Vec<&ServiceUse> {
+        self.services.iter().filter(|service| service.image != ImageUse::Support).collect()
+    }
+
+    /// The names of the databases and tools.
+    pub fn support_names(&self) -> Vec<&str> {
+        let support = self.services.iter().filter(|service| service.image == ImageUse::Support);
+        support.map(|service| service.name.as_str()).collect()
+    }
+
+    /// The names that its services have as processes and tasks.
+    pub fn workload_names(&self) -> BTreeSet<Name> {
+        self.services.iter().map(|service| name_of(&service.name)).collect()
+    }
+
+    /// Whether a service builds an image of the project.
+    pub fn builds(&self) -> bool {
+        self.services.iter().any(ServiceUse::is_built)
+    }
+
+    /// The first service that runs the project's source for development.
+    pub fn development_service(&self) -> Option<&ServiceUse> {
+        let mut apps = self.apps().into_iter();
+        apps.find(|app| app.development_sign.is_some() && (app.mounts_source || app.is_built()))
+    }
+}
+
+impl ServiceUse {
+    pub const fn is_built(&self) -> bool {
+        matches!(self.image, ImageUse::Built(_))
+    }
+}
+
+/// The words of a development server in the last `CMD` of a Dockerfile.
+pub(crate) fn development_command_of(dockerfile: &str) -> Option<&'static str> {
+    let command =
+        read_dockerfile(dockerfile).into_iter().rfind(|instruction| instruction.keyword == "CMD")?;
+    development_command(&command.arguments.join(" "))
+}
+
+fn image_use(service_name: &str, node: &Node) -> ImageUse {
+    if let Some(build) = node.get("build") {
+        let declared = build.text_of("context").unwrap_or(".");
+        let context = inside(&build.at.directory, declared).unwrap_or_else(|| declared.to_owned());
+        let is_named_as_support =
+            has_word(SUPPORT_IMAGES, service_name) || has_word(DATABASE_SERVICES, service_name);
+        return if is_named_as_support && context != "." {
+            ImageUse::Support
+        } else {
+            ImageUse::Built(context)
+        };
+    }
+
+    let Some(image) = node.get("image") else { return ImageUse::Missing };
+    // A name with an unset variable has no text.
+    let Some(reference) = image.text() else { return ImageUse::Ready };
+    let without_digest = reference.split('@').next().unwrap_or(reference);
+    let (publisher, name_and_tag) = without_digest.rsplit_once('/').unwrap_or(("", without_digest));
+    let (name, tag) = name_and_tag.split_once(':').unwrap_or((name_and_tag, ""));
+
+    if has_word(SUPPORT_IMAGES, name) || publisher.split('/').any(|part| has_word(SUPPORT_PUBLISHERS, part)) {
+        return ImageUse::Support;
+    }
+
+    let has_local_word = name.split(['-', '_']).chain([tag]).any(|word| has_word(LOCAL_WORDS, word));
+    if (publisher.is_empty() && has_local_word) || node.text_of("pull_policy") == Some("never") {
+        return ImageUse::Local(reference.to_owned());
+    }
+    ImageUse::Ready
+}
+
+fn mounts_source(node: &Node, image: &ImageUse) -> bool {
+    let context = if let ImageUse::Built(context) = image { context.as_str() } else { "." };
+    for item in node.items_of("volumes") {
+        let written = item.text().or_else(|| item.text_of("source")).unwrap_or_default();
+        let source = written.split(':').next().unwrap_or_default();
+        if !source.starts_with('.') {
+            continue;
+        }
+
+        let Some(path) = inside(&item.at.directory, source) else { continue };
+        let last_part = path.rsplit('/').next().unwrap_or_default();
+        if path == "." || path == context || has_word("src app index.html", last_part) {
+            return true;
+        }
+    }
+    false
+}
+
+fn development_sign(node: &Node) -> Option<String> {
+    let items = node.items_of("entrypoint").iter().chain(node.items_of("command"));
+    let words: Vec<&str> = items.filter_map(Node::text).collect();
+    if let Some(command) = development_command(&words.join(" ")) {
+        return Some(format!("runs `{command}`"));
+    }
+
+    for key in ["target", "dockerfile"] {
+        if let Some(name) = node.get("build").and_then(|build| build.text_of(key))
+            && name.split(['.', '-', '_', '/']).any(|word| has_word(DEVELOPMENT_WORDS, word))
+        {
+            return Some(format!("builds `{name}`"));
+        }
+    }
+
+    let variables = node.get("environment")?;
+    let mut names = MODE_VARIABLES.into_iter();
+    let name =
+        names.find(|name| variables.text_of(name).is_some_and(|mode| has_word("dev development", mode)))?;
+    Some(format!("sets {name} for development"))
+}
+
+fn development_command(script: &str) -> Option<&'static str> {
+    let words = script.split(|letter: char| letter.is_whitespace() || "\"',;[]&".contains(letter));
+    let words: Vec<&str> =
+        words.map(|word| word.trim_start_matches("./")).filter(|word| !word.is_empty()).collect();
+    let padded = format!(" {} ", words.join(" "));
+    DEVELOPMENT_COMMANDS.iter().copied().find(|command| padded.contains(&format!(" {command} ")))
+}
