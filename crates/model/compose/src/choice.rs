@@ -469,3 +469,6 @@ fn with_note(outcome: Outcome, at: &At, text: &str) -> Outcome {
     translation.notes.insert(0, Message { topic: Topic::ChosenFiles, ..at.message(text) });
     Ok(translation)
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,7 @@ use super::*;
 use holdfast_dockerfile::GENERATED_HEADER;
 
 /// Files by their paths. One whose name begins with `$` is a variable of the shell.
-struct Files<'a>(&'a [(&'a str, &'a str)]);
+pub(crate) struct Files<'a>(pub(crate) &'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
     fn read(&self, path: &str) -> Result<Entry, ReadError> {
@@ -65,7 +65,7 @@ fn web(keys: &str) -> String {
 
 /// Each wanted text appears; one that begins with `!` does not.
 #[track_caller]
-fn check(output: &str, wanted: &[&str]) {
+pub(crate) fn check(output: &str, wanted: &[&str]) {
     for text in wanted {
         let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
         assert!(is_right, "{text}\n\n{output}");
