@@ -25,6 +25,10 @@ pub struct GitConnectRequest {
     pub branch: Option<String>,
     /// The project's folder in the repository.
     pub dir: Option<String>,
+    /// The files in that folder that describe the app; an empty list means those that a build finds. Absent, they stay
+    /// unless the folder changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<String>>,
     /// Git's pathspecs for the files that a push must change to be deployed.
     pub paths: Option<Vec<String>>,
     /// The published ports of a Compose file that become public.

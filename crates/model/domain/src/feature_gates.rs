@@ -25,6 +25,7 @@
 //! - `GitChange::Granted`: [`Event::feature`].
 //! - `GitChange::GrantRevoked`: [`Event::feature`].
 //! - `GitChange::SubmodulesSet`: [`Event::feature`]. Until then all submodules on the same host get the credentials.
+//! - `GitSource.files`: [`Event::feature`] asks for it in a connection. A builder of version 1.0 would take other files.
 //! - `Recipients::Builds`: [`Event::feature`] asks for it in a new version of secrets.
 //! - `VersionDetails::Copied`: [`Event::feature`]. Until then a copy counts as a value of the connection's maker.
 //! - `ChannelKind::Email`: [`Event::feature`] asks for it in a new channel.

@@ -20,6 +20,9 @@ pub struct GitSource {
     pub branch: String,
     /// The project's folder in the repository; empty for the top folder.
     pub dir: String,
+    /// The files in that folder that describe the app, in their order; empty for those that a build finds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
     /// Git's pathspecs for the files that a push must change to be deployed; empty for all files.
     pub paths: Vec<String>,
     /// The published ports of a Compose file that become public.

@@ -126,6 +126,9 @@ pub enum GitChange {
 impl GitChange {
     /// Whether version 1.0 cannot read it.
     pub(crate) const fn is_new_in_1_1(&self) -> bool {
+        if let Self::Connected(settings) = self {
+            return !settings.source.files.is_empty();
+        }
         matches!(
             self,
             Self::Identified { .. }

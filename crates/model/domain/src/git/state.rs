@@ -449,6 +449,7 @@ impl Settings {
         self.source.url == other.source.url
             && self.source.branch == other.source.branch
             && self.source.dir == other.source.dir
+            && self.source.files == other.source.files
     }
 
     /// Whether both make the same release of a commit of the same branch.

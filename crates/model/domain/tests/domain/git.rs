@@ -337,6 +337,39 @@ fn connection_of_version_1_0_gets_tokens_and_grants_for_what_serves() {
     assert!(!state.may_deploy(previews, env) && !state.may_read_namespace(previews, fixture.sim.org, &path));
 }
 
+/// Changes the fixture's connection so that it names a Dockerfile.
+fn connect_with_file(fixture: &mut Fixture) -> Result<Vec<Event>, Rejection> {
+    let mut settings = settings();
+    settings.source.files = vec!["Dockerfile".to_owned()];
+    let label = "shop/prod".parse().expect("a label");
+    let connect = GitCommand::Connect { org: fixture.sim.org, label, settings, submodules: <_>::default() };
+    fixture.sim.submit_by(fixture.by, Command::Git(connect))
+}
+
+#[test]
+fn connection_names_files_only_after_the_upgrade() {
+    let mut fixture = Fixture::connected_by(|sim| {
+        sim.state.format = 1;
+        Actor::Token(sim.create_token(10, Role::Owner, None))
+    });
+    assert!(matches!(connect_with_file(&mut fixture), Err(Rejection::NotUpgraded(_))));
+
+    fixture.sim.state.format = 2;
+    connect_with_file(&mut fixture).expect("connected");
+}
+
+#[test]
+fn other_files_get_a_new_token_and_a_new_build() {
+    let mut fixture = Fixture::new();
+    let first = fixture.see("a", None);
+    let old_actor = fixture.actor_of(first);
+
+    connect_with_file(&mut fixture).expect("connected");
+    let second = fixture.see("a", None);
+    assert_eq!([first, second].map(|push| fixture.push(push).state), [PushState::Skipped, PushState::Queued]);
+    assert_ne!(fixture.actor_of(second), old_actor);
+}
+
 #[test]
 fn preview_of_a_pull_request_inherits_the_requirement_of_microvms() {
     let mut fixture = Fixture::new();

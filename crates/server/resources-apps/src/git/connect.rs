@@ -12,7 +12,7 @@ use holdfast_server_http::{ApiError, Http, Prepared, Result, Write, lookup::pars
 use holdfast_types::{OrgId, git::GitSource, limits, manifest::EnvLabel};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// The most paths, the most published ports, and the most submodules.
+/// The most files, the most paths, the most published ports, and the most submodules.
 const ITEMS_MAX: usize = 32;
 /// The longest branch, folder or path.
 const TEXT_BYTES_MAX: usize = 255;
@@ -115,13 +115,21 @@ fn merge_settings(http: &Http, old: Option<&Settings>, body: &GitConnectRequest)
         }
     };
 
-    let GitConnectRequest { branch, dir, paths, publish, previews, .. } = body.clone();
+    let GitConnectRequest { branch, dir, files, paths, publish, previews, .. } = body.clone();
     let old_source = settings.source;
-    let given_dir = dir.unwrap_or(old_source.dir);
-    let dir_segments: Vec<&str> = given_dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    let given_dir = dir.unwrap_or_else(|| old_source.dir.clone());
+    let dir_segments = segments(&given_dir);
+    let dir = dir_segments.join("/");
+    let files = match files {
+        Some(files) => checked_files(&files)?,
+        None if dir == old_source.dir => old_source.files,
+        // The paths of the old files begin in the old folder.
+        None => Vec::new(),
+    };
     settings.source = GitSource {
         branch: branch.unwrap_or(old_source.branch),
-        dir: dir_segments.join("/"),
+        dir,
+        files,
         paths: paths.unwrap_or(old_source.paths).into_iter().filter(|path| !path.is_empty()).collect(),
         publish: publish.unwrap_or(old_source.publish),
         previews: previews.unwrap_or(old_source.previews),
@@ -145,6 +153,36 @@ fn merge_settings(http: &Http, old: Option<&Settings>, body: &GitConnectRequest)
         return Err(invalid("a web address needs the token for it; add --with-token"));
     }
     Ok(settings)
+}
+
+fn segments(path: &str) -> Vec<&str> {
+    path.split('/').filter(|name| !matches!(*name, "" | ".")).collect()
+}
+
+/// The files of a request without empty and repeated ones, each as a plain path inside the app's folder.
+fn checked_files(given: &[String]) -> Result<Vec<String>> {
+    if given.len() > ITEMS_MAX {
+        return Err(invalid(format!("a connection names at most {ITEMS_MAX} files")));
+    }
+
+    let mut files = Vec::new();
+    for text in given {
+        if !is_valid_name(text) {
+            return Err(invalid(format!("the path of a file has at most {TEXT_BYTES_MAX} printable bytes")));
+        }
+        let names = segments(text);
+        if text.starts_with(['/', '~']) || names.contains(&"..") {
+            return Err(invalid(format!(
+                "the file {text} must be inside the app's folder, where its path begins"
+            )));
+        }
+
+        let path = names.join("/");
+        if !path.is_empty() && !files.contains(&path) {
+            files.push(path);
+        }
+    }
+    Ok(files)
 }
 
 fn is_valid_name(text: &str) -> bool {

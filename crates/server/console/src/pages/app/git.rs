@@ -2,7 +2,7 @@
 
 use super::AppPage;
 use crate::{
-    actions::Action,
+    actions::{Action, repeated},
     components::{self, Column, maybe_time, table, time},
     form_fields::{Field, FormData, Kind, number},
     forms::Forms,
@@ -10,7 +10,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    Code,
+    Code, advised_commands,
     git::{GitStatus, GitWebhook, PushGrantRow, PushRow},
     routes,
 };
@@ -25,6 +25,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note(
             "Deploys the branch now and after each push, as a developer of this environment. The project needs no Dockerfile.",
         )
+        .arguments(|form| repeated("--file", form.get("files")))
         .fields(SETTINGS)
         .body(settings),
     Action::new("git-deploy", "Deploy now", &routes::GIT_ACTION)
@@ -62,6 +63,9 @@ const APPROVE: usize = 4;
 const DISCONNECT: usize = 5;
 const REVOKE: usize = 6;
 
+/// What stands before each way on in the reason of a failed build.
+const CHOICE_SEPARATOR: &str = "; to ";
+
 const SETTINGS: &[Field] = &[
     Field::new("url", "Repository URL, for HTTPS or SSH", Kind::Text),
     Field::new("branch", "Branch (optional)", Kind::Optional),
@@ -73,6 +77,7 @@ const SETTINGS: &[Field] = &[
     Field::new("app", "App", Kind::Text),
     Field::new("env", "Environment", Kind::Text).initial("prod"),
     Field::new("dir", "Folder in the repository (optional)", Kind::Optional),
+    Field::new("files", "Files that describe the app, as in Dockerfile (optional)", Kind::Optional),
     Field::new("paths", "Deploy only changes in these paths (optional)", Kind::Optional),
     Field::new("publish", "Public ports of a Compose file (optional)", Kind::Optional),
     Field::new("submodules", "URLs of private submodules (optional)", Kind::Optional),
@@ -86,6 +91,7 @@ const SETTINGS: &[Field] = &[
 fn settings(form: &FormData) -> Value {
     let mut body: Value = SETTINGS[..3].iter().filter_map(|field| field.json(form)).collect();
     body["dir"] = form.get("dir").into();
+    body["files"] = form.get("files").split_whitespace().collect();
     body["paths"] = form.get("paths").split_whitespace().collect();
     body["publish"] = form.get("publish").split_whitespace().map(number).collect();
     body["submodules"] = form.get("submodules").split_whitespace().collect();
@@ -153,6 +159,7 @@ fn forms_with_settings(app: &AppPage, status: &GitStatus) -> Forms {
         .value("url", &source.url)
         .value("branch", &source.branch)
         .value("dir", &source.dir)
+        .value("files", source.files.join(" "))
         .value("paths", source.paths.join(" "))
         .value("publish", ports.join(" "))
         .value("submodules", submodules.join(" "))
@@ -185,6 +192,7 @@ fn facts(app: &AppPage, status: &GitStatus) -> Markup {
             dl {
                 dt { "Repository" } dd { code { (source.url) } }
                 @if !source.dir.is_empty() { dt { "Folder" } dd { code { (source.dir) } } }
+                @if !source.files.is_empty() { dt { "Files" } dd { code { (source.files.join(" ")) } } }
                 dt { "Connected by" } dd { (status.by) }
                 @if !status.tokens.is_empty() {
                     dt { "Rights" } dd { @for token in &status.tokens { (token.sentence()) " " } }
@@ -211,6 +219,9 @@ fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
 
     html! {
         (table("", "Pushes", "none yet", rows, &columns))
+        @if rows.first().and_then(|push| push.why.as_ref()).is_some_and(|why| why.contains(" --file ")) {
+            p .note { "You can also choose the files that describe the app on this page, under Connect." }
+        }
         @if rows.iter().any(|push| push.state == PushState::Waiting) {
             p .note {
                 "An approval grants each right that the commit needs to later pushes too, until you revoke it. Once an environment "
@@ -243,7 +254,10 @@ fn details_cell(app: &AppPage, push: &PushRow) -> Markup {
     let approve = &ACTIONS[APPROVE];
 
     html! {
-        @if let Some(why) = &push.why { (why) " " }
+        @if let Some(why) = &push.why {
+            @if push.state == PushState::Failed { (failure(app, why)) } @else { (why) }
+            " "
+        }
         @if let Some(run) = push.run {
             a href={ (env_url) "/runs/" (run) } { "Build output" } " "
             @if let (Some(release), Some(deploy)) = (push.release, push.deploy) {
@@ -251,6 +265,20 @@ fn details_cell(app: &AppPage, push: &PushRow) -> Markup {
             }
         }
         @if push.state == PushState::Waiting { (forms.button(&app.page, approve, "Approve")) }
+    }
+}
+
+/// Renders why a push has failed. A reason that offers choices, such as other files, gets a line for each.
+fn failure(app: &AppPage, why: &str) -> Markup {
+    let flags = [("--app", app.status.app.as_str()), ("--env", app.status.env.as_str())];
+    let text = advised_commands::with_flags(why, &flags);
+    let mut parts = text.split(CHOICE_SEPARATOR);
+    let reason = parts.next().unwrap_or_default();
+    let choices: Vec<&str> = parts.collect();
+
+    html! {
+        (reason)
+        @if !choices.is_empty() { ul { @for choice in &choices { li { "To " (choice) } } } }
     }
 }
 
