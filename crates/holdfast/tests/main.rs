@@ -22,6 +22,7 @@ mod monitoring;
 mod oci_layouts;
 mod postgres;
 mod prerelease_data;
+mod project_files;
 mod request_failures;
 mod restore;
 mod roles;

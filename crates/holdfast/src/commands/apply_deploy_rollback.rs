@@ -20,7 +20,7 @@ use crate::{
     failure::Failure,
     files,
     images::{self, Sources},
-    manifest::{self, Target},
+    manifest::{self, Target, selection::Selection},
     output::{self, Form},
     prompt::{ask, confirm, has_terminal, not_confirmed},
 };
@@ -34,7 +34,7 @@ use holdfast_types::{ByteSize, DeployId, DurationMs, EventId, Name, SecretKey, p
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
+    path::PathBuf,
     rc::Rc,
 };
 use unicode_width::UnicodeWidthStr as _;
@@ -46,10 +46,13 @@ const SECRETS_KEPT: &str = "They keep their present values, because an old key m
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The manifest or Compose file, or - for standard input. Repeat it for several Compose files [default:
-    /// holdfast.toml, else compose.yaml, else Dockerfile]
+    /// The file that describes the app: a manifest, Compose file, Dockerfile, Procfile, render.yaml, fly.toml or
+    /// package.json, or - for a manifest on standard input. Can be repeated [default: holdfast.toml, else what is found]
     #[arg(long, short, value_name = "PATH")]
     pub file: Vec<PathBuf>,
+    /// The app's folder below this directory, as in apps/web. The paths of -f begin there
+    #[arg(long, value_name = "FOLDER", conflicts_with = "folder")]
+    pub dir: Option<PathBuf>,
     /// Only show what would change
     #[arg(long)]
     #[arg(add = Mode(Uses::READ | Uses::ENV))]
@@ -114,7 +117,7 @@ pub struct RollbackArgs {
 
 /// Reads the manifest of a project, builds and sends its images, and deploys it to the selected environment.
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
-    let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
+    let mut selection = Selection { dir: args.dir.clone(), files: args.file.clone() };
     let may_ask_about_ports = !args.plan && !args.yes.yes;
     let port_consent = if may_ask_about_ports { PortConsent::Ask } else { PortConsent::FlagsOnly };
     let env = context.env.as_str();
@@ -127,7 +130,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     // A Compose file or a Dockerfile is translated into a manifest. A manifest is not translated, and is read below.
     let translated = init_from_compose::translate_unless_manifest(
         context,
-        &args.file,
+        &mut selection,
         &args.compose,
         global,
         &grants,
@@ -136,9 +139,12 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     )
     .await?;
 
-    let project = manifest::project_id::of_folder(files::parent(file));
+    // The user's answers may have changed the selection.
+    let grants = selection.grants(&grants)?;
+    let file = &selection.manifest_path();
+    let project = manifest::project_id::of_folder(&selection.first_directory());
     let is_named_by_folder =
-        init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
+        init_from_compose::is_named_by_folder(&selection, &args.compose, global, &grants)?;
     let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };
 
     let is_translated = translated.is_some();
@@ -170,6 +176,15 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let sources = Sources::find(context, &loaded).await?;
     // Ask for consent again. The images and the manifest of a preview may read more than the user has allowed so far.
     require_consent(&loaded.consent)?;
+
+    let app = &loaded.manifest.app;
+    if let Some(dir) = &selection.dir
+        && !context.app().is_ok_and(|own| own == *app)
+    {
+        context
+            .form
+            .note(&format!("note: other commands find this app in {}, or with --app {app}", dir.display()));
+    }
 
     // A translation has shown these notes already.
     if !is_translated {

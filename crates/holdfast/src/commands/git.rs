@@ -90,6 +90,10 @@ pub struct ConnectArgs {
     /// The project's folder in the repository, as in apps/web
     #[arg(long, value_name = "FOLDER")]
     dir: Option<String>,
+    /// The file in that folder that describes the app, as for `apply -f`. Can be repeated; '' means the files that are
+    /// found
+    #[arg(long = "file", short = 'f', value_name = "PATH")]
+    files: Option<Vec<String>>,
     /// Deploy only pushes that change a file here, as in apps/web or ':!docs'. Can be repeated; '' means all files
     #[arg(long = "path", value_name = "PATHSPEC")]
     paths: Option<Vec<String>>,
@@ -209,6 +213,9 @@ pub fn summary(status: &GitStatus) -> Vec<String> {
     let source = &status.source;
     let dir = if source.dir.is_empty() { String::new() } else { format!(", in the folder {}", source.dir) };
     let mut lines = vec![format!("It follows the branch {} of {}{dir}.", source.branch, source.url)];
+    if !source.files.is_empty() {
+        lines.push(format!("The app is described by {}.", source.files.join(" and ")));
+    }
     if let Some(why) = &status.paused {
         lines.push(format!("Deploys from Git are paused: {why}"));
     }
@@ -290,6 +297,7 @@ impl ConnectArgs {
             url: self.url,
             branch: self.branch,
             dir: self.dir,
+            files: self.files,
             paths: self.paths,
             publish: self.publish.map(|ports| ports.into_iter().collect()),
             previews: is_preview_choice_given.then_some(self.previews),

@@ -1,26 +1,32 @@
-//! `init`, and what `apply` does first with a Compose file or a Dockerfile: translate, and ask which ports become public.
+//! `init`, and what `apply` does first with a Compose file or a Dockerfile: translate, and ask what is left open.
 
 use super::{
     compose_notes::Notes,
     consent::{AllowArgs, require_consent, require_consent_for_manifest},
+    project_questions::{Dialogue, Stop, overwrite},
 };
 use crate::{
     args::Global,
     consent::{Consent, Grants},
     context::Context,
     failure::Failure,
-    images::built_release::{self, if_visible},
+    images::{
+        self,
+        built_release::{self, if_visible},
+    },
     manifest::{
         self, Loaded, Target,
         compose::{self, Project},
+        selection::{Selection, settings_text},
     },
     output,
     prompt::{ask, has_terminal},
 };
 use clap::Args;
 use holdfast_api::{Code, SecretText, operation::PathParams, routes};
-use holdfast_compose::{Deployed, Input, Message, Translation};
-use holdfast_manifest::{at_origins, deployed, deployed_release};
+use holdfast_compose::{Deployed, Input, Message, SettingKey, Topic, Translation};
+use holdfast_dockerfile::{DEFAULT_IGNORE, GenerateError, Generated, generate_dockerfile, resolve};
+use holdfast_manifest::{SettingsFile, at_origins, deployed, deployed_release};
 use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,10 +56,13 @@ pub struct ComposeArgs {
 
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// A Compose file. Can be repeated; later ones override earlier ones [default: compose.yaml, else Dockerfile and
-    /// Procfile]
+    /// The file that describes the app: a Compose file, Dockerfile, Procfile, render.yaml, fly.toml or package.json.
+    /// Can be repeated; later Compose files override earlier ones [default: what is found]
     #[arg(long, short, value_name = "PATH")]
     file: Vec<PathBuf>,
+    /// The app's folder below this directory, as in apps/web. The paths of -f begin there
+    #[arg(long, value_name = "FOLDER", conflicts_with = "folder")]
+    dir: Option<PathBuf>,
     /// Write no manifest, and print the values of its secrets for `holdfast secrets set --from -`
     #[arg(long)]
     print_secrets: bool,
@@ -79,54 +88,96 @@ pub type Secrets = BTreeMap<SecretKey, SecretText>;
 /// Translates a Compose file or a Dockerfile into a manifest. Also returns the secrets that the manifest needs, and the
 /// notes about the translation.
 ///
-/// Returns `None` if `files` already name a manifest.
+/// Returns `None` if `selection` is a manifest. The user's answers to questions change `selection`.
 pub async fn translate_unless_manifest(
     context: &Context,
-    files: &[PathBuf],
+    selection: &mut Selection,
     args: &ComposeArgs,
     global: &Global,
     grants: &Grants,
     port_consent: PortConsent,
     target: Target<'_>,
 ) -> Result<Option<(Loaded, Secrets, Notes)>, Failure> {
-    if !compose::is_wanted(files) {
-        if files.len() > 1 || *args != ComposeArgs::default() {
-            let what = "several -f, --publish, --profile, --env-file and --folder are only for Compose files";
-            return Err(Failure::usage(what, "leave them out, or: holdfast apply -f compose.yaml"));
+    let mut dialogue = Dialogue::new(context.form);
+    loop {
+        let grants = selection.grants(grants)?;
+        if !compose::is_wanted(selection) {
+            check_manifest_flags(selection, args, global)?;
+            return Ok(None);
         }
-        if files.is_empty() {
-            check_default_manifest(global)?;
-        }
-        return Ok(None);
-    }
 
-    // Translate once to learn the name of the app, and to report errors in the files before contacting the server.
-    let project = open(files, args, grants)?;
-    let mut input = input_of(&project, args, global);
-    let first_attempt = translate(&project, &input, target).map(|(_, loaded)| loaded);
-    let app = require_consent_for_manifest(context, &project.consent, first_attempt).await?.manifest.app;
+        let project = open(selection, args, &grants)?;
+        let input = input_of(&project, args, global);
+        match translate_for_server(context, &project, input, port_consent, target).await {
+            Ok(translated) => return Ok(Some(translated)),
+            Err(stop) => dialogue.resolve(stop, selection)?,
+        }
+    }
+}
+
+/// Translates a project for the environment of the context, and shows the notes.
+async fn translate_for_server(
+    context: &Context,
+    project: &Project,
+    mut input: Input<'_>,
+    port_consent: PortConsent,
+    target: Target<'_>,
+) -> Result<(Loaded, Secrets, Notes), Stop> {
+    // Translate once to learn the name of the app, and to ask for consent before contacting the server.
+    let environment = match translate(project, &input, target) {
+        Ok((_, loaded)) => {
+            let app = require_consent_for_manifest(context, &project.consent, Ok(loaded)).await?.manifest.app;
+            read_environment(context, &app).await?
+        }
+        Err(stop) => {
+            let app = holdfast_compose::app_name(&input);
+            require_consent(&project.consent)?;
+            if project.has_chosen_files() {
+                return Err(stop);
+            }
+
+            // A deployed app keeps its files, so the error may not concern it, and its user is not asked.
+            match read_environment(context, &app).await {
+                Ok(environment) => environment,
+                Err(failure) if stop.is_question() => return Err(failure.into()),
+                Err(_) => return Err(stop),
+            }
+        }
+    };
 
     // Translate again, this time taking into account what the app has deployed.
-    let path: PathParams<'_> = &[&context.org, &app, &context.env];
-    let status = if_visible(context.client.read(routes::ENV, path).await)?;
-    let is_deployed = status.as_ref().is_some_and(|status| status.release.is_some());
-    input.deployed = status.map(deployed).unwrap_or_default();
-    if let Some(current) = if_visible(context.client.read(routes::ENV_MANIFEST, path).await)? {
-        input.deployed.secrets = secrets_of_variables(&current.manifest);
-    }
-    input.deployed.release = built_release::read(context, &app).await?.as_ref().map(deployed_release);
-    input.deployed.variables = names_with_values(context, &app).await?;
-    let (translation, loaded) = translate_with_port_consent(&project, input, port_consent, target)?;
+    input.deployed = environment.deployed;
+    let (translation, loaded) = translate_with_port_consent(project, input, port_consent, target)?;
 
     let notes = Notes::new(&project.home, translation.notes);
-    if is_deployed {
+    if environment.has_release {
         notes.show_new(context.form);
     } else {
         notes.show_all(context.form);
     }
 
     let secrets = translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value)));
-    Ok(Some((loaded, secrets.collect(), notes)))
+    Ok((loaded, secrets.collect(), notes))
+}
+
+/// What an app has in one environment.
+struct Environment {
+    deployed: Deployed,
+    has_release: bool,
+}
+
+async fn read_environment(context: &Context, app: &Name) -> Result<Environment, Failure> {
+    let path: PathParams<'_> = &[&context.org, app, &context.env];
+    let status = if_visible(context.client.read(routes::ENV, path).await)?;
+    let has_release = status.as_ref().is_some_and(|status| status.release.is_some());
+
+    let mut known = status.map(deployed).unwrap_or_default();
+    if let Some(current) = if_visible(context.client.read(routes::ENV_MANIFEST, path).await)? {
+        known.secrets = secrets_of_variables(&current.manifest);
+    }
+    known.release = built_release::read(context, app).await?.as_ref().map(deployed_release);
+    known.variables = names_with_values(context, app).await?;
+    Ok(Environment { deployed: known, has_release })
 }
 
 /// The secrets that each variable of a manifest refers to, by its process and its name.
@@ -142,15 +193,15 @@ fn secrets_of_variables(manifest: &Manifest) -> BTreeMap<(Name, String), BTreeSe
 
 /// Whether these files are translated, and nothing but the name of their folder names the app.
 pub fn is_named_by_folder(
-    files: &[PathBuf],
+    selection: &Selection,
     args: &ComposeArgs,
     global: &Global,
     grants: &Grants,
 ) -> Result<bool, Failure> {
-    if !compose::is_wanted(files) {
+    if !compose::is_wanted(selection) {
         return Ok(false);
     }
-    let project = open(files, args, grants)?;
+    let project = open(selection, args, grants)?;
     let mut input = input_of(&project, args, global);
 
     // The folder names the app if two different folders give two different names.
@@ -161,9 +212,18 @@ pub fn is_named_by_folder(
     Ok(first_name != second_name)
 }
 
-/// Says which file an apply without `-f` reads, if the user may expect another one.
-fn check_default_manifest(global: &Global) -> Result<(), Failure> {
-    if Path::new(manifest::HERE).symlink_metadata().is_err() {
+/// Refuses the flags that a manifest has no use for. Without `-f`, says which file is read if the user may expect
+/// another one.
+fn check_manifest_flags(selection: &Selection, args: &ComposeArgs, global: &Global) -> Result<(), Failure> {
+    if selection.files.len() > 1 || *args != ComposeArgs::default() {
+        let what = "several -f, --publish, --profile, --env-file and --folder are only for Compose files";
+        return Err(Failure::usage(what, "leave them out, or: holdfast apply -f compose.yaml"));
+    }
+    if !selection.files.is_empty() {
+        return Ok(());
+    }
+
+    if selection.manifest_path().symlink_metadata().is_err() {
         let what = compose::no_project();
         return Err(Failure::new(
             Code::InvalidManifest,
@@ -171,7 +231,7 @@ fn check_default_manifest(global: &Global) -> Result<(), Failure> {
             "change to your project's directory, or name its file: holdfast apply -f PATH",
         ));
     }
-    if let Some(name) = compose::newer_than_manifest(Path::new(".")) {
+    if let Some(name) = compose::newer_than_manifest(selection.directory()) {
         global.form().note(&format!(
             "note: reading holdfast.toml, although {name} is newer. To deploy the Compose files, move holdfast.toml \
              away; x-holdfast can hold its settings"
@@ -191,13 +251,11 @@ fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option
     answer
 }
 
-/// The routes that an app has already, if a server tells.
-fn live_routes(global: &Global, app: &Name) -> Option<Deployed> {
-    let status = ask_server(global, async |context: &Context| {
-        context.client.read(routes::ENV, &[&context.org, app, &context.env]).await.ok()
-    });
-    let Deployed { routes, udp_routes, .. } = deployed(status?);
-    Some(Deployed { routes, udp_routes, ..Deployed::default() })
+/// The routes and the release that an app has already, if a server tells.
+fn live_app(global: &Global, app: &Name) -> Option<Deployed> {
+    let known = ask_server(global, async |context: &Context| read_environment(context, app).await.ok());
+    let Deployed { routes, udp_routes, release, variables, .. } = known?.deployed;
+    Some(Deployed { routes, udp_routes, release, variables, ..Deployed::default() })
 }
 
 /// The names of the secrets and variables that an app has already, if a server tells.
@@ -262,33 +320,58 @@ impl<'a> SecretsStep<'a> {
 
 /// Runs `holdfast init`, which translates the project into a `holdfast.toml`.
 ///
-/// This works without a server. If there is one, it is asked which ports are public and which secrets are set.
+/// This works without a server. If there is one, it is asked how the app was built, which ports are public and which
+/// secrets are set.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
-    if args.dockerfile {
-        return write_dockerfile(&Consent::new(Path::new("."), &args.allow.grants()), global);
+    let mut selection = Selection { dir: args.dir.clone(), files: args.file.clone() };
+    let mut dialogue = Dialogue::new(global.form());
+    loop {
+        let grants = selection.grants(&args.allow.grants())?;
+        let attempt = if args.dockerfile {
+            write_dockerfile(&selection, &grants, global)
+        } else {
+            write_manifest(args, &selection, &grants, global)
+        };
+        match attempt {
+            Ok(()) => return Ok(()),
+            Err(stop) => dialogue.resolve(stop, &mut selection)?,
+        }
     }
+}
 
-    let project = open(&args.file, &args.compose, &args.allow.grants())?;
+/// Writes the manifest of a project, or prints its secrets.
+fn write_manifest(
+    args: &InitArgs,
+    selection: &Selection,
+    grants: &Grants,
+    global: &Global,
+) -> Result<(), Stop> {
+    let project = open(selection, &args.compose, grants)?;
     let path = project.home.join(manifest::HERE);
     let writes_manifest = !args.print_secrets;
-    if writes_manifest && path.symlink_metadata().is_ok() {
-        return Err(exists(&path));
+    // The whole manifest has the keys of a file of settings, and takes its place.
+    let replaces_settings = project.has_settings_in(&path);
+    if writes_manifest && path.symlink_metadata().is_ok() && !replaces_settings {
+        return Err(exists(&path).into());
     }
 
-    // Ask for consent before reporting an error, because the error may quote a file that the project must not read.
+    // Ask for consent before the server is asked, because the app's name may come from outside the project.
     let mut input = input_of(&project, &args.compose, global);
     let first_attempt = translate(&project, &input, "prod".into());
+    let app = &match &first_attempt {
+        Ok((_, loaded)) => loaded.manifest.app.clone(),
+        Err(_) => holdfast_compose::app_name(&input),
+    };
     require_consent(&project.consent)?;
-    let (first_translation, loaded) = first_attempt?;
-    let app = &loaded.manifest.app;
 
-    // A port that is already public on the server needs no question.
-    let has_private_port = first_translation.ports.iter().any(|port| !port.is_public);
-    if writes_manifest && has_private_port {
-        input.deployed = live_routes(global, app).unwrap_or_default();
+    // A port that is already public needs no question, and a deployed app keeps its files.
+    let has_private_port =
+        first_attempt.is_ok_and(|(translation, _)| translation.ports.iter().any(|port| !port.is_public));
+    if (writes_manifest && has_private_port) || !project.has_chosen_files() {
+        input.deployed = live_app(global, app).unwrap_or_default();
     }
     let port_consent = if writes_manifest { PortConsent::Ask } else { PortConsent::FlagsOnly };
-    let (translation, _) = translate_with_port_consent(&project, input, port_consent, "prod".into())?;
+    let (translation, loaded) = translate_with_port_consent(&project, input, port_consent, "prod".into())?;
 
     if args.print_secrets {
         let secrets = translation.secrets.iter().map(|(name, value)| (name, value.as_str()));
@@ -296,14 +379,35 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
         return Ok(());
     }
 
-    write_new(&path, &translation.text)?;
+    if replaces_settings {
+        overwrite(&path, &translation.text)?;
+    } else {
+        write_new(&path, &translation.text)?;
+    }
     Notes::new(&project.home, translation.notes.clone()).show_all(global.form());
-    print_written(global, &path, app, &translation);
+    print_written(global, &path, app, &translation, &next_step(selection, &loaded));
     Ok(())
 }
 
+/// Says how a new manifest is deployed, or why it cannot be deployed yet.
+fn next_step(selection: &Selection, loaded: &Loaded) -> String {
+    // The error is shown only if it cannot quote a file that has no consent. Otherwise `apply` asks for that first.
+    if let Err(failure) = images::check_builds(loaded)
+        && loaded.consent.missing().is_empty()
+    {
+        return format!("It cannot be deployed yet: {}", failure.problem.detail);
+    }
+
+    let mut manifest = Selection { dir: selection.dir.clone(), files: Vec::new() };
+    if loaded.home != selection.directory() {
+        let home = loaded.home.strip_prefix(selection.directory()).unwrap_or(&loaded.home);
+        manifest.files.push(home.join(manifest::HERE));
+    }
+    format!("Deploy it with: holdfast apply{}", manifest.flags())
+}
+
 /// Reports a new manifest, and says how to give its secrets their values.
-fn print_written(global: &Global, path: &Path, app: &Name, translation: &Translation) {
+fn print_written(global: &Global, path: &Path, app: &Name, translation: &Translation, next_step: &str) {
     let names: Vec<&str> = translation.secrets.keys().map(SecretKey::as_str).collect();
     let notes: Vec<String> = translation.notes.iter().map(ToString::to_string).collect();
     let json = serde_json::json!({ "path": path.display().to_string(), "secrets": names, "notes": notes });
@@ -318,7 +422,7 @@ fn print_written(global: &Global, path: &Path, app: &Name, translation: &Transla
             let live = live_secrets(global, app);
             output::line(&SecretsStep::of(&names, live.as_ref()).advice());
         }
-        output::line("Deploy it with: holdfast apply");
+        output::line(next_step);
     });
 }
 
@@ -335,36 +439,84 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 /// Saves the generated Dockerfile, and its ignore file unless the project has one.
-fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
-    let generated = holdfast_dockerfile::generate_dockerfile(consent, "", &Default::default());
-    require_consent(consent)?;
-    let generated = generated.map_err(|why| Failure::of_manifest(vec![why.to_string()]))?;
-
-    write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
-    let mut paths = vec!["Dockerfile"];
-    if Path::new(".dockerignore").symlink_metadata().is_err() {
-        write_new(Path::new(".dockerignore"), holdfast_dockerfile::DEFAULT_IGNORE)?;
-        paths.push(".dockerignore");
+fn write_dockerfile(selection: &Selection, grants: &Grants, global: &Global) -> Result<(), Stop> {
+    let consent = Consent::new(selection.directory(), grants);
+    let settings_path = selection.settings_path();
+    let mut settings = Default::default();
+    if let Some(text) = settings_text(&settings_path) {
+        consent.register_named_file(&settings_path);
+        require_consent(&consent)?;
+        let file = SettingsFile::parse(&settings_path.display().to_string(), &text);
+        settings = file.map_err(Failure::from)?.settings;
     }
 
-    generated.notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));
-    global.form().result(&serde_json::json!({ "paths": paths, "notes": generated.notes }), || {
+    let generated = generate_dockerfile(&consent, "", &settings);
+    require_consent(&consent)?;
+    let generated = generated.map_err(|error| not_generated(selection, error))?;
+
+    // The `.dockerignore` of the app's folder does not count for a build in another context.
+    let ignore_name = if generated.context.is_some() { "Dockerfile.dockerignore" } else { ".dockerignore" };
+    let context_rules = resolve(generated.context.as_deref().unwrap_or_default(), ".dockerignore");
+    let has_rules =
+        [ignore_name, &context_rules].into_iter().any(|name| selection.path(name).symlink_metadata().is_ok());
+
+    let dockerfile = selection.path("Dockerfile");
+    write_new(&dockerfile, &generated.dockerfile)?;
+    let mut paths = vec![dockerfile.display().to_string()];
+    if !has_rules {
+        let ignore_file = selection.path(ignore_name);
+        write_new(&ignore_file, DEFAULT_IGNORE)?;
+        paths.push(ignore_file.display().to_string());
+    }
+
+    let mut notes = vec![generated.summary()];
+    notes.extend(generated.notes.iter().cloned());
+    notes.extend(context_note(&generated, &consent));
+    if SettingKey::ALL.into_iter().any(|key| settings.get(key).is_some()) {
+        let file = settings_path.display();
+        notes.push(format!("the Dockerfile has the settings of `image.build` now; remove them from {file}"));
+    }
+
+    notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));
+    global.form().result(&serde_json::json!({ "paths": paths, "notes": notes }), || {
         format!("Wrote {} for {}", paths.join(" and "), generated.description)
     });
     Ok(())
 }
 
-fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Project, Failure> {
+fn not_generated(selection: &Selection, error: GenerateError) -> Stop {
+    let text = error.to_string();
+    let GenerateError::Undecided(question) = error else { return Failure::of_manifest(vec![text]).into() };
+    let file = selection.path("Dockerfile").display().to_string();
+    Stop::Refused(vec![Message { file, lines: vec![1], column: 1, text, topic: Topic::Question(question) }])
+}
+
+/// Says how a saved Dockerfile is built, if its context is not the app's folder.
+fn context_note(generated: &Generated, consent: &Consent) -> Option<String> {
+    let context = generated.context.as_ref()?;
+    let root = consent.resolve(Path::new(context)).ok()?;
+    let dockerfile = consent.folder().strip_prefix(root).ok()?.join("Dockerfile");
+    Some(format!(
+        "this Dockerfile is built in the root of the workspace; run `holdfast init`, and give the manifest this build: \
+         image.build = {{ context = {context:?}, dockerfile = {dockerfile:?} }}"
+    ))
+}
+
+fn open(selection: &Selection, args: &ComposeArgs, grants: &Grants) -> Result<Project, Failure> {
     let project =
-        Project::open_with(files, args.folder.as_deref(), &args.env_file, grants).map_err(|error| {
+        Project::open_with(selection, args.folder.as_deref(), &args.env_file, grants).map_err(|error| {
             Failure::usage(
                 error.to_string(),
-                "name a Compose file with -f, and check the paths of --env-file",
+                "name the app's file with -f, and check the paths of --env-file",
             )
         })?;
     if let Some(problem) = &project.deferred_error {
         require_consent(&project.consent)?;
         return Err(Failure::usage(problem.to_string(), "correct COMPOSE_FILE, or name the files with -f"));
+    }
+    if let Some(errors) = &project.settings_errors {
+        require_consent(&project.consent)?;
+        return Err(errors.clone().into());
     }
     Ok(project)
 }
@@ -372,7 +524,7 @@ fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Projec
 /// What is translated, with the user's options.
 fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> Input<'a> {
     let mut input = project.input();
-    input.app = global.app.clone();
+    input.app = global.app.clone().or(input.app);
     input.profiles = args.profile.clone();
     input.publish.extend(&args.publish);
     input
@@ -382,15 +534,11 @@ fn translate(
     project: &Project,
     input: &Input<'_>,
     target: Target<'_>,
-) -> Result<(Translation, Loaded), Failure> {
-    let translation = holdfast_compose::translate(input).map_err(|messages| refused(&messages))?;
+) -> Result<(Translation, Loaded), Stop> {
+    let translation = project.translate(input).map_err(Stop::Refused)?;
     let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target, &project.consent)
-        .map_err(|errors| refused(&at_origins(&translation, &errors)))?;
+        .map_err(|errors| Stop::Refused(at_origins(&translation, &errors)))?;
     Ok((translation, loaded))
-}
-
-fn refused(messages: &[Message]) -> Failure {
-    Failure::of_manifest(messages.iter().map(ToString::to_string).collect())
 }
 
 /// Translates a project. If `consent` allows it, asks the user whether to publish each port that is not public yet.
@@ -399,15 +547,18 @@ fn translate_with_port_consent(
     mut input: Input<'_>,
     consent: PortConsent,
     target: Target<'_>,
-) -> Result<(Translation, Loaded), Failure> {
-    // Translate first, so that errors are reported before the user is asked anything.
-    let (translation, loaded) = translate(project, &input, target)?;
+) -> Result<(Translation, Loaded), Stop> {
+    // Translate first, so that errors are reported before the user is asked about ports. An error may quote a file that
+    // the project must not read, so consent comes before it.
+    let first_attempt = translate(project, &input, target);
+    require_consent(&project.consent)?;
+    let (translation, loaded) = first_attempt?;
     let ports = &translation.ports;
     for number in &input.publish {
         if !ports.iter().any(|port| port.number == *number) {
             let what = format!("--publish {number}: no service publishes this port beyond 127.0.0.1");
             let next = "leave it out; the notes then name the ports that can become public";
-            return Err(Failure::usage(what, next));
+            return Err(Failure::usage(what, next).into());
         }
     }
 

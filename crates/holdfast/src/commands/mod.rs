@@ -49,6 +49,7 @@ mod open_browser;
 mod orgs;
 mod preview_manifest;
 mod process_name;
+mod project_questions;
 mod ps_top;
 mod quotas;
 mod registries;

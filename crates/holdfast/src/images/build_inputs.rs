@@ -12,7 +12,8 @@ use crate::{
 };
 use holdfast_api::{Code, built_release::BuiltRelease};
 use holdfast_dockerfile::{
-    DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, Settings, declare_build_args, generate_dockerfile,
+    DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, SettingKey, Settings, declare_build_args,
+    generate_dockerfile,
 };
 use holdfast_manifest::deployed_image;
 use holdfast_types::{SecretKey, manifest::Manifest};
@@ -102,6 +103,7 @@ impl Inputs {
                 notes.extend(generated.notes);
                 generated.dockerfile
             } else {
+                refuse_settings(build, &path)?;
                 read(&path, consent)?
             }
         };
@@ -190,6 +192,20 @@ impl Inputs {
         })?;
         Ok(copy)
     }
+}
+
+/// Refuses the keys for a generated Dockerfile in a build that has the Dockerfile at `path`.
+fn refuse_settings(build: &Build, path: &Path) -> Result<(), Failure> {
+    let settings = build.settings();
+    let Some(key) = SettingKey::ALL.into_iter().find(|key| settings.get(*key).is_some()) else {
+        return Ok(());
+    };
+    let what = format!(
+        "`image.build.{}` is only for a generated Dockerfile, and this build has {}",
+        key.name(),
+        path.display()
+    );
+    Err(Failure::new(Code::BuildFailed, what, "remove the key, and make the change in the Dockerfile"))
 }
 
 fn default_dockerfile_name(context: &Path) -> &'static str {

@@ -97,6 +97,20 @@ async fn local_engine(context: &Context, app: &Name) -> Option<Result<Engine, Fa
     if cluster.can_build && !can_build_here { None } else { Some(engine) }
 }
 
+/// Checks, without a server, that each build of a manifest has a Dockerfile or can get a generated one.
+///
+/// # Errors
+/// As for [`Sources::find`].
+pub fn check_builds(loaded: &Loaded) -> Result<(), Failure> {
+    for (_, reference) in loaded.manifest.images() {
+        if let Some(build) = loaded.builds.get(reference) {
+            let deployed = None;
+            Inputs::find(build, deployed, &loaded.consent)?;
+        }
+    }
+    Ok(())
+}
+
 impl Sources {
     /// Determines where each image of a manifest comes from. Anything outside the project that an image needs is
     /// recorded in `loaded.consent`, so that the user can be asked about it.

@@ -2,13 +2,20 @@
 //!
 //! The folder may be a stranger's repository, so all its reads go through its [`Consent`].
 
-use super::HERE;
+use super::{
+    HERE, ManifestErrors,
+    selection::{Selection, kind_of, settings_text},
+};
 use crate::{
     consent::{Consent, Grants, Thing},
     files::{self, directory},
 };
-use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input, LoadError, ReadError};
-use holdfast_dockerfile::{PROJECT_FILES, Parent};
+use holdfast_compose::{
+    Entry, FILE_BYTES, FILE_NAMES, File, FileKind, Folder, Input, LoadError, Message, ReadError, Translation,
+    describes_app,
+};
+use holdfast_dockerfile::{PROJECT_FILES, Parent, resolve};
+use holdfast_manifest::SettingsFile;
 use holdfast_types::Name;
 use std::{
     io::{self, ErrorKind},
@@ -17,11 +24,6 @@ use std::{
     rc::Rc,
     time::SystemTime,
 };
-
-/// What describes an app in a folder without a Compose file.
-fn plain_names() -> impl Iterator<Item = &'static &'static str> {
-    ["Dockerfile", "Containerfile", "Procfile"].iter().chain(PROJECT_FILES)
-}
 
 /// What was looked for in a folder that has no project.
 pub fn no_project() -> String {
@@ -40,7 +42,16 @@ pub struct Project {
     pub consent: Rc<Consent>,
     /// Why the files in `COMPOSE_FILE` cannot be read. It may quote what has no consent yet.
     pub deferred_error: Option<ProjectError>,
+    /// The errors of its file of settings. They may quote what has no consent yet.
+    pub settings_errors: Option<ManifestErrors>,
+    settings: SettingsFile,
+    /// The file that the settings were read from.
+    settings_path: Option<PathBuf>,
     files: Vec<File>,
+    /// Whether the user has chosen these Compose files, by naming them or with `COMPOSE_FILE`.
+    has_chosen_files: bool,
+    /// See [`Input::named_paths`].
+    named_paths: Vec<String>,
     /// The files with variables, if they are not just the `.env` beside the first file.
     env_files: Vec<File>,
     /// The directory of the first file, relative to the folder.
@@ -72,33 +83,45 @@ pub enum ProjectError {
     /// A file in `COMPOSE_FILE` does not exist.
     #[error("COMPOSE_FILE lists {path}, and there is no such file")]
     ListedMissing { path: String },
+    /// The named files are both Compose files and others.
+    #[error("{} cannot be named together with a Compose file, which says by itself what is built", path.display())]
+    MixedFiles { path: PathBuf },
+    /// A whole manifest is named where files are translated.
+    #[error("{} is a whole manifest, so it is used alone and needs no translation", path.display())]
+    WholeManifest { path: PathBuf },
+    /// A named file is outside the app's folder.
+    #[error("{} is not in the app's folder, which is what is built", path.display())]
+    OutsideProject { path: PathBuf },
+    /// A named file such as `package.json` belongs to a project in a subfolder.
+    #[error("{path} belongs to the project in another folder; choose that with --dir {directory}")]
+    ProjectBelow { path: String, directory: String },
     /// Nothing in the folder describes an app.
     #[error("{}", no_project())]
     NoProject,
 }
 
-/// Whether `apply` translates these files, or without any the current directory, instead of reading a manifest.
-pub fn is_wanted(named: &[PathBuf]) -> bool {
-    if !named.is_empty() {
-        return named.iter().any(|path| is_yaml(path));
+/// Whether `apply` translates what the user has chosen, instead of reading a manifest.
+pub fn is_wanted(selection: &Selection) -> bool {
+    let kinds: Vec<FileKind> = selection.files.iter().filter_map(|path| kind_of(path)).collect();
+    if kinds.iter().any(|kind| *kind != FileKind::Manifest) {
+        return true;
     }
-    if exists(HERE) {
+    if kinds.len() < selection.files.len() {
         return false;
     }
-    FILE_NAMES.iter().chain(plain_names()).any(|name| exists(name)) || lists_files_here()
-}
 
-fn is_yaml(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml")
-}
-
-fn exists(name: &str) -> bool {
-    Path::new(name).symlink_metadata().is_ok()
+    let path = selection.settings_path();
+    if !kinds.is_empty() || path.symlink_metadata().is_ok() {
+        return settings_text(&path).is_some();
+    }
+    can_name_app(selection.directory()) || lists_files_in(selection.directory())
 }
 
 /// Whether a folder has files from which an app could get the name of that folder.
 fn can_name_app(folder: &Path) -> bool {
-    FILE_NAMES.iter().chain(plain_names()).any(|name| folder.join(name).symlink_metadata().is_ok())
+    let Ok(entries) = folder.read_dir() else { return false };
+    let mut names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    names.any(|name| FILE_NAMES.contains(&name.as_str()) || describes_app(&name))
 }
 
 /// Whether a file of variables sets `COMPOSE_FILE`.
@@ -106,9 +129,12 @@ fn lists_files(text: &str) -> bool {
     text.lines().any(|line| line.trim_start().trim_start_matches("export ").starts_with(COMPOSE_FILE))
 }
 
-/// Whether the shell or the `.env` of the current directory sets `COMPOSE_FILE`.
-fn lists_files_here() -> bool {
-    let own = directory::open_here(".env").and_then(|file| files::read_to_limit(file, FILE_BYTES as u64));
+/// Whether the shell or the `.env` of a folder sets `COMPOSE_FILE`.
+fn lists_files_in(folder: &Path) -> bool {
+    let own = match directory::Directory::open(folder).and_then(|folder| folder.entry(Path::new(".env"))) {
+        Ok(directory::Entry::File(file)) => files::read_to_limit(file, FILE_BYTES as u64),
+        _ => Ok(Vec::new()),
+    };
     std::env::var_os(COMPOSE_FILE).is_some_and(|value| !value.is_empty())
         || own.is_ok_and(|bytes| lists_files(&String::from_utf8_lossy(&bytes)))
 }
@@ -128,7 +154,7 @@ fn modified(path: &Path) -> Option<SystemTime> {
 /// The app of the current directory, if that has no manifest. Every command sends this name, so there is none if it
 /// depends on something that the project has no consent for.
 pub fn app_here(grants: &Grants) -> Option<Name> {
-    if !is_wanted(&[]) {
+    if !is_wanted(&Selection::default()) {
         return None;
     }
     Project::open(&[], None, grants).ok()?.allowed_app()
@@ -182,34 +208,76 @@ fn path_error(path: &Path, error: io::Error) -> ProjectError {
     ProjectError::Path { path: path.to_owned(), error }
 }
 
+/// The named files that are no Compose files, relative to `directory`, which is the real path of the app's folder.
+fn plain_paths(selection: &Selection, directory: &Path) -> Result<Vec<String>, ProjectError> {
+    let mut paths = Vec::new();
+    for file in selection.plain_files() {
+        let named = selection.path(file);
+        named.symlink_metadata().map_err(|error| path_error(&named, error))?;
+        let Some(path) = path_below(&named, directory) else {
+            return Err(ProjectError::OutsideProject { path: named });
+        };
+
+        if kind_of(file) == Some(FileKind::Project) && path.contains('/') {
+            let directory = files::parent(&named).display().to_string();
+            return Err(ProjectError::ProjectBelow { path, directory });
+        }
+        paths.push(path);
+    }
+    Ok(paths)
+}
+
+/// The named Compose files relative to the real path `home`. There are none unless a later command can find them all.
+fn compose_paths(named: &[PathBuf], home: &Path) -> Vec<String> {
+    let are_files = named.iter().all(|path| kind_of(path) == Some(FileKind::Compose));
+    let paths: Option<Vec<String>> = named.iter().map(|path| path_below(path, home)).collect();
+    if are_files { paths.unwrap_or_default() } else { Vec::new() }
+}
+
+/// The path of a file relative to the real path `directory`, if it is in that directory or below.
+fn path_below(file: &Path, directory: &Path) -> Option<String> {
+    let parent = files::parent(file).canonicalize().ok()?;
+    Some(resolve(parent.strip_prefix(directory).ok()?.to_str()?, file.file_name()?.to_str()?))
+}
+
 impl Project {
     /// Opens the named Compose files, or those of the current directory. `home` defaults to the directory of the first.
     pub fn open(named: &[PathBuf], home: Option<&Path>, grants: &Grants) -> Result<Self, ProjectError> {
-        Self::open_with(named, home, &[], grants)
+        Self::open_with(&Selection { dir: None, files: named.to_vec() }, home, &[], grants)
     }
 
-    /// Opens a Compose project from the `named` files. If no files are named, they are searched for in the current
+    /// Opens the project that the user has chosen. If no Compose files are named, they are searched for in its
     /// directory.
     ///
     /// `home` is the project's folder, and defaults to the directory of the first file. If `env_files` is not empty,
     /// those files are read instead of `.env`.
     pub fn open_with(
-        named: &[PathBuf],
+        selection: &Selection,
         home: Option<&Path>,
         env_files: &[PathBuf],
         grants: &Grants,
     ) -> Result<Self, ProjectError> {
-        let first_directory = named.first().map_or(Path::new("."), |path| files::parent(path));
+        let named = &selection.compose_files();
+        if let (Some(_), Some(path)) = (named.first(), selection.plain_files().first()) {
+            return Err(ProjectError::MixedFiles { path: path.to_path_buf() });
+        }
+
+        let first_directory = &selection.first_directory();
         let home = home.unwrap_or(first_directory);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
 
         let real_directory = first_directory.canonicalize().map_err(|error| path_error(home, error))?;
         let real_home = home.canonicalize().map_err(|error| path_error(home, error))?;
-        let Ok(relative) = real_directory.strip_prefix(real_home) else {
+        let Ok(relative) = real_directory.strip_prefix(&real_home) else {
             return Err(ProjectError::OutsideFolder { directory: first_directory.to_owned() });
         };
         let directory = relative.display().to_string();
         let directory_name = real_directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let named_paths = if named.is_empty() {
+            plain_paths(selection, &real_directory)?
+        } else {
+            compose_paths(named, &real_home)
+        };
 
         let consent = Rc::new(Consent::new(home, grants));
         for path in named {
@@ -220,25 +288,85 @@ impl Project {
             home: home.to_owned(),
             consent,
             deferred_error: None,
+            settings_errors: None,
+            settings: SettingsFile::default(),
+            settings_path: None,
             files,
+            has_chosen_files: !named.is_empty(),
+            named_paths,
             env_files,
             directory,
             directory_name,
         };
+        project.read_settings(selection)?;
 
         // If the user has named no files, `COMPOSE_FILE` may list them. An error is stored instead of returned, because
         // its text may quote data that the user has not yet allowed the project to read.
-        if named.is_empty() && project.sets_compose_file() {
+        let names_files = !named.is_empty() || !project.named_paths.is_empty();
+        if !names_files && project.sets_compose_file(first_directory) {
             project.deferred_error = project.read_listed_files().err();
+            project.has_chosen_files = !project.files.is_empty();
         }
         if project.files.is_empty() && project.deferred_error.is_none() {
             project.find_files()?;
+            if !names_files && project.settings_path.is_none() && !can_name_app(first_directory) {
+                return Err(ProjectError::NoProject);
+            }
         }
         Ok(project)
     }
 
-    fn sets_compose_file(&self) -> bool {
-        lists_files_here() || self.env_files.iter().any(|file| lists_files(&file.text))
+    /// Reads a `holdfast.toml` that is no whole manifest.
+    fn read_settings(&mut self, selection: &Selection) -> Result<(), ProjectError> {
+        let path = selection.settings_path();
+        let is_named = selection.files.iter().any(|file| kind_of(file) == Some(FileKind::Manifest));
+        // The settings of the current directory do not belong to a Compose project in another folder.
+        if !is_named && files::parent(&path).canonicalize().ok().as_deref() != Some(self.consent.folder()) {
+            return Ok(());
+        }
+
+        let Some(text) = settings_text(&path) else {
+            if !is_named {
+                return Ok(());
+            }
+            path.metadata().map_err(|error| path_error(&path, error))?;
+            return Err(ProjectError::WholeManifest { path });
+        };
+
+        self.consent.register_named_file(&path);
+        match SettingsFile::parse(&path.display().to_string(), &text) {
+            Ok(settings) => self.settings = settings,
+            Err(errors) => self.settings_errors = Some(errors),
+        }
+        self.settings_path = Some(path);
+        Ok(())
+    }
+
+    /// Whether its settings were read from the file at `path`.
+    pub fn has_settings_in(&self, path: &Path) -> bool {
+        let own = self.settings_path.as_ref().and_then(|own| own.canonicalize().ok());
+        own.is_some() && own == path.canonicalize().ok()
+    }
+
+    fn sets_compose_file(&self, directory: &Path) -> bool {
+        lists_files_in(directory) || self.env_files.iter().any(|file| lists_files(&file.text))
+    }
+
+    /// Whether the user has chosen the Compose files that are translated.
+    pub const fn has_chosen_files(&self) -> bool {
+        self.has_chosen_files
+    }
+
+    /// Translates the Compose files that the user has chosen, or else the files that describe the app.
+    ///
+    /// # Errors
+    /// All that is refused, and the questions for the user.
+    pub fn translate(&self, input: &Input<'_>) -> Result<Translation, Vec<Message>> {
+        if self.has_chosen_files {
+            holdfast_compose::translate(input)
+        } else {
+            holdfast_compose::translate_found(input)
+        }
     }
 
     /// The name of the app, unless it depends on something that has no consent.
@@ -314,13 +442,7 @@ impl Project {
 
     /// Takes the first Compose file that exists, and its override file.
     fn find_files(&mut self) -> Result<(), ProjectError> {
-        let Some(main) = self.first_of(&FILE_NAMES)? else {
-            return if can_name_app(&self.home.join(&self.directory)) {
-                Ok(())
-            } else {
-                Err(ProjectError::NoProject)
-            };
-        };
+        let Some(main) = self.first_of(&FILE_NAMES)? else { return Ok(()) };
 
         let stem = main.name.split('.').next().unwrap_or_default();
         let override_file =
@@ -353,13 +475,13 @@ impl Project {
             files: self.files.clone(),
             directory: self.directory.clone(),
             directory_name: self.directory_name.clone(),
-            app: None,
+            app: self.settings.app.clone(),
             env_files: self.env_files.clone(),
             profiles: Vec::new(),
             publish: Default::default(),
             deployed: Default::default(),
-            named_paths: Vec::new(),
-            settings: Default::default(),
+            named_paths: self.named_paths.clone(),
+            settings: self.settings.settings.clone(),
         }
     }
 }

@@ -2,7 +2,9 @@
 
 pub mod compose;
 pub mod project_id;
+pub mod refusal;
 mod schema;
+pub mod selection;
 
 #[cfg(test)]
 pub use holdfast_manifest::ManifestError;

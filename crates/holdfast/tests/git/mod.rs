@@ -1,6 +1,7 @@
 //! Builds on the cluster and deploys from Git, with a real Buildah and a real Gitea.
 
 mod faults;
+mod files;
 mod pushes;
 mod remote_builds;
 

@@ -16,6 +16,7 @@ mod error;
 mod expand;
 mod parse;
 mod pasted;
+mod settings_file;
 mod spans;
 mod tree;
 
@@ -26,3 +27,4 @@ pub use error::{Location, ManifestError, ManifestErrors};
 pub use expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, ReadFile, SourceError, TMPFS_SIZE};
 pub use parse::{Target, absolute_reference, parse};
 pub use pasted::{parse_pasted, to_text};
+pub use settings_file::SettingsFile;

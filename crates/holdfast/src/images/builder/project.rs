@@ -2,8 +2,9 @@
 
 use super::checkout::FOLDER;
 use crate::{
-    consent::{Consent, Grants},
+    consent::{Consent, Grants, Thing},
     failure::Failure,
+    files,
     images::{
         build_engine::failure,
         build_inputs::{Inputs, deployed_image_of},
@@ -11,7 +12,11 @@ use crate::{
         folder_layers::Layers,
         push::Target,
     },
-    manifest::{self, Loaded, compose, project_id},
+    manifest::{
+        self, Loaded, compose, project_id,
+        refusal::{flags_for, refusal},
+        selection::{Selection, kind_of},
+    },
     output,
 };
 use holdfast_api::{
@@ -19,13 +24,13 @@ use holdfast_api::{
     builds::{BuildJob, Checkout, CommitApply},
     git::VALUES_OF_PREVIEWS,
 };
-use holdfast_compose::{Deployed, Entry, Folder, Input, Message, ReadError, Topic, Translation};
-use holdfast_dockerfile::Parent;
+use holdfast_compose::{Answer, Deployed, Entry, Folder, Input, Message, ReadError, Topic, Translation};
+use holdfast_dockerfile::{Parent, resolve};
 use holdfast_manifest::{at_origins, deployed, deployed_release};
 use holdfast_types::SecretKey;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
+    path::{Path, PathBuf},
     rc::Rc,
 };
 
@@ -39,8 +44,8 @@ pub(super) struct Project {
 
 /// Reads the project in a checked-out commit, and prepares its builds and the request that deploys it.
 ///
-/// The project is described by its manifest or, if it has none, by its Compose files or Dockerfile. The folders that it
-/// mounts are uploaded to `target`.
+/// The project is described by the files that its connection names, or else by those that are found. The folders that
+/// it mounts are uploaded to `target`.
 pub(super) async fn read(
     target: &Target<'_>,
     job: &BuildJob,
@@ -54,17 +59,23 @@ pub(super) async fn read(
         Some(_) => manifest::Target::Preview(job.env.as_str()),
         None => manifest::Target::Env(job.env.as_str()),
     };
-    let manifest_path = Path::new(manifest::HERE);
+    let selection = select_files(&checkout.source.files)?;
+    let manifest_path = &selection.manifest_path();
     let mut notes = Vec::new();
     if job.release.as_ref().is_some_and(|release| release.lacks_image) {
         output::note(LACKS_IMAGE);
     }
-    let has_manifest = manifest_path.symlink_metadata().is_ok();
+    let has_manifest = manifest_path.symlink_metadata().is_ok() && !compose::is_wanted(&selection);
+    if has_manifest && selection.files.len() > 1 {
+        return Err(failure(
+            "a manifest is used alone; name only one with: holdfast git connect --file PATH",
+        ));
+    }
     let (loaded, secrets) = if has_manifest {
-        let consent = Rc::new(Consent::new(Path::new("."), &grants));
+        let consent = Rc::new(Consent::new(files::parent(manifest_path), &grants));
         (manifest::read(manifest_path, env, &consent)?, BTreeMap::new())
     } else {
-        translate(job, checkout, &grants, env, &mut notes)?
+        translate(job, checkout, &selection, &grants, env, &mut notes)?
     };
 
     let Loaded { mut manifest, builds: declared_builds, consent, .. } = loaded;
@@ -114,6 +125,26 @@ fn enter_folder(dir: &str) -> Result<(), Failure> {
     )))
 }
 
+/// The files that a connection names, unless one is missing or a link leads it out of the commit.
+fn select_files(paths: &[String]) -> Result<Selection, Failure> {
+    let files: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
+    for path in &files {
+        let real = path.canonicalize().unwrap_or_default();
+        let problem = if !real.is_file() || !Thing::Path(FOLDER.into()).covers(&Thing::Path(real)) {
+            "the app's folder in the commit has no file"
+        } else if kind_of(path).is_none() {
+            "its name does not tell what kind of file this is:"
+        } else {
+            continue;
+        };
+        return Err(failure(format!(
+            "{problem} {}; name the right one with: holdfast git connect --file PATH",
+            path.display()
+        )));
+    }
+    Ok(Selection { dir: None, files })
+}
+
 /// Translates the project in the current directory, which has no manifest of its own. Returns the resulting manifest
 /// and the values of its secrets.
 ///
@@ -121,17 +152,21 @@ fn enter_folder(dir: &str) -> Result<(), Failure> {
 fn translate(
     job: &BuildJob,
     checkout: &Checkout,
+    selection: &Selection,
     grants: &Grants,
     env: manifest::Target<'_>,
     notes: &mut Vec<String>,
 ) -> Result<(Loaded, BTreeMap<SecretKey, SecretText>), Failure> {
-    // Without named files or a folder, `open` searches the current directory.
-    let named_files = [];
-    let folder = None;
-    let project =
-        compose::Project::open(&named_files, folder, grants).map_err(|problem| no_project(&problem))?;
+    // A Compose file in a subfolder may mount all that is in the app's folder.
+    let home = Some(Path::new("."));
+    let env_files = [];
+    let project = compose::Project::open_with(selection, home, &env_files, grants)
+        .map_err(|problem| no_project(&problem))?;
     if let Some(problem) = &project.deferred_error {
         return Err(no_project(problem));
+    }
+    if let Some(errors) = &project.settings_errors {
+        return Err(errors.clone().into());
     }
 
     let input = Input {
@@ -145,8 +180,7 @@ fn translate(
         },
         ..project.input()
     };
-    let mut translation =
-        holdfast_compose::translate(&input).map_err(|errors| refused(&errors, job, checkout))?;
+    let mut translation = project.translate(&input).map_err(|errors| refused(&errors, job, checkout))?;
     refer_to_secrets(&mut translation, job);
 
     for note in &translation.notes {
@@ -178,14 +212,26 @@ fn refused(errors: &[Message], job: &BuildJob, checkout: &Checkout) -> Failure {
         let is_own_preview = checkout.pull.is_some_and(|pull| !pull.is_fork);
         let env = if is_own_preview { VALUES_OF_PREVIEWS } else { job.env.as_str() };
         let names = Vec::from_iter(missing).join(", ");
-        lines.push(format!(
+        let text = format!(
             "the Compose file needs {names}; set each as in: holdfast secrets set {first} --env {env}"
-        ));
+        );
+        lines.push(text);
     }
 
-    let others = errors.iter().filter(|error| error.missing_variable().is_none());
-    lines.extend(others.map(Message::to_string));
-    Failure::of_manifest(lines)
+    let mut others = errors.to_vec();
+    others.retain(|error| error.missing_variable().is_none());
+    refusal(lines, &others, |answer| connect_advice(answer, &checkout.source.dir))
+}
+
+/// How the user answers a question about a commit whose app is in the folder `dir`.
+fn connect_advice(answer: &Answer, dir: &str) -> String {
+    match answer {
+        Answer::Files(paths) => format!("run: holdfast git connect {}", flags_for("--file", paths)),
+        Answer::Directory(path) => {
+            format!("run: holdfast git connect --dir {}", output::quoted(&resolve(dir, path)))
+        }
+        Answer::Setting { .. } | Answer::OwnSetting { .. } => answer.to_string(),
+    }
 }
 
 /// The text of a note, in which advice to use `--publish` names `holdfast git connect`.
