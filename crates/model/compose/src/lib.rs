@@ -15,7 +15,6 @@
 
 mod build_keys;
 mod choice;
-mod dockerfile;
 mod dockerfile_reader;
 mod error;
 mod extension;
@@ -26,6 +25,7 @@ mod manifest_text;
 mod mounts;
 mod passwords;
 mod pasted;
+mod plain;
 mod ports;
 mod project;
 mod service;
@@ -140,6 +140,8 @@ pub struct Translation {
     pub notes: Vec<Message>,
     /// The ports that are public, or can become so.
     pub ports: Vec<Port>,
+    /// The files other than Compose files that were used. Naming them in [`Input::named_paths`] chooses them again.
+    pub files: Vec<String>,
     /// Where each line of the text comes from.
     origins: Vec<At>,
 }
@@ -181,6 +183,8 @@ pub struct Message {
 pub enum Topic {
     /// The variable with this name has no value.
     MissingVariable(String),
+    /// Variables have no value. The text ends with the command that sets them all, so a caller can add flags to it.
+    MissingValues,
     /// A port stays private unless the user publishes it.
     PrivatePort,
     /// A commit lacks a file of variables.
@@ -197,7 +201,12 @@ impl Message {
     pub fn missing_variable(&self) -> Option<&str> {
         match &self.topic {
             Topic::MissingVariable(name) => Some(name),
-            _ => None,
+            Topic::MissingValues
+            | Topic::PrivatePort
+            | Topic::MissingEnvFile
+            | Topic::ChosenFiles
+            | Topic::Question(_)
+            | Topic::Other => None,
         }
     }
 }
@@ -209,7 +218,7 @@ impl fmt::Display for Message {
     }
 }
 
-/// Translates the Compose files or, without any, the folder's `Dockerfile` and `Procfile`.
+/// Translates the Compose files or, without any, the folder's `Dockerfile`, `Procfile` and files of other platforms.
 /// A folder without a `Dockerfile` gets one from [`holdfast_dockerfile::generate_dockerfile`].
 ///
 /// The parser of manifests may still refuse the text: see [`Translation::message_at`].
@@ -218,7 +227,7 @@ impl fmt::Display for Message {
 /// All that is refused.
 pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
     if input.files.is_empty() {
-        return dockerfile::translate(input);
+        return plain::translate(input);
     }
     translate_files(Translator::new(input))
 }
