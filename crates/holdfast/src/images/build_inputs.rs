@@ -11,7 +11,9 @@ use crate::{
     manifest::{Build, BuildSecret},
 };
 use holdfast_api::{Code, built_release::BuiltRelease};
-use holdfast_dockerfile::{DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, Settings, generate_dockerfile};
+use holdfast_dockerfile::{
+    DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, SettingKey, Settings, generate_dockerfile,
+};
 use holdfast_manifest::deployed_image;
 use holdfast_types::manifest::Manifest;
 use std::{
@@ -98,6 +100,7 @@ impl Inputs {
                 notes.extend(generated.notes);
                 generated.dockerfile
             } else {
+                refuse_settings(build, &path)?;
                 read(&path, consent)?
             }
         };
@@ -165,6 +168,20 @@ impl Inputs {
         })?;
         Ok(copy)
     }
+}
+
+/// Refuses the keys for a generated Dockerfile in a build that has the Dockerfile at `path`.
+fn refuse_settings(build: &Build, path: &Path) -> Result<(), Failure> {
+    let settings = build.settings();
+    let Some(key) = SettingKey::ALL.into_iter().find(|key| settings.get(*key).is_some()) else {
+        return Ok(());
+    };
+    let what = format!(
+        "`image.build.{}` is only for a generated Dockerfile, and this build has {}",
+        key.name(),
+        path.display()
+    );
+    Err(Failure::new(Code::BuildFailed, what, "remove the key, and make the change in the Dockerfile"))
 }
 
 fn default_dockerfile_name(context: &Path) -> &'static str {
