@@ -12,7 +12,7 @@ use crate::{
 };
 use rustix::{
     fs::{FallocateFlags, SeekFrom},
-    mount::{MountFlags, UnmountFlags},
+    mount::MountFlags,
 };
 use std::{
     fs::File,
@@ -50,13 +50,14 @@ pub fn mount(image: &Path, at: &Path) -> Result<PathBuf, Error> {
     Ok(at.join(DATA))
 }
 
-/// Unmounts an image if it is mounted at `at`, gives its unused room back to the host, and makes it durable.
+/// Unmounts an image if it is mounted at `at` and removes that directory, gives its unused room back to the host, and makes it durable.
 pub fn release(image: &Path, at: &Path) -> Result<(), Error> {
     if let Some(root) = sys::mounted(at)? {
         rustix::fs::syncfs(&root).context("write out", at)?;
         let _keeps_more_room = ext4::trim(&root);
         drop(root);
-        rustix::mount::unmount(at, UnmountFlags::DETACH).context("unmount", at)?;
+        // A mount namespace that was made during the build has a copy of the mount, which lasts as long as the mount point.
+        sys::unmount(at)?;
         LoopDevice::wait_detached(image, "the cache of builds")?;
     }
     // What is allocated and was never written counts as a hole.

@@ -1,5 +1,6 @@
 //! Pools on real disks, with the real kernel and programs. They need root.
 
+mod cache_disk;
 mod crashes;
 mod damage;
 mod full_disk;
