@@ -7,6 +7,8 @@
 //! Three crates were tried, and each refuses valid heredocs: `parse-dockerfile` 0.1.9, `dockerfile-parser` 0.9.0 and
 //! `dockerfile-parser-rs` 3.4.0. The last one also refuses `HEALTHCHECK` and keywords in lower case.
 
+use std::ops::Range;
+
 /// An instruction of a Dockerfile. Its words keep their quotes, and their variables are not expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instruction {
@@ -17,6 +19,20 @@ pub struct Instruction {
     pub arguments: Vec<String>,
     /// Whether the instructions after this one may really be the lines of a heredoc.
     pub may_open_heredoc: bool,
+    /// The arguments as they are written, with their spaces.
+    pub argument_text: String,
+    /// The indices of its lines in the Dockerfile, from 0, without those of its heredocs.
+    pub lines: Range<usize>,
+    /// The indices of the lines of its heredocs, with the lines that end them.
+    pub heredoc_lines: Range<usize>,
+}
+
+/// A line with its continuations.
+#[derive(Default)]
+struct JoinedLine {
+    text: String,
+    lines: Range<usize>,
+    heredoc_lines: Range<usize>,
 }
 
 /// The rules on which builders disagree.
@@ -80,9 +96,9 @@ fn declares_backtick(dockerfile: &str) -> bool {
 
 fn read_with(dockerfile: &str, dialect: Dialect) -> Vec<Instruction> {
     let mut instructions = Vec::new();
-    for line in joined_lines(dockerfile, dialect) {
-        let words = words_of(&line);
-        let (keyword, words) = match words.as_slice() {
+    for JoinedLine { text, lines, heredoc_lines } in joined_lines(dockerfile, dialect) {
+        let all_words = words_of(&text);
+        let (keyword, words) = match all_words.as_slice() {
             [] => continue,
             [first, second, rest @ ..] if first.eq_ignore_ascii_case("ONBUILD") => {
                 (format!("{first} {second}"), rest)
@@ -92,11 +108,19 @@ fn read_with(dockerfile: &str, dialect: Dialect) -> Vec<Instruction> {
         let (flags, arguments) =
             words.split_at(words.iter().take_while(|word| word.starts_with("--")).count());
 
+        let mut argument_text = text.trim_start();
+        for word in &all_words[..all_words.len() - arguments.len()] {
+            argument_text = argument_text[word.len()..].trim_start();
+        }
+
         instructions.push(Instruction {
             keyword: keyword.to_ascii_uppercase(),
             flags: flags.to_vec(),
             arguments: arguments.to_vec(),
-            may_open_heredoc: line.contains("<<"),
+            may_open_heredoc: text.contains("<<"),
+            argument_text: argument_text.to_owned(),
+            lines,
+            heredoc_lines,
         });
     }
     instructions
@@ -108,24 +132,31 @@ fn lines_of(dockerfile: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The lines of a Dockerfile without comments, each joined with its continuations.
-fn joined_lines(dockerfile: &str, dialect: Dialect) -> Vec<String> {
+fn joined_lines(dockerfile: &str, dialect: Dialect) -> Vec<JoinedLine> {
     let mut all = Vec::new();
-    let mut current = String::new();
-    let mut lines = lines_of(dockerfile);
-    while let Some(line) = lines.next() {
+    let mut current = JoinedLine::default();
+    let mut lines = lines_of(dockerfile).enumerate();
+    while let Some((index, line)) = lines.next() {
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
 
+        if current.lines.is_empty() {
+            current.lines.start = index;
+        }
+        current.lines.end = index + 1;
         if let Some(start) = dialect.strip(line) {
-            current.push_str(start);
+            current.text.push_str(start);
             continue;
         }
 
-        current.push_str(line);
+        current.text.push_str(line);
+        current.heredoc_lines = current.lines.end..current.lines.end;
         if dialect.has_heredocs {
-            for delimiter in heredoc_delimiters(&current) {
-                lines.find(|line| line.trim() == delimiter);
+            for delimiter in heredoc_delimiters(&current.text) {
+                if let Some((last, _)) = lines.find(|(_, line)| line.trim() == delimiter) {
+                    current.heredoc_lines.end = last + 1;
+                }
             }
         }
         all.push(std::mem::take(&mut current));

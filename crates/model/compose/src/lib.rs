@@ -28,7 +28,7 @@ mod variables;
 mod volumes;
 mod yaml;
 
-pub use dockerfile_reader::{Instruction, possible_readings};
+pub use dockerfile_reader::{Instruction, possible_readings, read_dockerfile};
 pub use error::LoadError;
 pub use holdfast_dockerfile::{
     Answer, Choice, DeployedImage, Entry, FILE_BYTES, Folder, Question, ReadError, SettingKey, Settings,
