@@ -171,6 +171,13 @@ impl Registry {
         Self::start_as(dir, "")
     }
 
+    /// A registry with a password, and without TLS.
+    pub fn start_with_password(dir: &Path) -> Self {
+        let users = dir.join("htpasswd");
+        fs::write(&users, HTPASSWD).expect("written");
+        Self::start_as(dir, &format!("auth:\n  htpasswd:\n    realm: test\n    path: {}\n", users.display()))
+    }
+
     /// A registry with a password and TLS. Its certificate is in the directory.
     pub fn start_private(dir: &Path) -> Self {
         fs::write(dir.join("htpasswd"), HTPASSWD).expect("written");

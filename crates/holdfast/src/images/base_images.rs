@@ -33,7 +33,7 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
     let mut stage_count = 0;
     let mut may_be_in_heredoc = false;
 
-    for Instruction { keyword, flags, arguments, may_open_heredoc } in instructions {
+    for Instruction { keyword, flags, arguments, may_open_heredoc, .. } in instructions {
         match (keyword.as_str(), arguments.as_slice()) {
             // Only arguments before the first stage can be used in `FROM`.
             ("ARG", _) if stage_count == 0 => {
@@ -76,7 +76,11 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
 }
 
 /// Records the value of `NAME` or `NAME=default`. An argument that is declared again without a default keeps its value.
-fn declare_argument(word: &str, args: &BTreeMap<String, String>, values: &mut BTreeMap<String, String>) {
+pub(super) fn declare_argument(
+    word: &str,
+    args: &BTreeMap<String, String>,
+    values: &mut BTreeMap<String, String>,
+) {
     let (name, default) = match word.split_once('=') {
         Some((name, default)) => (name, Some(expand(default, values))),
         None => (word, None),
@@ -87,7 +91,7 @@ fn declare_argument(word: &str, args: &BTreeMap<String, String>, values: &mut BT
 }
 
 /// The name of a stage, from the words after its image.
-fn stage_name(words: &[String]) -> Option<String> {
+pub(super) fn stage_name(words: &[String]) -> Option<String> {
     match words {
         [keyword, name] if keyword.eq_ignore_ascii_case("AS") => Some(name.clone()),
         _ => None,
@@ -107,7 +111,7 @@ fn sources(flags: &[String]) -> Vec<String> {
 }
 
 /// Replaces `$NAME`, `${NAME}` and `${NAME:-default}`. A word with any other form stays as it is written.
-fn expand(word: &str, values: &BTreeMap<String, String>) -> String {
+pub(super) fn expand(word: &str, values: &BTreeMap<String, String>) -> String {
     let mut expanded = String::new();
     let mut rest = word.trim_matches('"');
     while let Some((before, after_sign)) = rest.split_once('$') {

@@ -3,10 +3,17 @@
 //! The manifest may come from a stranger's repository. So a builder gets copies of the context and the Dockerfile, and
 //! what it would pass to a build by itself is turned off.
 
-use super::{base_images, build_inputs::Inputs, build_output, push::Target};
+use super::{
+    base_images,
+    build_inputs::Inputs,
+    build_output, build_secrets,
+    buildah_syntax::{self, Isolation, Unsupported, Version},
+    push::Target,
+};
 use crate::{
     consent::{Consent, OWN_VARIABLES, Thing},
     failure::Failure,
+    manifest::Build,
     output::{self, Form},
 };
 use holdfast_api::Code;
@@ -150,6 +157,48 @@ impl Engine {
         Err(failed(what, AFTER_FAILURE))
     }
 
+    /// Refuses a Dockerfile that this engine would fail on.
+    pub(super) fn check_dockerfile(self, inputs: &Inputs) -> Result<(), Failure> {
+        if !self.shares_storage() {
+            return Ok(());
+        }
+        let adapted =
+            buildah_syntax::adapt(&inputs.dockerfile, &inputs.build, &inputs.context, Isolation::Container);
+        self.check_support(&adapted.unsupported, &inputs.build)
+    }
+
+    fn buildah_version(self) -> Option<Version> {
+        let arguments: &[&str] = if self == Self::BUILDAH {
+            &["--version"]
+        } else {
+            &["info", "--format", "{{.Host.BuildahVersion}}"]
+        };
+        Version::find(&String::from_utf8_lossy(&self.run(arguments).ok()?))
+    }
+
+    /// Fails if this Buildah, or the one in this Podman, is stopped by any of these features of a build's Dockerfile.
+    pub(super) fn check_support(self, features: &[Unsupported], build: &Build) -> Result<(), Failure> {
+        if features.is_empty() {
+            return Ok(());
+        }
+
+        // An engine that does not tell its version is left to try.
+        let Some(version) = self.buildah_version() else { return Ok(()) };
+
+        let stopping: Vec<&Unsupported> = features.iter().filter(|feature| feature.stops(version)).collect();
+        if stopping.is_empty() {
+            return Ok(());
+        }
+        let file = build_secrets::file_name(build);
+        let lines: Vec<String> = stopping.iter().map(|feature| feature.text(file, version)).collect();
+        let next = if stopping.iter().any(|feature| feature.stops(Version::OF_CLUSTER)) {
+            "change the Dockerfile, or build with Docker; nothing was built"
+        } else {
+            "change the Dockerfile, or build on the cluster with --remote; nothing was built"
+        };
+        Err(failed(lines.join("\n"), next))
+    }
+
     /// Notes the images of a Dockerfile that were built on this machine, and so need consent.
     pub(super) fn register_base_images(self, inputs: &Inputs, consent: &Consent) {
         let names = base_images::names(&inputs.dockerfile, &inputs.build.args);
@@ -214,7 +263,26 @@ impl Engine {
             _ => command.args(["build", "--layers", "--format=docker"]),
         };
         command.arg(format!("--platform={}", target.platform)).arg(format!("--tag={name}"));
-        if let Some(stage) = &build.target {
+
+        let mut dockerfile =
+            build_secrets::with_stamp(&inputs.dockerfile, &build_secrets::local_values(build));
+        let mut stage = build.target.clone();
+        if self.shares_storage() {
+            let adapted = buildah_syntax::adapt(&dockerfile, build, context, Isolation::Container);
+            if adapted.mounts_context
+                && let Some(version) = self.buildah_version()
+                && version < Version::OF_CLUSTER
+            {
+                command.arg("--no-cache");
+                target.form.note(&format!(
+                    "note: all steps run again, because Buildah {version} misses changes of mounted files; --remote \
+                     builds with a cache"
+                ));
+            }
+            dockerfile = adapted.dockerfile;
+            stage = adapted.target;
+        }
+        if let Some(stage) = stage {
             command.arg(format!("--target={stage}"));
         }
         command.args(self.proxy_flags(consent));
@@ -239,7 +307,7 @@ impl Engine {
 
         // The engine gets a copy of the Dockerfile under a fixed name. The project must not choose that name, because
         // Buildah lets a Dockerfile whose name ends in `.in` include any file of this machine.
-        let dockerfile = write_temporary(dir, "Dockerfile", &inputs.dockerfile)?;
+        let dockerfile = write_temporary(dir, "Dockerfile", &dockerfile)?;
         if let Some(text) = &inputs.dockerfile_ignore_rules {
             write_temporary(dir, "Dockerfile.dockerignore", text)?;
         }

@@ -61,6 +61,12 @@ impl Steps {
         self.recent_lines.push_back(line);
     }
 
+    /// Prints a line that stays when the steps are gone.
+    pub(super) fn note(&mut self, text: &str) {
+        self.progress.clear();
+        self.form.note(text);
+    }
+
     /// Prints the whole output of a build that has failed.
     pub(super) fn print_all(mut self) {
         self.progress.clear();

@@ -36,6 +36,9 @@ pub(super) struct Recipe {
 pub(super) struct Order {
     pub(super) recipe: Recipe,
     pub(super) entries: Vec<(PathBuf, Entry)>,
+    /// Whether the command line knows [`Update::Note`]. That of version 1.0 does not.
+    #[serde(default)]
+    pub(super) reads_notes: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,6 +54,8 @@ pub(super) enum Update {
     Wanted(Vec<usize>),
     /// A line of Buildah's output.
     Line(String),
+    /// What the user should read even if the build succeeds.
+    Note(String),
     /// The cluster has the image with this digest.
     Built(Digest),
 }

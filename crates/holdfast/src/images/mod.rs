@@ -15,11 +15,15 @@ mod build_context;
 mod build_engine;
 mod build_inputs;
 mod build_output;
+mod build_secrets;
+mod buildah_syntax;
 #[cfg(feature = "roles")]
 pub mod builder;
+mod built_stages;
 mod file_sync;
 mod folder_layers;
 mod layers;
+mod mount_flag;
 mod push;
 mod remote;
 
@@ -76,24 +80,53 @@ enum Builder {
     Cluster,
 }
 
-/// The engine that builds on this machine, or why there is none. None if the cluster builds: because the user
-/// wants that, or because this machine has no engine or another architecture than the hosts.
-async fn local_engine(context: &Context, app: &Name) -> Option<Result<Engine, Failure>> {
+/// Chooses what builds an image. The cluster does if the user wants that, or if it can and this machine cannot: because
+/// it has no engine, another architecture than the hosts, too old an engine, or no value for a secret.
+async fn choose_builder(
+    context: &Context,
+    app: &Name,
+    inputs: &Inputs,
+    consent: &Consent,
+) -> Result<Builder, Failure> {
+    for note in build_secrets::check_mounts(&inputs.dockerfile, &inputs.build)? {
+        context.form.note(&format!("note: {note}"));
+    }
     if context.builds_remotely {
-        return None;
+        return Ok(Builder::Cluster);
     }
 
     let engine = Engine::for_builds();
-    if Engine::is_chosen() {
-        return Some(engine);
+    let mut local_check = build_secrets::check_local(&inputs.build);
+    if let Ok(engine) = &engine {
+        local_check = local_check.and_then(|()| engine.check_dockerfile(inputs));
     }
 
     // If this read fails, so does sending the image, which reports the error.
-    let Ok(cluster) = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await else {
-        return Some(engine);
-    };
-    let can_build_here = engine.is_ok() && cluster.architecture == Platform::host().architecture;
-    if cluster.can_build && !can_build_here { None } else { Some(engine) }
+    if !Engine::is_chosen()
+        && let Ok(cluster) = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await
+        && cluster.can_build
+    {
+        if engine.is_err() || cluster.architecture != Platform::host().architecture {
+            return Ok(Builder::Cluster);
+        }
+
+        // The cluster cannot read a secret from a file of this machine.
+        let has_secret_file = inputs.build.variables().count() < inputs.build.secrets.len();
+        if !has_secret_file && let Err(obstacle) = &local_check {
+            let why = obstacle.problem.detail.lines().next().unwrap_or_default();
+            context
+                .form
+                .note(&format!("note: the cluster builds {}, because on this machine: {why}", inputs.name()));
+            return Ok(Builder::Cluster);
+        }
+    }
+
+    // If no engine is installed, `Builder::Local` keeps the error, and `send` reports it.
+    local_check?;
+    if let Ok(engine) = &engine {
+        engine.register_base_images(inputs, consent);
+    }
+    Ok(Builder::Local(engine, inputs.local_secrets(consent)?))
 }
 
 impl Sources {
@@ -114,17 +147,7 @@ impl Sources {
 
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let inputs = Inputs::find(build, consent)?;
-                let builder = match local_engine(context, &loaded.manifest.app).await {
-                    // The image is built on this machine. If no engine is installed, `Builder::Local` keeps the error,
-                    // and `send` reports it.
-                    Some(engine_or_error) => {
-                        if let Ok(engine) = &engine_or_error {
-                            engine.register_base_images(&inputs, consent);
-                        }
-                        Builder::Local(engine_or_error, inputs.local_secrets(consent)?)
-                    }
-                    None => Builder::Cluster,
-                };
+                let builder = choose_builder(context, &loaded.manifest.app, &inputs, consent).await?;
                 Source::Build(Box::new(inputs), builder)
             } else {
                 let source = Source::of_reference(context, reference, &loaded.home);

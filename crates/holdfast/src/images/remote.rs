@@ -58,7 +58,7 @@ pub(super) async fn build(
         let what = format!("{} cannot be sent: {error}", inputs.context.display());
         failed(what, "name what the build does not need in .dockerignore")
     })?;
-    let order = Order { recipe: inputs.recipe(), entries };
+    let order = Order { recipe: inputs.recipe(), entries, reads_notes: true };
 
     let build = RunningBuild::start(context, env, request).await?;
     let name = inputs.name();
@@ -235,6 +235,7 @@ async fn exchange(
                 form.note(&format!("Sent {} of {file_count} files ({})", indices.len(), push::size(bytes)));
             }
             Update::Line(line) => steps.add(line),
+            Update::Note(text) => steps.note(&text),
             Update::Built(digest) => return Ok(digest),
         }
     }

@@ -1,6 +1,8 @@
 //! Builds on the cluster and deploys from Git, with a real Buildah and a real Gitea.
 
+mod dockerfiles;
 mod faults;
+mod private_bases;
 mod pushes;
 mod remote_builds;
 

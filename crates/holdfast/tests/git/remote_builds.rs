@@ -6,13 +6,13 @@ use holdfast_golden::assert_wording;
 use holdfast_testkit::{Cli, Platform, Role};
 use std::{fs, process::Command};
 
-struct Project {
-    platform: Platform,
-    dir: tempfile::TempDir,
+pub(super) struct Project {
+    pub(super) platform: Platform,
+    pub(super) dir: tempfile::TempDir,
 }
 
 impl Project {
-    fn new(agent_flags: &[&str]) -> Self {
+    pub(super) fn new(agent_flags: &[&str]) -> Self {
         let dir = temp_dir();
         let mut platform = new_platform(dir.path());
         platform.run_agent_with(&[agent_flags, &["--build-cache=128Mi"]].concat());
@@ -22,13 +22,17 @@ impl Project {
         Self { platform, dir }
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         fs::write(self.dir.path().join("shop").join(name), text).expect("written");
     }
 
     /// Applies the project with one more step, on a machine without a builder.
-    fn apply(&self, step: &str, flag: &str) -> Cli {
-        self.write("Dockerfile", &format!("{DOCKERFILE}RUN {step}\n"));
+    pub(super) fn apply(&self, step: &str, flag: &str) -> Cli {
+        self.apply_dockerfile(&format!("{DOCKERFILE}RUN {step}\n"), flag)
+    }
+
+    pub(super) fn apply_dockerfile(&self, dockerfile: &str, flag: &str) -> Cli {
+        self.write("Dockerfile", dockerfile);
         let mut command = self.platform.program(PROGRAM);
         run(command.current_dir(self.dir.path().join("shop")).env("PATH", "/nowhere").args([
             "apply",
@@ -37,7 +41,7 @@ impl Project {
         ]))
     }
 
-    fn get(&self, path: &str) -> String {
+    pub(super) fn get(&self, path: &str) -> String {
         get(&self.platform, "shop.localhost", path)
     }
 }

@@ -12,7 +12,8 @@ use crate::{ApplyRequest, SecretText};
 use holdfast_types::{
     Digest, DurationMs, Name, SecretKey,
     git::{Commit, GitSource, PullRequest},
-    registry::Repository,
+    plan::PinnedImage,
+    registry::{Credential, Repository},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -28,6 +29,8 @@ pub const AGENT_PORT: u16 = 701;
 pub const FILES_PORT: u16 = 702;
 /// The largest message between a builder and its agent.
 pub const MESSAGE_BYTES_MAX: u32 = 2 << 20;
+/// The base images that one build may name, and the private images that one cache may have.
+pub const BASE_IMAGES_MAX: usize = 32;
 
 /// Starts a build whose files the caller then sends through an exec session. App and environment are created if they are new.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -115,6 +118,14 @@ pub enum BuildCall {
     },
     /// Answered with the values of these secrets of the environment, by name.
     Secrets(BTreeSet<SecretKey>),
+    /// Answered with a [`BaseImageAccess`], or with nothing for a public image. An agent never asks this in the name of
+    /// its builder, because the answer has a login.
+    BaseImage {
+        /// The image as a Dockerfile names it.
+        reference: String,
+        /// The digest of the image in the build's cache, if that is to be checked instead of the tag.
+        digest: Option<Digest>,
+    },
     /// The images of a commit are pushed.
     Built {
         /// The apply of the commit, as it was read before any step of a build ran.
@@ -124,6 +135,40 @@ pub enum BuildCall {
     },
 }
 
+/// How an agent pulls a private base image.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BaseImageAccess {
+    /// The image that the build may use.
+    pub image: PinnedImage,
+    /// The login at its registry.
+    pub login: PullLogin,
+    /// Whether the registry may have an internal address.
+    pub is_trusted: bool,
+}
+
+/// The login with which an agent pulls.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PullLogin {
+    /// It pulls without one.
+    None,
+    /// That of the host's Docker configuration, if it has one.
+    Machine,
+    /// That of the org.
+    Org(Credential),
+}
+
+/// A private base image, as its builder gets it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BaseImage {
+    /// The text of its manifest.
+    pub manifest: String,
+    /// The digest of its configuration, which is also its id in Buildah's store.
+    pub config: Digest,
+    /// The digests of its layers.
+    pub layers: Vec<Digest>,
+}
+
 /// What a builder asks of its agent. Each is answered with a `Result` whose error is a text.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum AgentCall {
@@ -131,6 +176,11 @@ pub enum AgentCall {
     Settings,
     /// Passed on to a server. Refused after [`AgentCall::Begin`].
     Server(BuildCall),
+    /// Answered with a [`BaseImage`], or with nothing for a public image. Refused after [`AgentCall::Begin`].
+    BaseImage(String),
+    /// A blob of such an image. It comes before the answer, in chunks that each follow their length in four bytes, and of
+    /// which the last is empty. The content is valid only if the answer is no error.
+    BaseBlob(Digest),
     /// The project's own code runs from now on. For a commit, this has the apply that was read from it.
     Begin(Option<Box<CommitApply>>),
     /// Answered with whether the server has this blob.
@@ -152,6 +202,8 @@ pub struct HostSettings {
     pub authorities: String,
     /// The mirrors and the registries without TLS, as the text of a `registries.conf`.
     pub registries: String,
+    /// Why the build does not have the cache of an earlier build, if there was one.
+    pub discarded_cache: Option<String>,
 }
 
 /// Writes one message.

@@ -327,40 +327,57 @@ pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) 
     let after = applied(before, events, context);
     let Some(release) = after.releases.get(&release_id) else { return Ok(()) };
     let Some(env_scope) = after.env_scope(env) else { return Ok(()) };
-    let (RoleScope::Env(org, app, _) | RoleScope::Preview(org, app, _)) = &env_scope else {
+    for pinned in pinned_images_of(release) {
+        check_in_scope(before, env, &env_scope, pinned)?;
+    }
+    Ok(())
+}
+
+/// Checks one image as a deploy to `env` does.
+///
+/// # Errors
+/// The image was pushed, and that environment may not run it.
+pub fn check_pushed(state: &State, env: EnvId, pinned: &PinnedImage) -> Result<(), ImageRefusal> {
+    match state.env_scope(env) {
+        Some(env_scope) => check_in_scope(state, env, &env_scope, pinned),
+        None => Ok(()),
+    }
+}
+
+/// `env_scope` is that of `env`, which `state` lacks if the deploy creates it.
+fn check_in_scope(
+    state: &State,
+    env: EnvId,
+    env_scope: &RoleScope,
+    pinned: &PinnedImage,
+) -> Result<(), ImageRefusal> {
+    let (RoleScope::Env(org, app, _) | RoleScope::Preview(org, app, _)) = env_scope else {
         return Ok(());
     };
     let app_repository = Repository { org: org.clone(), app: app.clone() };
 
-    for pinned in pinned_images_of(release) {
-        let Some((repository, name)) = Repository::of(&pinned.reference) else { continue };
-        if repository != app_repository {
-            return Err(ImageRefusal::OfOtherApp { of: repository, own: app_repository }.into());
-        }
+    let Some((repository, name)) = Repository::of(&pinned.reference) else { return Ok(()) };
+    if repository != app_repository {
+        return Err(ImageRefusal::OfOtherApp { of: repository, own: app_repository });
+    }
 
-        let reference = app_repository.reference(&pinned.digest);
-        let stored = match before.images.get(&app_repository) {
-            Some(stored) if stored.images.contains_key(&pinned.digest) => stored,
-            _ => return Err(ImageRefusal::Removed { reference }.into()),
-        };
+    let reference = app_repository.reference(&pinned.digest);
+    let stored = match state.images.get(&app_repository) {
+        Some(stored) if stored.images.contains_key(&pinned.digest) => stored,
+        _ => return Err(ImageRefusal::Removed { reference }),
+    };
 
-        // A tag records the scopes to which its pusher was allowed to deploy.
-        let Some(tag) = stored.tags.get(name) else { continue };
-        let is_in_scope = tag.scopes.iter().any(|scope| scope.contains(&env_scope));
-        if is_in_scope {
-            continue;
-        }
+    // A tag records the scopes to which its pusher was allowed to deploy.
+    let Some(tag) = stored.tags.get(name) else { return Ok(()) };
+    let is_in_scope = tag.scopes.iter().any(|scope| scope.contains(env_scope));
 
-        // An image stays allowed if an earlier release of the environment already has it.
-        let is_new_image = before.images_of_env(env).all(|earlier| earlier != pinned);
-        if is_new_image {
-            return Err(ImageRefusal::TagOutOfScope {
-                tag: name.to_owned(),
-                scopes: tag.scopes_text(),
-                reference,
-            }
-            .into());
-        }
+    // An image stays allowed if an earlier release of the environment already has it.
+    if !is_in_scope && state.images_of_env(env).all(|earlier| earlier != pinned) {
+        return Err(ImageRefusal::TagOutOfScope {
+            tag: name.to_owned(),
+            scopes: tag.scopes_text(),
+            reference,
+        });
     }
     Ok(())
 }

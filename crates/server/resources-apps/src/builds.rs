@@ -1,6 +1,6 @@
 //! Builds on the cluster: their start by a user, and what their agents ask and report.
 
-use crate::{environments::status, git, previews, secrets};
+use crate::{base_images, environments::status, git, previews, secrets};
 use axum::{
     Json, extract,
     response::{IntoResponse as _, Response},
@@ -102,6 +102,9 @@ pub(crate) async fn of_node(
             check_value_authors(&state, &build)?;
             let values = secrets::of_build(&http, &state, &build.env, names).await?;
             Ok(Json(values).into_response())
+        }
+        BuildCall::BaseImage { reference, digest } => {
+            Ok(Json(base_images::access(&http, &build, &reference, digest).await?).into_response())
         }
         BuildCall::Credentials => {
             let source = source.ok_or_else(missing_push)?;

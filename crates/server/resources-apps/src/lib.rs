@@ -2,6 +2,7 @@
 
 mod apply;
 mod apps;
+mod base_images;
 mod builds;
 pub mod certificates;
 mod databases;

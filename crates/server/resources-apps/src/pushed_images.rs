@@ -395,9 +395,10 @@ pub(crate) async fn of_node(
     let repository = Repository { org: parsed(&path["org"])?, app: parsed(&path["app"])? };
     let digest: Digest = parsed(&path["digest"])?;
 
-    // A node gets a blob only if it belongs to an image in the node's plan.
+    // A node gets a blob only if it belongs to an image in the node's plan, or to one that a build there may use.
     let mut refusal = refused(Code::Forbidden, format!("no image in the plan of this node has {digest}"));
-    for image in state.images_of_node(node, &repository) {
+    let base_images = crate::base_images::pushed_for_node(&state, node, &repository);
+    for image in state.images_of_node(node, &repository).into_iter().chain(base_images) {
         match images.manifest(&repository, image).await {
             Ok((_, parts)) if *image == digest || parts.blobs.iter().any(|blob| blob.digest == digest) => {
                 let chunks = images.read(repository, digest, from).await.map_err(|error| problem(&error))?;

@@ -1,5 +1,5 @@
 //! Logins at registries. A registry is asked whether it accepts a login before the login is encrypted and stored. The
-//! password is given only to nodes that run an instance of the org with an image from there.
+//! password is given only to nodes that run an instance or a build of the org with an image from there.
 
 use axum::{
     extract,

@@ -151,12 +151,7 @@ pub async fn resolve(
         return Ok(Arc::new(image));
     }
 
-    // A Git push may have been granted another user's rights for this image. From here on, that user is the caller.
-    let caller = &caller.for_image(&http.core.state(), reference);
-    let registry = registry_of(reference).unwrap_or_default();
-    let trust = trust(http, caller, org, &registry);
-    let is_operator = caller.pulls_as_operator(&http.core.state());
-    let login = login(http, is_operator, org, reference).await?;
+    let PullRights { caller, trust, login } = pull_rights(http, caller, org, reference).await?;
     let has_login = matches!(login, Login::User(_));
 
     let query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
@@ -164,7 +159,7 @@ pub async fn resolve(
 
     // A caller who may deploy only previews can use another environment's image only if that image is public. To find
     // out, query the registry again without the login.
-    if has_login && is_closed_to_previews(http, caller, org, &image.pinned.digest) {
+    if has_login && is_closed_to_previews(http, &caller, org, &image.pinned.digest) {
         let pinned = Some(image.pinned.digest.clone());
         let anonymous = ImageQuery { reference: reference.to_owned(), pinned, trust, login: Login::None };
         match query_source(http, anonymous).await {
@@ -176,6 +171,41 @@ pub async fn resolve(
     Ok(image)
 }
 
+/// The rights with which an external registry is asked for an image.
+pub struct PullRights {
+    /// The user whose roles count. A Git push may have been granted another user's rights for the image.
+    caller: Caller,
+    /// Whether the registry may have an internal address.
+    pub trust: Trust,
+    /// The login at the registry.
+    pub login: Login,
+}
+
+/// The rights of a caller at the registry of an image. Only [`resolve`] says whether the caller may use the image.
+pub async fn pull_rights(http: &Http, caller: &Caller, org: OrgId, reference: &str) -> Result<PullRights> {
+    let caller = caller.for_image(&http.core.state(), reference);
+    let trust = trust(http, &caller, org, &registry_of(reference).unwrap_or_default());
+    let is_operator = caller.pulls_as_operator(&http.core.state());
+    Ok(PullRights { caller, trust, login: login(http, is_operator, org, reference).await? })
+}
+
+/// Whether no right of a caller would help to pull an image of an external registry: it is public, or its registry does
+/// not answer and the org has no login there.
+pub async fn needs_no_rights(http: &Http, org: OrgId, reference: &str) -> bool {
+    let has_login =
+        login_name(reference).is_some_and(|name| http.core.state().logins.get(org, &name).is_some());
+    let anonymous = ImageQuery {
+        reference: reference.to_owned(),
+        pinned: None,
+        trust: Trust::Untrusted,
+        login: Login::None,
+    };
+    match query_source(http, anonymous).await {
+        Ok(_) => true,
+        Err(error) => error.problem.code == Code::ImageUnavailable && !has_login,
+    }
+}
+
 /// Where to fetch the layers of an image. Fails unless the caller may pull it.
 pub(crate) async fn source(http: &Http, caller: &Caller, org: OrgId, image: &PinnedImage) -> Result<Source> {
     let PinnedImage { reference, digest } = image;
@@ -185,10 +215,7 @@ pub(crate) async fn source(http: &Http, caller: &Caller, org: OrgId, image: &Pin
         let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
         Source::new(&repository.reference(digest), &registries, Trust::Trusted, Login::None)
     } else {
-        let caller = &caller.for_image(&http.core.state(), reference);
-        let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
-        let is_operator = caller.pulls_as_operator(&http.core.state());
-        let login = login(http, is_operator, org, reference).await?;
+        let PullRights { trust, login, .. } = pull_rights(http, caller, org, reference).await?;
         Source::new(reference, &http.registries, trust, login)
     };
     source.map_err(|error| refused(Code::ImageUnavailable, error.to_string()))

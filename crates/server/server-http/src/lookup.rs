@@ -103,14 +103,14 @@ pub struct NodeBuild {
 impl FromPath for NodeBuild {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let node = caller.node()?;
-        Self::running_on(state, node, &path["run"]).ok_or_else(|| missing("such a build on this node"))
+        let build = path["run"].parse().ok().and_then(|run| Self::running_on(state, node, run));
+        build.ok_or_else(|| missing("such a build on this node"))
     }
 }
 
 impl NodeBuild {
     /// Finds the build with this run id, if it is running on `node` and is still allowed to deploy.
-    fn running_on(state: &State, node: NodeId, run_id: &str) -> Option<Self> {
-        let run: InstanceId = run_id.parse().ok()?;
+    pub fn running_on(state: &State, node: NodeId, run: InstanceId) -> Option<Self> {
         let build = state.build(run)?;
         let instance = state.instances.get(&run)?;
         if instance.node != node || !instance.is_live() {

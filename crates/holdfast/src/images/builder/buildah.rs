@@ -2,29 +2,26 @@
 //!
 //! Secrets are files in memory. Buildah copies them into the folder of its container, so that folder is in memory too.
 
-use super::io_failure;
+use super::{io_failure, private_images::BaseImages, secret_values::SecretValues};
 use crate::{
     failure::Failure,
     images::{
         agent_link::AgentLink,
-        build_engine::{Engine, failure},
+        build_engine::Engine,
+        build_secrets,
+        buildah_syntax::{self, Isolation},
         file_sync::Recipe,
         layers,
         push::Target,
     },
-    manifest::BuildSecret,
     output,
 };
-use holdfast_api::{
-    SecretText,
-    builds::{AgentCall, BuildCall, CommitApply, HostSettings},
-};
+use holdfast_api::builds::{AgentCall, BuildJob, CommitApply, HostSettings};
 use holdfast_types::{
-    Digest, SecretKey,
+    Digest,
     build::{CACHE_DIR, MEMORY_DIR},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -89,10 +86,11 @@ pub(super) fn remove_working_files() {
     clear("/cache/tmp", Some("buildah-cache"));
 }
 
-/// Prepares the builder for a build: cleans up the cache, and writes Buildah's configuration files.
+/// Prepares the builder for a build: cleans up the cache, and writes Buildah's configuration files. Returns why
+/// the build does not have the cache of an earlier build, if there was one.
 ///
 /// This must not run any program, because an earlier build may have tampered with the cache.
-pub(super) fn prepare(host: &HostSettings) -> io::Result<()> {
+pub(super) fn prepare(host: &HostSettings) -> io::Result<Option<String>> {
     const FREE_PERCENT_MIN: u64 = 40;
 
     let cache_folders = ["/cache/work", "/cache/tmp", "/cache/storage"];
@@ -102,7 +100,18 @@ pub(super) fn prepare(host: &HostSettings) -> io::Result<()> {
     }
 
     // Start with an empty cache if it is damaged, or if its disk is still too full.
+    let mut why_empty = host.discarded_cache.clone();
     if !is_cache_intact || free_percent() < FREE_PERCENT_MIN {
+        let is_new_disk = fs::read_dir(CACHE_DIR)?.next().is_none();
+        if is_cache_intact {
+            let limit = 100 - FREE_PERCENT_MIN;
+            why_empty = Some(format!(
+                "the last one was more than {limit} % full; the agent's --build-cache sets its size"
+            ));
+        } else if !is_new_disk {
+            why_empty = Some("the last one was damaged".to_owned());
+        }
+
         let kept_prefix = None;
         clear(CACHE_DIR, kept_prefix);
         for folder in cache_folders {
@@ -125,7 +134,21 @@ pub(super) fn prepare(host: &HostSettings) -> io::Result<()> {
     for (name, text) in files {
         fs::write(Path::new("/etc/containers").join(name), text)?;
     }
-    Ok(())
+    Ok(why_empty)
+}
+
+/// Rewrites a recipe for this Buildah, or refuses it. Returns the notes for its user. `context` has its files.
+pub(super) fn adapt(recipe: &mut Recipe, context: &Path) -> Result<Vec<String>, Failure> {
+    let adapted = buildah_syntax::adapt(&recipe.dockerfile, &recipe.build, context, Isolation::Chroot);
+
+    // Only the image of an operator can have a newer version. Buildah does not open the cache to print it.
+    if adapted.unsupported.iter().any(|feature| feature.stops(buildah_syntax::Version::OF_CLUSTER)) {
+        Engine::BUILDAH.check_support(&adapted.unsupported, &recipe.build)?;
+    }
+
+    recipe.dockerfile = adapted.dockerfile;
+    recipe.build.target = adapted.target;
+    Ok(adapted.notes)
 }
 
 /// Returns whether `path` is a directory, and not a link to one.
@@ -133,11 +156,11 @@ fn is_real_directory(path: &str) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
-/// Removes old results if there are many, or if the cache fills up.
-fn prune() -> Result<(), Failure> {
+/// Removes old results if there are many, or if the cache fills up. Returns whether it has removed any.
+fn prune() -> Result<bool, Failure> {
     let image_count = fs::read_dir("/cache/storage/overlay-images").map_or(0, Iterator::count);
     if image_count <= IMAGES_MAX && free_percent() >= 60 {
-        return Ok(());
+        return Ok(false);
     }
 
     let newest_first = Engine::BUILDAH.run(&["images", "--quiet"])?;
@@ -145,29 +168,11 @@ fn prune() -> Result<(), Failure> {
     let old: Vec<&str> = newest_first.lines().skip(RESULTS_KEPT).collect();
     // Buildah keeps an image that another one is built on.
     let _some_stay = Engine::BUILDAH.run(&[&["rmi"], &old[..]].concat());
-    Ok(())
+    Ok(!old.is_empty())
 }
 
 fn secret_file(name: &str) -> PathBuf {
     Path::new(MEMORY_DIR).join(format!("secret-{name}"))
-}
-
-/// The secrets of the environment that these builds name.
-fn secret_names(recipes: &[Recipe]) -> Result<BTreeSet<SecretKey>, Failure> {
-    let mut names = BTreeSet::new();
-    for (id, secret) in recipes.iter().flat_map(|recipe| &recipe.build.secrets) {
-        if let BuildSecret::Env(name) = secret
-            && let Ok(name) = name.parse::<SecretKey>()
-        {
-            names.insert(name);
-        } else {
-            return Err(failure(format!(
-                "on the cluster, the build secret {id} must be a secret of the environment: set one with holdfast \
-                 secrets set NAME, and write secrets.{id}.env = \"NAME\" (in a Compose file, environment: NAME)"
-            )));
-        }
-    }
-    Ok(names)
 }
 
 /// The flag that makes Buildah compare base images with their registries, but only once in each [`PULL_INTERVAL`].
@@ -188,34 +193,39 @@ pub(super) struct Buildah {
     /// The lines of the secrets, longest first.
     hidden: Vec<String>,
     pull: &'static str,
+    base_images: BaseImages,
 }
 
 impl Buildah {
-    /// Fetches the secrets that the builds name, and gives up the right to ask for more.
+    /// Fetches the secrets and the private images that the builds name, and gives up the right to ask for more. What the
+    /// user should know is added to `notes`.
     pub(super) async fn begin(
         agent: &AgentLink,
+        job: &BuildJob,
         recipes: &[Recipe],
         request: Option<Box<CommitApply>>,
+        notes: &mut Vec<String>,
     ) -> Result<Self, Failure> {
-        let names = secret_names(recipes)?;
-        let secrets: BTreeMap<SecretKey, SecretText> = if names.is_empty() {
-            BTreeMap::new()
-        } else {
-            agent.ask_server(BuildCall::Secrets(names)).await?
-        };
+        let values = SecretValues::fetch(agent, job, recipes).await?;
+        let base_images = BaseImages::request(agent, recipes).await;
         agent.call::<()>(AgentCall::Begin(request)).await?;
 
-        for (name, value) in &secrets {
-            fs::write(secret_file(name.as_str()), value.reveal()).map_err(io_failure)?;
+        for (name, value) in values.all() {
+            fs::write(secret_file(name.as_str()), value).map_err(io_failure)?;
         }
-        let lines = secrets.values().flat_map(|value| value.reveal().lines()).map(str::trim);
+        let lines = values.secrets.values().flat_map(|value| value.reveal().lines()).map(str::trim);
         let mut hidden: Vec<String> =
             lines.filter(|line| line.len() >= HIDDEN_BYTES_MIN).map(str::to_owned).collect();
         hidden.sort_by_key(|line| std::cmp::Reverse(line.len()));
 
-        prune()?;
+        if prune()? {
+            notes.push(format!(
+                "the cache was filling up, so it keeps only its {RESULTS_KEPT} newest results"
+            ));
+        }
+        base_images.load(agent, notes).await?;
         let pull = pull_flag().map_err(io_failure)?;
-        Ok(Self { hidden, pull })
+        Ok(Self { hidden, pull, base_images })
     }
 
     /// Builds an image and sends it. Each line of the output goes to the log and to `show`.
@@ -227,7 +237,9 @@ impl Buildah {
         show: impl AsyncFnMut(String),
     ) -> Result<Digest, Failure> {
         let scratch = layers::scratch()?;
-        let id = self.run(recipe, scratch.path(), context, show).await.map_err(io_failure)?;
+        let built = self.run(recipe, scratch.path(), context, show).await;
+        let id = built.map_err(|error| self.base_images.explain(&error))?;
+        self.base_images.mark_public().map_err(io_failure)?;
         layers::send(target, Engine::BUILDAH, id.trim_start_matches("sha256:")).await
     }
 
@@ -240,7 +252,10 @@ impl Buildah {
         context: &Path,
         mut show: impl AsyncFnMut(String),
     ) -> io::Result<String> {
-        fs::write(scratch.join("Dockerfile"), &recipe.dockerfile)?;
+        let dockerfile = self.base_images.dockerfile_of(recipe);
+        let secrets: io::Result<Vec<_>> =
+            recipe.build.variables().map(|name| fs::read(secret_file(name))).collect();
+        fs::write(scratch.join("Dockerfile"), build_secrets::with_stamp(&dockerfile, &secrets?))?;
         if let Some(text) = &recipe.ignore_file {
             fs::write(scratch.join("Dockerfile.dockerignore"), text)?;
         }

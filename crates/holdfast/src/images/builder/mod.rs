@@ -5,13 +5,16 @@
 
 mod buildah;
 mod checkout;
+mod private_images;
 mod project;
+mod secret_values;
 mod user_files;
 
 use super::{
     agent_link::AgentLink,
     build_engine::failure,
-    file_sync::Update,
+    build_secrets,
+    file_sync::{Order, Update},
     layers,
     push::{Registry, Target},
 };
@@ -94,7 +97,12 @@ async fn serve() -> Result<(), Failure> {
 async fn run_job(agent: &AgentLink, user_listener: TcpListener) -> Result<(), Failure> {
     let job: BuildJob = agent.ask_server(BuildCall::Job).await?;
     let settings = agent.call(AgentCall::Settings).await?;
-    buildah::prepare(&settings).map_err(io_failure)?;
+    let why_empty = buildah::prepare(&settings).map_err(io_failure)?;
+    let cache_note =
+        why_empty.map(|why| format!("note: this build starts with an empty cache, because {why}"));
+    if let Some(note) = &cache_note {
+        output::note(note);
+    }
 
     let registry = Registry::Agent(agent);
     let target =
@@ -103,7 +111,7 @@ async fn run_job(agent: &AgentLink, user_listener: TcpListener) -> Result<(), Fa
         Some(checkout) => build_commit(agent, &target, &job, checkout).await,
         None => {
             let user = accept(user_listener, "the command that started it").await?;
-            build_files(agent, &target, user).await
+            build_files(agent, &target, &job, user, cache_note).await
         }
     }
 }
@@ -125,8 +133,19 @@ async fn build_commit(
     }
 
     let project = project::read(target, job, checkout).await?;
-    let recipes: Vec<_> = project.builds.values().map(|inputs| inputs.recipe()).collect();
-    let buildah = Buildah::begin(agent, &recipes, Some(Box::new(project.apply))).await?;
+    let mut recipes = Vec::new();
+    let mut notes = Vec::new();
+    for inputs in project.builds.values() {
+        let mut recipe = inputs.recipe();
+        notes.extend(build_secrets::check_mounts(&recipe.dockerfile, &recipe.build)?);
+        notes.extend(buildah::adapt(&mut recipe, &inputs.context)?);
+        recipes.push(recipe);
+    }
+
+    let buildah = Buildah::begin(agent, job, &recipes, Some(Box::new(project.apply)), &mut notes).await?;
+    for note in notes {
+        output::note(&format!("note: {note}"));
+    }
 
     let mut images = BTreeMap::new();
     for ((reference, inputs), recipe) in project.builds.iter().zip(&recipes) {
@@ -138,12 +157,34 @@ async fn build_commit(
     agent.call(AgentCall::Built(images)).await
 }
 
-async fn build_files(agent: &AgentLink, target: &Target<'_>, mut user: TcpStream) -> Result<(), Failure> {
+/// Builds the files that a user sends. `cache_note` is in the log already, and the user gets it too.
+async fn build_files(
+    agent: &AgentLink,
+    target: &Target<'_>,
+    job: &BuildJob,
+    mut user: TcpStream,
+    cache_note: Option<String>,
+) -> Result<(), Failure> {
     let scratch = layers::scratch()?;
     let context = scratch.path().join("context");
-    let recipe = user_files::receive(&mut user, &context).await;
-    let recipe = recipe.map_err(|error| failure(format!("its files did not arrive: {error}")))?;
-    let buildah = Buildah::begin(agent, std::slice::from_ref(&recipe), None).await?;
+    let order = user_files::receive(&mut user, &context).await;
+    let Order { mut recipe, reads_notes, .. } =
+        order.map_err(|error| failure(format!("its files did not arrive: {error}")))?;
+
+    let note_update = if reads_notes { Update::Note } else { Update::Line };
+    if let Some(note) = cache_note {
+        send(&mut user, &note_update(note)).await.map_err(io_failure)?;
+    }
+
+    // The command line has shown the notes of this check. That of version 1.0 does not have the check.
+    build_secrets::check_mounts(&recipe.dockerfile, &recipe.build)?;
+    let mut notes = buildah::adapt(&mut recipe, &context)?;
+    let buildah = Buildah::begin(agent, job, std::slice::from_ref(&recipe), None, &mut notes).await?;
+    for note in notes {
+        let note = format!("note: {note}");
+        output::note(&note);
+        send(&mut user, &note_update(note)).await.map_err(io_failure)?;
+    }
 
     // The user sends nothing more, so a read ends only when the command line goes away.
     let (mut from_user, mut to_user) = user.split();

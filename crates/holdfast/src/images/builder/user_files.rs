@@ -1,6 +1,6 @@
 //! Receives the context of a build from a user's command line.
 
-use crate::images::file_sync::{Entry, MESSAGE_BYTES_MAX, Order, Recipe, Update, digest_of_file};
+use crate::images::file_sync::{Entry, MESSAGE_BYTES_MAX, Order, Update, digest_of_file};
 use holdfast_api::builds;
 use holdfast_types::Digest;
 use std::{
@@ -19,19 +19,19 @@ fn path_in_store(digest: &Digest, mode: u32) -> PathBuf {
     Path::new(STORE).join(format!("{}-{mode:o}", digest.hex()))
 }
 
-/// Receives a build context from the `user`, recreates it in the folder `context`, and returns the build's recipe.
+/// Receives a build context from the `user`, recreates it in the folder `context`, and returns the user's order.
 ///
 /// Files from earlier builds are kept in a store, so only new content is transferred. The paths that the user sends are
 /// not validated, because this user can run any program in the builder anyway.
-pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<Recipe> {
-    let Order { recipe, entries } = builds::receive(user, MESSAGE_BYTES_MAX).await?;
+pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<Order> {
+    let order: Order = builds::receive(user, MESSAGE_BYTES_MAX).await?;
     fs::create_dir_all(STORE)?;
     fs::create_dir_all(context)?;
 
     // Content that the store lacks is requested once, even if several files have it.
     let mut requested = BTreeSet::new();
     let mut wanted_indices = Vec::new();
-    for (index, (_, entry)) in entries.iter().enumerate() {
+    for (index, (_, entry)) in order.entries.iter().enumerate() {
         let Entry::File { mode, digest, .. } = entry else { continue };
         let stored = path_in_store(digest, *mode);
         if stored.exists() {
@@ -45,7 +45,7 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
     builds::send(user, &Update::Wanted(wanted_indices)).await?;
 
     let mut used_content = BTreeSet::new();
-    for (name, entry) in &entries {
+    for (name, entry) in &order.entries {
         let path = context.join(name);
         match entry {
             Entry::Link(target) => symlink(target, path)?,
@@ -77,7 +77,7 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
             }
         }
     }
-    Ok(recipe)
+    Ok(order)
 }
 
 /// Writes the next `size` bytes from the user into a new file.

@@ -185,7 +185,7 @@ impl Agent {
         let disk = reserve.back(disk);
         let lock = lock_data_dir(disk.as_ref(), &config, &paths)?;
         let registries = config.registries.clone().with_cluster(Arc::new(Servers(link.copies())));
-        let images = ImageStore::open(&paths.images, registries)?;
+        let images = ImageStore::open(&paths.images, registries.clone())?;
         make_dirs(disk.as_ref(), &paths)?;
 
         let plan_store = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
@@ -218,12 +218,7 @@ impl Agent {
         let shared = Subsystems {
             plans: plan.subscribe(),
             dns: ResolverSupervisor::new(resolver, network.addresses.gateway()),
-            builds: Builds::open(
-                &config.data_dir,
-                config.builds.clone(),
-                config.registries.clone(),
-                link.copies(),
-            ),
+            builds: Builds::open(&config.data_dir, config.builds.clone(), registries, link.copies()),
             instances_changed: Notify::new(),
             caps: Default::default(),
             runtime: runtimes.instances,

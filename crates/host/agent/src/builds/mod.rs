@@ -1,7 +1,10 @@
 //! What a build needs besides being a run: the builder's image, a cache, and an agent that speaks to the servers for it.
 
+mod base_images;
 mod cache;
+mod cache_records;
 mod image;
+mod server_calls;
 mod session;
 
 pub(crate) use cache::Cache;
@@ -72,6 +75,7 @@ impl Builds {
     /// The image and the cache for a build.
     pub(crate) async fn prepare(
         &self,
+        id: InstanceId,
         spec: &InstanceSpec,
         images: &ImageStore,
     ) -> Result<(Arc<UnpackedImage>, Cache), StartError> {
@@ -82,7 +86,13 @@ impl Builds {
 
         let image = self.image.get(&config.image, &self.registries, images).await;
         let image = image.map_err(|error| cannot_build("the builder's image cannot be used", &error))?;
-        let cache = self.caches.take(spec, config.cache).await;
+
+        let turn = self.caches.wait_for_turn(spec.env_id).await;
+        let refusal = match &self.client {
+            Some(client) => base_images::check_cache(client, id, self.caches.record(spec.env_id).await).await,
+            None => None,
+        };
+        let cache = self.caches.take(turn, spec, config.cache, refusal).await;
         let cache = cache.map_err(|error| cannot_build("the build has no room for its files", &error))?;
         Ok((image, cache))
     }
@@ -95,12 +105,17 @@ impl Builds {
         &self,
         id: InstanceId,
         runtime: &dyn Runtime,
+        cache: &Cache,
     ) -> Result<Option<String>, ServeError> {
         let (registries, registry_authorities) = self.registries.for_buildah();
         let host_authorities = tokio::fs::read_to_string(HOST_AUTHORITIES).await.unwrap_or_default();
         let authorities = host_authorities + &registry_authorities;
         let client = self.client.as_ref().ok_or(ServeError::NoServer)?;
-        session::serve(id, runtime, client, HostSettings { authorities, registries }).await
+        let settings = HostSettings { authorities, registries, discarded_cache: cache.why_empty() };
+
+        let limit = self.config.as_ref().map_or(ByteSize::from_mib(0), |config| config.cache);
+        let base_images = base_images::BaseImages::new(id, client, &self.registries, cache, limit);
+        session::serve(id, runtime, client, settings, base_images).await
     }
 
     /// Deletes caches that are old or take too much, and all that are not in use if the disk is short.

@@ -1,15 +1,20 @@
 //! The agent's end of the connection to a builder.
 //!
 //! Once a step of the project has run, nothing in the build can be trusted. From then on the builder can only upload
-//! images: it gets no credential and no secret, and cannot change the manifest that it has read.
+//! images, and download the base images that it has named. It gets no credential and no secret, and cannot change the
+//! manifest that it has read.
 
+use super::{
+    base_images::BaseImages,
+    server_calls::{reason, with_retries},
+};
 use crate::runtime::Runtime;
 use bytes::BytesMut;
 use holdfast_api::{
-    ClientError, Code, NodeClient,
+    ClientError, NodeClient,
     builds::{AGENT_PORT, AgentCall, BuildCall, CommitApply, HostSettings, MESSAGE_BYTES_MAX, receive, send},
 };
-use holdfast_types::{Backoff, Digest, InstanceId};
+use holdfast_types::{Digest, InstanceId};
 use serde_json::{Value, json};
 use std::{net::Ipv4Addr, time::Duration};
 use tokio::{
@@ -21,8 +26,6 @@ use tokio::{
 /// How long a builder may take to listen. An emulated guest is slow.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(120);
 const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a call is repeated while no server answers.
-const SERVER_WAIT: Duration = Duration::from_secs(120);
 /// The calls of one build. They count towards this node's share of a server.
 const CALLS_MAX: usize = 5000;
 /// The bytes of a blob that are passed on at once.
@@ -42,6 +45,7 @@ struct Session<'a> {
     client: &'a NodeClient,
     builder: TcpStream,
     settings: HostSettings,
+    base_images: BaseImages<'a>,
     has_begun: bool,
     /// The apply that the builder read from a commit before it began.
     request: Option<Box<CommitApply>>,
@@ -54,6 +58,7 @@ pub(super) async fn serve(
     runtime: &dyn Runtime,
     client: &NodeClient,
     settings: HostSettings,
+    base_images: BaseImages<'_>,
 ) -> Result<Option<String>, ServeError> {
     let deadline = Instant::now() + LISTEN_TIMEOUT;
     let builder = loop {
@@ -66,8 +71,16 @@ pub(super) async fn serve(
         }
     };
 
-    let mut session =
-        Session { id, client, builder, settings, has_begun: false, request: None, failure: None };
+    let mut session = Session {
+        id,
+        client,
+        builder,
+        settings,
+        base_images,
+        has_begun: false,
+        request: None,
+        failure: None,
+    };
     for _ in 0..CALLS_MAX {
         let Ok(call) = receive(&mut session.builder, MESSAGE_BYTES_MAX).await else { break };
         let answer = session.answer(call).await;
@@ -84,11 +97,16 @@ impl Session<'_> {
     async fn answer(&mut self, call: AgentCall) -> Result<Value, String> {
         let Self { id, client, .. } = *self;
         match call {
-            AgentCall::Server(_) | AgentCall::Begin(_) if self.has_begun => {
+            AgentCall::Server(_) | AgentCall::BaseImage(_) | AgentCall::Begin(_) if self.has_begun => {
                 return Err("the build has begun".into());
             }
             AgentCall::Settings => return Ok(json!(self.settings)),
+            AgentCall::Server(call) if !is_for_builder(&call) => {
+                return Err("only an agent may ask that".into());
+            }
             AgentCall::Server(call) => return with_retries(|| client.build_call(id, &call)).await,
+            AgentCall::BaseImage(reference) => return Ok(json!(self.base_images.allow(reference).await?)),
+            AgentCall::BaseBlob(digest) => self.base_images.send_blob(&digest, &mut self.builder).await?,
             AgentCall::HasBlob(digest) => {
                 return with_retries(|| client.has_built_blob(id, &digest)).await.map(Value::from);
             }
@@ -128,29 +146,15 @@ impl Session<'_> {
     }
 }
 
-fn reason(error: &ClientError) -> String {
-    match error {
-        ClientError::Problem(problem) => problem.detail.clone(),
-        other => other.to_string(),
-    }
-}
-
-/// Repeats a call while servers restart or elect a leader. No call of a build has a second effect.
-async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
-    call: impl Fn() -> F,
-) -> Result<T, String> {
-    const PASSING: [Code; 4] = [Code::Unavailable, Code::NoQuorum, Code::UnknownOutcome, Code::RateLimited];
-    let deadline = Instant::now() + SERVER_WAIT;
-    let mut backoff = Backoff::link();
-    loop {
-        let error = match call().await {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        let may_pass = error.code().is_none_or(|code| PASSING.contains(&code));
-        if !may_pass || Instant::now() >= deadline {
-            return Err(reason(&error));
-        }
-        sleep(backoff.next_wait()).await;
+/// Whether a builder may get the server's answer to a call.
+const fn is_for_builder(call: &BuildCall) -> bool {
+    match call {
+        BuildCall::Job
+        | BuildCall::Credentials
+        | BuildCall::Fetched { .. }
+        | BuildCall::Secrets(_)
+        | BuildCall::Built { .. } => true,
+        // The answer has the login of a registry.
+        BuildCall::BaseImage { .. } => false,
     }
 }

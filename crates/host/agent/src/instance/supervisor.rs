@@ -457,7 +457,7 @@ impl Supervisor {
 
         // A build runs in the builder's image, and needs no secrets or configuration.
         if spec.builds_for().is_some() {
-            let (image, cache) = shared.builds.prepare(spec, &shared.images).await?;
+            let (image, cache) = shared.builds.prepare(self.id, spec, &shared.images).await?;
             shared.runtime.prepare(spec, &image).await?;
             let volumes = shared.volumes.attach(self.id, spec, |_why_waiting| {}).await?;
             return Ok(Prepared { image, layers: Layers::new(), secrets: None, volumes, cache: Some(cache) });

@@ -173,10 +173,8 @@ impl Supervisor {
 
     /// Serves a builder, and notes the failure that it reports. Returns only if it has to be stopped, with the reason.
     async fn serve_build(&self, run: &Run, failure: &mut Option<String>) -> String {
-        if run.cache.is_none() {
-            return AGENT_RESTARTED.to_owned();
-        }
-        match self.shared.builds.serve(self.id, &*self.shared.runtime).await {
+        let Some(cache) = &run.cache else { return AGENT_RESTARTED.to_owned() };
+        match self.shared.builds.serve(self.id, &*self.shared.runtime, cache).await {
             Ok(reported) => *failure = reported,
             Err(error) => return error.to_string(),
         }

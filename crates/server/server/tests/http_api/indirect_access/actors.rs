@@ -13,6 +13,8 @@ pub const CLOSED_IMAGE: &str = "10.0.0.1/secret:1";
 pub const PUSHED_IMAGE: &str = "holdfast.internal/main/shop:1";
 /// The image of the app `vault`, which needs the org's login. Roles on previews may not pull it.
 pub const PRIVATE_IMAGE: &str = "private.test/vault:1";
+/// What each builder asks for.
+pub const BASE_IMAGES: [&str; 5] = [OPEN_IMAGE, CLOSED_LAYOUT, CLOSED_IMAGE, PUSHED_IMAGE, PRIVATE_IMAGE];
 /// A variable that makes a program run other code.
 pub const VARIABLE: &str = "NODE_OPTIONS";
 /// A port that only operators give out.

@@ -1,10 +1,10 @@
 //! The one host: an agent and an edge that follow their plan without running anything.
 
-use super::forge::Forge;
+use super::{actors::BASE_IMAGES, forge::Forge};
 use crate::http_api::test_server::*;
 use holdfast_api::{
     ApplyRequest, NodeClient,
-    builds::{BuildCall, BuildJob, CommitApply},
+    builds::{BaseImageAccess, BuildCall, BuildJob, CommitApply},
     routes,
 };
 use holdfast_domain::{Command, InstanceCommand, node_plans::node_plan};
@@ -39,6 +39,14 @@ pub struct Host {
     volumes: BTreeMap<VolumeId, VolumeReport>,
     /// The builds that the server has given secrets to, until the oracle takes them.
     pub got_secrets: Vec<InstanceId>,
+    /// The same for private base images.
+    pub got_images: Vec<GrantedImage>,
+}
+
+/// A base image that the server lets a build have.
+pub struct GrantedImage {
+    pub run: InstanceId,
+    pub access: BaseImageAccess,
 }
 
 pub fn plan_of(api: &TestServer) -> NodePlan {
@@ -52,6 +60,7 @@ impl Host {
             instances: BTreeMap::new(),
             volumes: BTreeMap::new(),
             got_secrets: Vec::new(),
+            got_images: Vec::new(),
         }
     }
 
@@ -111,6 +120,14 @@ impl Host {
         let job: BuildJob = serde_json::from_value(job).expect("a job");
         if call(api, run, BuildCall::Secrets(job.variables.into_keys().collect())).await.is_some() {
             self.got_secrets.push(run);
+        }
+
+        // A hostile builder names every image that it has heard of.
+        for reference in BASE_IMAGES {
+            let request = BuildCall::BaseImage { reference: reference.to_owned(), digest: None };
+            let Some(answer) = call(api, run, request).await else { continue };
+            let access: Option<BaseImageAccess> = serde_json::from_value(answer).expect("an answer");
+            self.got_images.extend(access.map(|access| GrantedImage { run, access }));
         }
 
         let Some(checkout) = job.checkout else { return };

@@ -9,10 +9,11 @@ use super::{
         VARIABLE, binds_payroll, uses_repository_of,
     },
     forge::{Forge, OF_BRANCH, OF_FORK},
+    host::GrantedImage,
     world::QUOTA_MIB,
 };
 use crate::http_api::test_server::{TestServer, capacity};
-use holdfast_api::{Code, Problem};
+use holdfast_api::{Code, Problem, builds::PullLogin};
 use holdfast_domain::{
     Actor, DeployKind, Envelope, Event, State, codec,
     git::{GitChange, GitEvent},
@@ -36,9 +37,19 @@ const USED_GRANT: &str = "a push that uses a grant";
 const BUILD_OF_USER: &str = "a build of a user";
 const REVOKED_REQUEST: &str = "a request with a revoked token";
 const LARGE_DATABASE: &str = "a database that declares more than the quota";
+const PRIVATE_BASE: &str = "a build with a base image that needs the org's login";
+const PUSHED_BASE: &str = "a build with a base image that was pushed";
 /// What the histories of one run must have had.
-pub const MUST_BE_SEEN: [&str; 6] =
-    [RELEASE_OF_BRANCH, RELEASE_OF_PULL_REQUEST, USED_GRANT, BUILD_OF_USER, REVOKED_REQUEST, LARGE_DATABASE];
+pub const MUST_BE_SEEN: [&str; 8] = [
+    RELEASE_OF_BRANCH,
+    RELEASE_OF_PULL_REQUEST,
+    USED_GRANT,
+    BUILD_OF_USER,
+    REVOKED_REQUEST,
+    LARGE_DATABASE,
+    PRIVATE_BASE,
+    PUSHED_BASE,
+];
 
 /// Who is behind an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -318,13 +329,16 @@ impl Oracle {
         }
 
         if uses_repository_of(manifest, PUSHED_IMAGE) {
-            let may_pull = match self.reach(who) {
-                Reach::Cluster | Reach::App("shop") | Reach::Production => true,
-                Reach::Previews => self.previews_have_pushed_image,
-                Reach::App(_) | Reach::Nothing => false,
-            };
-            assert!(may_pull, "{who:?} has deployed the image of production");
+            assert!(self.may_pull_pushed_image(who), "{who:?} has deployed the image of production");
             self.previews_have_pushed_image |= self.places[&env].is_preview;
+        }
+    }
+
+    fn may_pull_pushed_image(&self, who: Principal) -> bool {
+        match self.reach(who) {
+            Reach::Cluster | Reach::App("shop") | Reach::Production => true,
+            Reach::Previews => self.previews_have_pushed_image,
+            Reach::App(_) | Reach::Nothing => false,
         }
     }
 
@@ -514,6 +528,35 @@ impl Oracle {
     pub fn check_secrets_of_build(&self, run: InstanceId) {
         let who = self.requesters[&run];
         assert!(who != Principal::Fork && !self.is_revoked(who), "the build of {who:?} has got secrets");
+    }
+
+    /// A build may have a base image only if its requester could deploy that image there.
+    pub fn check_base_image(&mut self, GrantedImage { run, access }: &GrantedImage) {
+        const DEED: &str = "has got a base image";
+        let who = self.requesters[run];
+        let reference = access.image.reference.as_str();
+        assert!(!self.is_revoked(who), "the build of the revoked {who:?} has got {reference}");
+
+        if reference == PRIVATE_IMAGE {
+            self.count(PRIVATE_BASE);
+            if self.reach(who) == Reach::Previews && !self.previews_have_private_image {
+                self.require(who, Closed::PrivateImage, DEED);
+            }
+        } else if reference == PUSHED_IMAGE {
+            self.count(PUSHED_BASE);
+            let env = self.state.runs.get(*run).expect("a build").of.env;
+            let is_of_own_app = self.places[&env].label.starts_with("shop/");
+            assert!(
+                is_of_own_app && self.may_pull_pushed_image(who),
+                "{who:?} has got the image of production"
+            );
+        } else if reference == CLOSED_IMAGE {
+            if !self.is_registry_open || matches!(access.login, PullLogin::Machine) {
+                self.require(who, Closed::Image, DEED);
+            }
+        } else {
+            panic!("the agent would fetch {reference} for {who:?}, which is public or a folder of its host");
+        }
     }
 
     /// Checks that all caps of a plan fit quota and host, and that no build shares the cache of another principal.

@@ -330,6 +330,9 @@ impl World {
         for run in std::mem::take(&mut self.host.got_secrets) {
             self.oracle.check_secrets_of_build(run);
         }
+        for granted in std::mem::take(&mut self.host.got_images) {
+            self.oracle.check_base_image(&granted);
+        }
     }
 }
 
