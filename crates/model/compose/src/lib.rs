@@ -40,7 +40,7 @@ mod web_port;
 mod yaml;
 
 pub use choice::translate_found;
-pub use dockerfile_reader::{Instruction, possible_readings};
+pub use dockerfile_reader::{Instruction, possible_readings, read_dockerfile};
 pub use error::LoadError;
 pub use file_kind::FileKind;
 pub use found_files::describes_app;
