@@ -1,6 +1,6 @@
 //! Why a project gets no Dockerfile. Each message says what the user can do about it.
 
-use super::{PROJECT_FILES, folder::ReadError, settings::Question};
+use super::{folder::ReadError, settings::Question};
 
 /// No Dockerfile can be generated for a project.
 #[derive(Debug, thiserror::Error)]
@@ -18,10 +18,18 @@ pub enum GenerateError {
     #[error("{path} cannot be read: {error}")]
     Unreadable { path: String, error: ReadError },
     /// A file shows that the project is in a language that is not supported.
-    #[error("Holdfast cannot generate a Dockerfile for a project with {file}; add a Dockerfile")]
-    OtherLanguage { file: &'static str },
-    /// The directory has none of [`PROJECT_FILES`].
-    #[error("found no Dockerfile and none of {}; use the app's folder, or add a Dockerfile", PROJECT_FILES.join(", "))]
+    #[error(
+        "{file} shows that this project uses {language}, for which Holdfast cannot generate a Dockerfile; {advice}"
+    )]
+    OtherLanguage { language: &'static str, file: String, advice: String },
+    /// The settings name a language that has no row in the table.
+    #[error("`image.build.language` is {name:?}; use one of {known}")]
+    UnknownLanguage { name: String, known: String },
+    /// Neither the directory nor its subfolders have a file of a known language.
+    #[error(
+        "found no Dockerfile, and no file of a project such as package.json, requirements.txt, go.mod or index.html; \
+         use the app's folder, or add a Dockerfile"
+    )]
     NoProject,
     /// No image has the declared version of the runtime.
     #[error("no image of {image} is known for the version {declared:?}; put a version number into {file}")]

@@ -17,11 +17,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
     let minor = minor_version(source, &go_mod)?;
     let module_name = program_name(&go_mod).ok_or(GenerateError::NoGoModule)?;
 
-    // By convention, main packages are in the root, in `cmd`, or in a directory directly below `cmd`.
-    let mut packages = vec![".".to_owned(), "./cmd".to_owned()];
-    let any_suffix = "";
-    packages.extend(source.children("./cmd", any_suffix));
-    packages.retain(|package| is_main(source, package));
+    let packages = main_packages(source);
 
     // Go names the root package's program after the module, and every other program after its directory.
     let programs: Vec<&str> = packages
@@ -81,6 +77,20 @@ ENV PORT={PORT} PATH=/app/bin:$PATH
         start = start_instructions(command),
     );
     Ok(Generated::new(format!("a Go program, built with Go 1.{minor}"), &stages, Vec::new()))
+}
+
+/// Whether the module has a main package.
+pub(super) fn has_program(source: &Source<'_>) -> bool {
+    !main_packages(source).is_empty()
+}
+
+/// By convention, main packages are in the root, in `cmd`, or in a directory directly below `cmd`.
+fn main_packages(source: &Source<'_>) -> Vec<String> {
+    let mut packages = vec![".".to_owned(), "./cmd".to_owned()];
+    let any_suffix = "";
+    packages.extend(source.children("./cmd", any_suffix));
+    packages.retain(|package| is_main(source, package));
+    packages
 }
 
 /// The rest of the first line of `go.mod` that begins with `keyword`.

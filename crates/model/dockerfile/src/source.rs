@@ -70,7 +70,8 @@ impl<'a> Source<'a> {
         names.take(SEARCHED_MAX).map(|name| format!("{directory}/{name}")).collect()
     }
 
-    fn list(&self, path: &str) -> Vec<String> {
+    /// The names in a directory. There are none if it is missing or cannot be listed.
+    pub fn list(&self, path: &str) -> Vec<String> {
         match self.folder.read(&resolve(self.directory, path)) {
             Ok(Entry::Directory(names)) => names,
             _ => Vec::new(),
