@@ -37,12 +37,58 @@ pub enum GenerateError {
     /// `go.mod` has no usable `module` line.
     #[error("go.mod names no valid module; correct its `module` line")]
     NoGoModule,
-    /// A Go module has no program.
-    #[error("found no `package main` beside go.mod or in cmd; add a Dockerfile")]
+    /// A Go module has no program where one is looked for.
+    #[error(
+        "found no `package main` beside go.mod or in cmd; if it is elsewhere, add a line like this to holdfast.toml: \
+         image.build.build_command = \"go build -o app ./path/to/main\""
+    )]
     NoGoProgram,
-    /// A Go module has several programs, and nothing says which one to run.
-    #[error("cmd has several programs; name one in a Procfile, as in `web: {first}`")]
-    SeveralGoPrograms { first: String },
+    /// The settings ask for a static site, but the project is a program.
+    #[error(
+        "`image.build.output_dir` is {directory:?}, but this project is a program and not a static site; remove that \
+         line, or add a Dockerfile"
+    )]
+    OutputDirOfProgram { directory: String },
+    /// A `Cargo.toml` cannot be parsed.
+    #[error("{path} is not valid TOML: {}", .error.message())]
+    InvalidToml { path: String, error: toml::de::Error },
+    /// A Cargo project has only libraries.
+    #[error(
+        "Cargo.toml describes a library, which cannot run; add a src/main.rs, or use the folder of the app"
+    )]
+    NoRustBinary,
+    /// A package cannot be built without the root of its workspace.
+    #[error(
+        "Cargo.toml takes values from its workspace; deploy the workspace's root, and name the binary in \
+         `image.build.start_command` if there are several"
+    )]
+    CargoWorkspaceMember,
+    /// A crate shows that Cargo alone does not make a server of the project.
+    #[error("{path} depends on {name}, so {advice}")]
+    UnsupportedCrate { path: String, name: &'static str, advice: &'static str },
+    /// The macros of SQLx would need a database during the build.
+    #[error(
+        "SQLx checks queries against a database, which a build cannot reach; run `cargo sqlx prepare`, and commit .sqlx"
+    )]
+    UnpreparedSqlx,
+    /// The settings choose Hugo for a project without its configuration.
+    #[error("found no configuration of Hugo, such as hugo.toml; use the site's folder")]
+    NoHugoConfig,
+    /// The theme of a site is a submodule that has not been fetched.
+    #[error(
+        "the theme {path} is a Git submodule, and is empty; fetch it with `git submodule update --init --recursive`"
+    )]
+    EmptySubmodule { path: String },
+    /// The theme of a site is not in the project.
+    #[error(
+        "the site's theme should be in {path}, which the project lacks; add the theme, or correct `theme`"
+    )]
+    NoHugoTheme { path: String },
+    /// Hugo is to write to a place that cannot be served.
+    #[error(
+        "the site's output is {directory:?}; set `image.build.output_dir` to a plain folder such as \"public\""
+    )]
+    InvalidHugoOutput { directory: String },
     /// `package.json` cannot be parsed.
     #[error("package.json is not valid JSON: {0}")]
     InvalidPackageJson(serde_json::Error),

@@ -61,7 +61,7 @@ pub(super) fn generate(
 
     let candidates = candidates(&source);
     let Some(chosen) = choose(&source, &candidates)? else {
-        let question = subfolder_question(folder, directory, &source);
+        let question = subfolder_question(&source);
         return Err(question.map_or(GenerateError::NoProject, GenerateError::Undecided));
     };
     if chosen.language.name == STATIC {
@@ -75,7 +75,7 @@ pub(super) fn generate(
         }
         // The root of a repository often has only tools, while its apps are further down.
         Err(error) if chosen.evidence.strength == Strength::Tooling && !offers_directory(&error) => {
-            Err(subfolder_question(folder, directory, &source).map_or(error, GenerateError::Undecided))
+            Err(subfolder_question(&source).map_or(error, GenerateError::Undecided))
         }
         Err(error) => Err(error),
     }
@@ -233,7 +233,7 @@ fn offers_directory(error: &GenerateError) -> bool {
 }
 
 /// Asks which subfolder is the app, if any of them has one.
-fn subfolder_question(folder: &dyn Folder, directory: &str, source: &Source<'_>) -> Option<Question> {
+fn subfolder_question(source: &Source<'_>) -> Option<Question> {
     let mut paths = source.list(".");
     for group in source.existing_paths(GROUP_FOLDERS) {
         paths.extend(source.list(group).iter().map(|name| format!("{group}/{name}")));
@@ -244,8 +244,8 @@ fn subfolder_question(folder: &dyn Folder, directory: &str, source: &Source<'_>)
     let no_settings = Settings::default();
     let mut choices = Vec::new();
     for path in paths.into_iter().take(SUBFOLDERS_MAX) {
-        let subdirectory = resolve(directory, &path);
-        let Ok(subfolder) = Source::open(folder, &subdirectory, &no_settings) else { continue };
+        let subdirectory = resolve(source.directory, &path);
+        let Ok(subfolder) = Source::open(source.folder, &subdirectory, &no_settings) else { continue };
         if let Some(file) = app_file(&subfolder) {
             let effect = format!("deploy the app of {path}/{file}");
             choices.push(Choice { effect, answer: Answer::Directory(path) });

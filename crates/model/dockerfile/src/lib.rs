@@ -12,11 +12,14 @@ mod source;
 mod syntax;
 mod versions;
 
+mod compiled;
 mod go;
+mod hugo;
 mod nginx;
 mod node;
 mod node_packages;
 mod python;
+mod rust;
 
 mod language;
 
@@ -61,6 +64,8 @@ pub const DEFAULT_IGNORE: &str = "\
 **/__pycache__
 venv
 db.sqlite3
+target/debug
+target/release
 .astro
 .next
 .svelte-kit

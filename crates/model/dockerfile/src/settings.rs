@@ -33,6 +33,16 @@ pub struct DeployedImage {
     pub labels: BTreeMap<String, String>,
 }
 
+impl DeployedImage {
+    /// The version of the language in its labels, if the template of this language has built it.
+    pub(crate) fn version_of(&self, language: &str) -> Option<&str> {
+        if self.labels.get("holdfast.language")? != language {
+            return None;
+        }
+        self.labels.get("holdfast.version").map(String::as_str)
+    }
+}
+
 /// One of the [`Settings`] that is a key of `[image.build]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SettingKey {

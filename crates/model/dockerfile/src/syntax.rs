@@ -40,13 +40,18 @@ pub fn with_exec(script: &str) -> String {
     }
 }
 
-/// The instructions that say how the app starts. A shell runs the script only if the script needs one.
+/// The instructions that say how the app starts, and that it listens on the usual port.
 pub(super) fn start_instructions(script: &str) -> String {
+    format!("EXPOSE {PORT}\n{}", command_instruction(script))
+}
+
+/// The `CMD` of an image. A shell runs the script only if the script needs one.
+pub(super) fn command_instruction(script: &str) -> String {
     let in_shell = with_exec(script);
     let is_plain = in_shell != script && script.split(' ').all(|word| is_word(word.trim_start_matches('-')));
     let words = if is_plain { script.split(' ').collect() } else { vec!["sh", "-c", &in_shell] };
     let words: Vec<String> = words.into_iter().map(|word| Value::from(word).to_string()).collect();
-    format!("EXPOSE {PORT}\nCMD [{}]\n", words.join(", "))
+    format!("CMD [{}]\n", words.join(", "))
 }
 
 /// An instruction that writes a file. The text must have no single quotes.

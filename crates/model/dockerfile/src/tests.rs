@@ -116,7 +116,7 @@ fn refusals_name_the_way_on() {
         (&[("package.json", "[]")], "add a `start` script"),
         (&[("requirements.txt", "")], "Procfile"),
         (&[MANAGE, ("poetry.lock", "")], "export it"),
-        (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], "`web: a`"),
+        (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], r#"start_command = "a""#),
     ];
     for (files, wanted) in cases {
         check(&output(files), &["error: ", wanted]);

@@ -2,7 +2,10 @@
 //!
 //! A file that cannot be read counts as empty here. The chosen template reports that error.
 
-use crate::{go, source::Source};
+use crate::{
+    go, hugo, rust,
+    source::{Source, lines},
+};
 use serde_json::Value;
 
 const PYTHON_FILES: &str = "manage.py pyproject.toml requirements.txt Pipfile";
@@ -45,7 +48,7 @@ fn first_path<'p>(source: &Source<'_>, paths: &'p str) -> Option<&'p str> {
 /// Whether a file has one of these words, outside of comments and not as a part of a longer name.
 fn mentions(source: &Source<'_>, path: &str, words: &str) -> bool {
     let text = source.text(path).unwrap_or_default().to_ascii_lowercase();
-    for line in crate::source::lines(&text) {
+    for line in lines(&text) {
         let mut names = line.split(|char: char| !char.is_ascii_alphanumeric() && char != '-');
         if names.any(|name| words.split(' ').any(|word| word == name)) {
             return true;
@@ -58,6 +61,19 @@ fn mentions(source: &Source<'_>, path: &str, words: &str) -> bool {
 pub(super) fn go(source: &Source<'_>) -> Option<Evidence> {
     let file = first_path(source, "go.mod")?;
     found(file, if go::has_program(source) { Strength::App } else { Strength::Tooling })
+}
+
+/// A frontend may have a `Cargo.toml` for a part in WebAssembly, or for its desktop app.
+pub(super) fn rust(source: &Source<'_>) -> Option<Evidence> {
+    let file = first_path(source, "Cargo.toml")?;
+    if rust::has_server(source) {
+        return found(file, Strength::App);
+    }
+    found(file, if rust::has_program(source) { Strength::Possible } else { Strength::Tooling })
+}
+
+pub(super) fn hugo(source: &Source<'_>) -> Option<Evidence> {
+    found(hugo::config_file(source)?, Strength::App)
 }
 
 pub(super) fn python(source: &Source<'_>) -> Option<Evidence> {
@@ -105,7 +121,9 @@ fn depends_on(package: &Value, names: &str) -> bool {
 
 /// Beside a `package.json`, the template of Node.js decides whether the page needs a build.
 pub(super) fn static_site(source: &Source<'_>) -> Option<Evidence> {
-    if source.has("package.json") {
+    // Trunk compiles a program in Rust into the page.
+    let is_built = source.has("Cargo.toml") && source.has("src/main.rs");
+    if source.has("package.json") || is_built {
         return None;
     }
     if source.has("index.html") {

@@ -4,7 +4,9 @@ use super::{
     evidence::{self, Evidence},
     own_ways,
 };
-use crate::{error::GenerateError, generated::Generated, go, nginx, node, python, source::Source};
+use crate::{
+    error::GenerateError, generated::Generated, go, hugo, nginx, node, python, rust, source::Source,
+};
 
 /// The name of the language of a `package.json`.
 pub(super) const NODE: &str = "node";
@@ -40,6 +42,22 @@ pub(super) const LANGUAGES: &[Language] = &[
         programs: "go",
         evidence: evidence::go,
         support: Support::Template(go::generate),
+    },
+    Language {
+        name: "rust",
+        aliases: "",
+        title: "Rust",
+        programs: "cargo",
+        evidence: evidence::rust,
+        support: Support::Template(rust::generate),
+    },
+    Language {
+        name: "hugo",
+        aliases: "",
+        title: "Hugo",
+        programs: "hugo",
+        evidence: evidence::hugo,
+        support: Support::Template(hugo::generate),
     },
     Language {
         name: "python",

@@ -1,6 +1,7 @@
 use crate::{
-    DeployedImage, Settings, generate_dockerfile,
-    tests::{Files, Project, check, output},
+    DeployedImage, Settings,
+    compiled::testing::output_with,
+    tests::{Project, check, output},
 };
 
 const PAGE: (&str, &str) = ("index.html", "");
@@ -17,13 +18,6 @@ const AS_NODE: &str = "/node:";
 const AS_PYTHON: &str = "/python:";
 const AS_GO: &str = "/golang:";
 const AS_SITE: &str = "/nginx:";
-
-fn output_with(files: Project<'_>, settings: &Settings) -> String {
-    match generate_dockerfile(&Files(files), "", settings) {
-        Ok(generated) => generated.dockerfile + &generated.notes.join("\n"),
-        Err(error) => format!("error: {error}"),
-    }
-}
 
 #[test]
 fn app_wins_over_tooling() {

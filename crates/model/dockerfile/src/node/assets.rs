@@ -39,19 +39,29 @@ impl Assets {
         let Some(script) = BUILD_SCRIPTS.into_iter().find(|name| package.script(name).is_some()) else {
             return Ok(None);
         };
+        Ok(Some(Self::with_script(source, &package, script)?))
+    }
 
+    /// The tools in the project's `package.json`, for a build that calls them itself and may have no script.
+    pub fn tools(source: &Source<'_>) -> Result<Self, GenerateError> {
+        let text = source.text("package.json")?;
+        let package = Package(serde_json::from_str(&text).map_err(GenerateError::InvalidPackageJson)?);
+        Self::with_script(source, &package, BUILD_SCRIPTS[0])
+    }
+
+    fn with_script(source: &Source<'_>, package: &Package, script: &str) -> Result<Self, GenerateError> {
         let version = NODE.version(source, package.range("node"))?;
-        let installer = Installer::detect(source, &package, &version)?;
+        let installer = Installer::detect(source, package, &version)?;
         let mut install_files = source.existing_paths("package.json .npmrc .yarnrc.yml pnpm-workspace.yaml");
         install_files.extend(installer.lock_file);
 
-        Ok(Some(Self {
+        Ok(Self {
             description: format!("{} on Node.js {version}", installer.program),
             build_command: format!("{} run {script}", installer.program),
             image: NODE.image(&version),
             installer,
             install_files,
-        }))
+        })
     }
 
     /// Begins the stage `assets`, in which the user `node` has the dependencies in `/app`.

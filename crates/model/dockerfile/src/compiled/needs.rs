@@ -1,0 +1,119 @@
+//! What a program needs from its manifest, as far as its libraries and its defaults show.
+
+use super::code::{Code, Value};
+use crate::{generated::Needs, source::Source, syntax::is_word};
+
+const URL_SETTINGS: &str = "URL HOST BASE_URL BASEURL PUBLIC_URL SITE_URL";
+const SECRET_SETTINGS: &str =
+    "SECRET SECRET_KEY SECRETKEY ENCRYPTIONKEY SESSION_SECRET SESSION_KEY COOKIE_SECRET JWT_SECRET";
+const ENVIRONMENT_SETTINGS: &str = "ENV ENVIRONMENT GO_ENV";
+const DEVELOPMENT_NAMES: [&str; 3] = ["local", "dev", "development"];
+const PRODUCTION_NAMES: [&str; 2] = ["production", "prod"];
+/// The variables with which programs decide whether they create their tables when they start.
+const MIGRATION_VARIABLES: [&str; 2] = ["RUN_MIGRATIONS", "AUTO_MIGRATE"];
+
+const SQLITE_ENDINGS: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+const SQLITE_SCHEMES: [&str; 3] = ["sqlite://", "sqlite:", "file:"];
+/// The directory to which a database is moved if a variable can move it.
+const DATA_DIRECTORY: &str = "/app/sqlite";
+
+/// The kinds of libraries that a program uses.
+pub(crate) struct Libraries {
+    pub has_postgres: bool,
+    pub has_sqlite: bool,
+    /// Whether a library reads `.env`.
+    pub has_dotenv: bool,
+}
+
+pub(super) fn detect(
+    source: &Source<'_>,
+    code: &Code,
+    libraries: &Libraries,
+    notes: &mut Vec<String>,
+) -> Needs {
+    let mut needs = Needs::default();
+    for value in &code.values {
+        replace_development_default(code, value, &mut needs);
+        if value.text.trim_start_matches("./").trim_end_matches('/') == "uploads" {
+            needs.volumes.insert("uploads".into(), "/app/uploads".into());
+        }
+    }
+
+    if libraries.has_postgres && code.has_literal("DATABASE_URL") {
+        needs.postgres_variable = Some("DATABASE_URL".into());
+        for name in MIGRATION_VARIABLES {
+            if code.has_literal(name) {
+                needs.required_variables.insert(name.into());
+            }
+        }
+    } else if libraries.has_sqlite && !keep_sqlite(source, code, &mut needs) {
+        notes.push(
+            "the program uses SQLite, and a database outside a volume is lost with each deploy; keep its file in a \
+             directory of its own, and mount a volume there"
+                .into(),
+        );
+    }
+    needs
+}
+
+/// Overrides a default that suits only a developer's machine: its URL, a secret that is in the repository, or the
+/// name of the environment.
+fn replace_development_default(code: &Code, value: &Value, needs: &mut Needs) {
+    let Some(variable) = &value.variable else { return };
+
+    let local_url = value.text.strip_prefix("http://localhost");
+    let is_local_origin = local_url.is_some_and(|rest| !rest.trim_end_matches('/').contains('/'));
+    if value.is_setting(URL_SETTINGS) && is_local_origin {
+        let slash = if value.text.ends_with('/') { "/" } else { "" };
+        needs.env.insert(variable.clone(), format!("${{routes.web.url}}{slash}"));
+    }
+
+    if value.is_setting(SECRET_SETTINGS) {
+        needs.generated_secrets.insert(variable.clone());
+        needs.env.insert(variable.clone(), format!("${{secrets.{variable}}}"));
+    }
+
+    if value.is_setting(ENVIRONMENT_SETTINGS)
+        && DEVELOPMENT_NAMES.contains(&value.text.as_str())
+        && let Some(name) = PRODUCTION_NAMES.into_iter().find(|name| code.has_literal(name))
+    {
+        needs.env.insert(variable.clone(), name.into());
+    }
+}
+
+/// Puts the SQLite database that the project names on a volume. Returns whether that was possible.
+fn keep_sqlite(source: &Source<'_>, code: &Code, needs: &mut Needs) -> bool {
+    for value in &code.values {
+        let Some(path) = database_path(&value.text) else { continue };
+        let relative = path.trim_start_matches("./");
+        let (directory, name) = relative.rsplit_once('/').unwrap_or(("", relative));
+
+        // A database that comes with the project is its content, which each deploy should replace.
+        if source.has(relative) {
+            return false;
+        }
+
+        // A volume would hide later changes of the other files in its directory.
+        let is_empty = source.list(directory).iter().all(|name| name.starts_with('.'));
+        if !directory.is_empty() && !path.starts_with('/') && is_empty {
+            needs.volumes.insert("data".into(), format!("/app/{directory}"));
+            return true;
+        }
+        if let Some(variable) = &value.variable {
+            needs.volumes.insert("data".into(), DATA_DIRECTORY.into());
+            needs
+                .env
+                .insert(variable.clone(), value.text.replacen(path, &format!("{DATA_DIRECTORY}/{name}"), 1));
+            return true;
+        }
+    }
+    false
+}
+
+/// The path in a text such as `file:data/shop.db?mode=rwc`.
+fn database_path(text: &str) -> Option<&str> {
+    let without_scheme = SQLITE_SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
+    let path = without_scheme.split('?').next()?;
+    let is_database = SQLITE_ENDINGS.iter().any(|ending| path.ends_with(ending) && path != *ending);
+    if is_database && is_word(path) && !path.contains("..") { Some(path) } else { None }
+}
