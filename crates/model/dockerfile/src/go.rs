@@ -3,7 +3,7 @@
 use super::{
     compiled::{
         Build, Libraries,
-        code::Code,
+        code::{Code, File},
         commands::{
             declared_build, declared_start, default_program, option_value, several_programs,
             with_program_names,
@@ -83,7 +83,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
     }
     steps.extend(build_steps(source, &programs));
 
-    let has_c = module.requires_any(CGO_MODULES) || code.has_call("import \"C\"");
+    let has_c = module.requires_any(CGO_MODULES) || code.files.iter().any(imports_c);
     setup += &format!("ENV CGO_ENABLED={} GOBIN=/out\n", u8::from(has_c));
 
     let mut evidence = vec!["go.mod".to_owned()];
@@ -254,6 +254,11 @@ fn go_version(source: &Source<'_>, module: &Module) -> Result<String, GenerateEr
         }
     }
     Ok(format!("1.{newest}"))
+}
+
+/// A file with a build constraint usually has an alternative that needs no C.
+fn imports_c(file: &File) -> bool {
+    lines(&file.text).any(|line| line == "import \"C\"") && !file.text.contains("//go:build ")
 }
 
 fn minor_of(version: &str) -> Option<u32> {

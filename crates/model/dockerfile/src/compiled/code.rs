@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: usize = 200;
 const DEFAULT_LINES_MAX: usize = 2;
 
 const SKIPPED_DIRECTORIES: &str =
-    "vendor target node_modules test tests testdata examples example benches docs";
+    "vendor target node_modules venv tmp test tests testdata examples example benches docs";
 const CONFIG_FILES: &str = "config.yaml config.yml config.toml config/config.yaml config/config.yml \
                             config/config.toml configs/config.yaml configs/config.yml";
 

@@ -109,7 +109,7 @@ pub(super) fn missing_paths(source: &Source<'_>, code: &Code) -> Vec<String> {
     for file in source.existing_paths(TASK_FILES) {
         let text = source.text(file).unwrap_or_default();
         for line in lines(&text) {
-            if let Some((_, arguments)) = line.split_once("tailwindcss ")
+            if let Some((_, arguments)) = line.split_once("tailwindcss")
                 && let Some(output) = option_value(arguments, &["-o", "--output"])
                 && output.ends_with(".css")
             {

@@ -116,7 +116,7 @@ fn libraries_get_what_they_need() {
 fn missing_generated_files_are_built_or_asked_for() {
     let embeds = ("web/embed.go", "package web\n//go:embed all:dist/*");
     let frontend = ("web/package.json", r#"{"scripts":{"build":"vite build"}}"#);
-    let makefile = ("Makefile", "css:\n\t./tailwindcss -i in.css -o static/app.css");
+    let makefile = ("Makefile", "css:\n\tnpx @tailwindcss/cli -i in.css -o static/app.css");
     let templ = ("go.mod", "module shop\nrequire github.com/a-h/templ v0.3.9");
     let cases: &[(Project<'_>, &[_])] = &[
         (
