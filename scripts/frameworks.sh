@@ -8,8 +8,8 @@
 # `projects` needs micromamba. `bases` also needs root, npm, Buildah and mmdebstrap. HOLDFAST names the program for `deploy`.
 set -euo pipefail
 
-NODE=24 PYTHON=3.14 GO=1.26 NGINX=1.30
-PROJECTS=(static vite vite-pnpm next sveltekit astro astro-node express express-yarn express-berry django fastapi flask go)
+NODE=24 PYTHON=3.14 GO=1.26 RUST=1.96 HUGO=0.135 NGINX=1.30
+PROJECTS=(static vite vite-pnpm next sveltekit astro astro-node express express-yarn express-berry django fastapi flask go rust hugo)
 
 # Each of these functions fills the current directory. Where a framework has no generator, they follow its tutorial.
 lock() { npm install --package-lock-only; }
@@ -75,8 +75,24 @@ project_go() {
         'panic(http.ListenAndServe(":"+os.Getenv("PORT"), nil)) }' > cmd/shop/main.go
 }
 
+project_rust() {
+    cargo init --name shop --vcs none
+    cargo add rocket
+    printf '%s\n' '#[rocket::get("/")]' 'fn home() -> String { "Hello".into() }' '#[rocket::launch]' \
+        'fn rocket() -> _ { rocket::build().mount("/", rocket::routes![home]) }' > src/main.rs
+    cargo generate-lockfile
+}
+
+project_hugo() {
+    # From 0.146 on, Hugo writes a theme that Debian's package cannot build, and that needs a release from GitHub.
+    micromamba create -qy -p "$work/hugo-tools" -c conda-forge "hugo=$HUGO"
+    "$work/hugo-tools/bin/hugo" new site .
+    "$work/hugo-tools/bin/hugo" new theme plain
+    echo "theme = 'plain'" >> hugo.toml
+}
+
 projects() {
-    micromamba create -qy -p "$work/tools" -c conda-forge "nodejs=$NODE" "python=$PYTHON" "go-nocgo=$GO" pip
+    micromamba create -qy -p "$work/tools" -c conda-forge "nodejs=$NODE" "python=$PYTHON" "go-nocgo=$GO" "rust=$RUST" pip
     export PATH=$work/tools/bin:$PATH npm_config_yes=true npm_config_audit=false
     YARN_NPM_REGISTRY_SERVER=$(npm config get registry)
     export YARN_NPM_REGISTRY_SERVER
@@ -96,6 +112,14 @@ conda() { micromamba create -qy --always-copy -p "$work/$1" --relocate-prefix /u
 base_debian() { :; }
 base_python() { conda python "python=$PYTHON" pip; }
 base_golang() { conda go "go-nocgo=$GO"; }
+
+base_rust() {
+    # Debian's C compiler links the programs, as in the official image. conda-forge's Rust calls it by another name.
+    conda rust --no-deps "rust=$RUST" "rust-std-$(uname -m)-unknown-linux-gnu=$RUST"
+    chroot "$root" sh -c 'apt-get update -qq && apt-get install -qqy --no-install-recommends gcc libc6-dev'
+    ln -s /usr/bin/gcc "$root/usr/local/bin/$(uname -m)-conda-linux-gnu-cc"
+    builder config --env CARGO_HOME=/usr/local/cargo "$container"
+}
 
 base_node() {
     conda node "nodejs=$NODE"
@@ -121,7 +145,8 @@ bases() {
         --env={npm_config_registry,YARN_NPM_REGISTRY_SERVER}="$registry" \
         --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin "$container"
     builder commit -q --rm "$container" common
-    for image in debian:trixie-slim "node:$NODE-trixie-slim" "python:$PYTHON-slim-trixie" "golang:$GO-trixie" "nginx:$NGINX-alpine-slim"; do
+    for image in debian:trixie-slim "node:$NODE-trixie-slim" "python:$PYTHON-slim-trixie" "golang:$GO-trixie" \
+        "rust:$RUST-slim-trixie" "nginx:$NGINX-alpine-slim"; do
         container=$(builder from common)
         root=$(builder mount "$container")
         rm -f "$root/usr/local/man"
