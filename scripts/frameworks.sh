@@ -10,6 +10,7 @@ set -euo pipefail
 
 NODE=24 PYTHON=3.14 GO=1.26 NGINX=1.30
 PROJECTS=(static vite vite-pnpm next sveltekit astro astro-node express express-yarn express-berry django fastapi flask go)
+PROJECTS+=(next-export nest angular angular-ssr nuxt eleventy docusaurus bun workspace)
 
 # Each of these functions fills the current directory. Where a framework has no generator, they follow its tutorial.
 lock() { npm install --package-lock-only; }
@@ -52,6 +53,44 @@ project_astro-node() {
     npm ci
     npx astro add node --yes
     printf '%s\n' --- 'export const prerender = false;' --- '<h1>{Date.now()}</h1>' > src/pages/index.astro
+}
+
+project_next-export() { project_next && echo 'export default { output: process.env.SERVER ? undefined : "export" };' > next.config.ts; }
+
+# Some generators only fill a new directory.
+from_subfolder() { cp -a site/. . && rm -r site && lock; }
+angular() { npx @angular/cli@latest new site --defaults --skip-install --skip-git "$@" && from_subfolder; }
+project_angular() { angular --ssr=false; }
+project_angular-ssr() { angular --ssr; }
+project_nest() { npx @nestjs/cli@latest new site --package-manager npm --skip-install --skip-git && from_subfolder; }
+project_docusaurus() { npx create-docusaurus@latest site classic --javascript --skip-install && from_subfolder; }
+
+project_nuxt() {
+    echo '{ "type": "module", "scripts": { "build": "nuxt build", "postinstall": "nuxt prepare" } }' > package.json
+    mkdir app && echo '<template><h1>Nuxt</h1></template>' > app/app.vue
+    npm install --package-lock-only --ignore-scripts nuxt
+}
+
+project_eleventy() {
+    echo '{ "scripts": { "build": "eleventy", "start": "eleventy --serve" } }' > package.json
+    echo '# Eleventy' > index.md
+    npm install --package-lock-only @11ty/eleventy
+}
+
+project_bun() {
+    echo '{ "scripts": { "dev": "bun run --hot index.ts" } }' > package.json
+    echo 'import { Hono } from "hono"; export default new Hono().get("/", (c) => c.text("Hello"));' > index.ts
+    npx bun@1 add --lockfile-only hono
+}
+
+project_workspace() {
+    mkdir -p apps/web packages/greeting
+    echo '{ "workspaces": ["apps/*", "packages/*"], "scripts": { "start": "npm start -w web" } }' > package.json
+    echo '{ "name": "greeting", "version": "1.0.0" }' > packages/greeting/package.json
+    echo 'module.exports = "Hello";' > packages/greeting/index.js
+    echo '{ "name": "web", "scripts": { "start": "node app.js" }, "dependencies": { "greeting": "*" } }' > apps/web/package.json
+    echo 'require("http").createServer((_, response) => response.end(require("greeting"))).listen(process.env.PORT);' > apps/web/app.js
+    lock
 }
 
 project_django() { uvx --from django django-admin startproject mysite .; }

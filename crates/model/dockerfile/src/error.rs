@@ -35,18 +35,18 @@ pub enum GenerateError {
     /// A Go module has several programs, and nothing says which one to run.
     #[error("cmd has several programs; name one in a Procfile, as in `web: {first}`")]
     SeveralGoPrograms { first: String },
-    /// `package.json` cannot be parsed.
-    #[error("package.json is not valid JSON: {0}")]
-    InvalidPackageJson(serde_json::Error),
-    /// A site has no script that builds it.
-    #[error("package.json has no `build` script; add one that builds the site")]
-    NoBuildScript,
-    /// Nothing says how a Node.js server starts.
+    /// A `package.json` cannot be parsed.
+    #[error("{path} is not valid JSON: {error}")]
+    InvalidPackageJson { path: String, error: serde_json::Error },
+    /// A package depends on its workspace, whose root is not among the directories above it.
     #[error(
-        "found no `start` script for production, server.js, index.js or known framework; \
-         add a `start` script to package.json, or a Dockerfile"
+        "package.json has dependencies from a workspace, but no folder above it lists it as a member; \
+         use the whole repository, and name the app's folder with --dir"
     )]
-    NoStartScript,
+    NoWorkspaceRoot,
+    /// A workspace has too many members, or too many directories to search for them.
+    #[error("the workspace is too large (at most {members_max} packages); add a Dockerfile")]
+    WorkspaceTooLarge { members_max: usize },
     /// SvelteKit builds for another platform.
     #[error("SvelteKit's adapter is for another platform; use @sveltejs/adapter-node")]
     SvelteKitAdapter,
@@ -54,10 +54,10 @@ pub enum GenerateError {
     #[error("Astro's adapter is for another platform; run `npx astro add node`")]
     AstroAdapter,
     /// The output directory of a site cannot stand in a Dockerfile.
-    #[error("`outDir` is {directory:?}, which is not a plain path; change it, or add a Dockerfile")]
+    #[error("`output_dir` is {directory:?}, which is not a plain path inside the project; change it")]
     InvalidOutDir { directory: String },
-    /// The package manager is not npm, pnpm or Yarn.
-    #[error("the package manager {name:?} is not supported; use npm, pnpm or Yarn, or add a Dockerfile")]
+    /// The package manager is not npm, pnpm, Yarn or Bun.
+    #[error("the package manager {name:?} is not supported; use npm, pnpm, Yarn or Bun, or add a Dockerfile")]
     UnsupportedPackageManager { name: String },
     /// No version of the package manager is in the declared range.
     #[error("{range:?} is not a version of {program}; correct `packageManager` in package.json")]

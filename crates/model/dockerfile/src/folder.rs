@@ -4,6 +4,8 @@ use std::io;
 
 /// The largest file that is read.
 pub const FILE_BYTES: usize = 1 << 20;
+/// The largest lock file that is read.
+pub const LARGE_FILE_BYTES: usize = 16 << 20;
 
 /// The folder of a project, and the variables of the user's shell. It decides what needs the user's consent.
 pub trait Folder {
@@ -12,6 +14,14 @@ pub trait Folder {
     /// # Errors
     /// Why it cannot be read: it is no regular file, or has more than [`FILE_BYTES`].
     fn read(&self, path: &str) -> Result<Entry, ReadError>;
+
+    /// Reads a file that may have up to [`LARGE_FILE_BYTES`], such as a lock file.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    fn read_large(&self, path: &str) -> Result<Entry, ReadError> {
+        self.read(path)
+    }
 
     /// The value of a variable of the shell.
     fn variable(&self, name: &str) -> Option<String>;

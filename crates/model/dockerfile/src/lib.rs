@@ -15,11 +15,10 @@ mod versions;
 mod go;
 mod nginx;
 mod node;
-mod node_packages;
 mod python;
 
 pub use error::GenerateError;
-pub use folder::{Entry, FILE_BYTES, Folder, Parent, ReadError, resolve};
+pub use folder::{Entry, FILE_BYTES, Folder, LARGE_FILE_BYTES, Parent, ReadError, resolve};
 pub use generated::{GENERATED_HEADER, Generated, Needs, Start};
 pub use settings::{Answer, Choice, DeployedImage, Question, SettingKey, Settings};
 pub use syntax::{PORT, declare_build_args, with_exec};
@@ -35,15 +34,19 @@ pub const DEFAULT_IGNORE: &str = "\
 **/.git
 **/.env
 **/.env.*
-!.env.production
+!**/.env.production
 **/node_modules
 **/.venv
 **/__pycache__
 venv
 db.sqlite3
-.astro
-.next
-.svelte-kit
+**/.angular
+**/.astro
+**/.next
+**/.nuxt
+**/.output
+**/.svelte-kit
+**/.turbo
 .pnp.*
 .yarn/cache
 .yarn/unplugged
@@ -75,7 +78,7 @@ pub fn generate_dockerfile(
     // The first of `PROJECT_FILES` that exists decides the kind of project.
     let mut generated = match PROJECT_FILES.iter().copied().find(|name| source.has(name)) {
         Some("package.json") => return node::generate(&source),
-        Some("index.html") => nginx::static_folder(&source),
+        Some("index.html") => nginx::static_folder(&source)?,
         Some("go.mod") => go::generate(&source)?,
         // All other project files belong to Python.
         Some(_) => python::generate(&source)?,

@@ -1,9 +1,12 @@
 //! The stage that serves a static site.
 
 use super::{
-    generated::Generated,
+    error::GenerateError,
+    folder::resolve,
+    generated::{Generated, Start},
+    settings::{SettingKey, Settings},
     source::Source,
-    syntax::{PORT, write_file},
+    syntax::{PORT, is_word, write_file},
 };
 
 /// The end of `try_files` for a site that routes in the browser.
@@ -18,11 +21,40 @@ pub(super) struct Site {
     pub fallback: &'static str,
 }
 
-pub(super) fn static_folder(source: &Source<'_>) -> Generated {
-    let fallback = if source.has("404.html") { MANY_PAGES } else { SINGLE_PAGE };
-    let stage = Site { directory: ".".into(), hashed_prefix: None, fallback }.stage("");
-    let note = "the files in this folder become public, except dotfiles and what .dockerignore lists";
-    Generated::new("a static site, served by nginx".into(), &stage, vec![note.into()])
+/// The setting `output_dir` as a path that can stand in a Dockerfile.
+pub(super) fn output_dir(settings: &Settings) -> Result<Option<String>, GenerateError> {
+    let Some(directory) = &settings.output_dir else { return Ok(None) };
+    let path = resolve(".", directory);
+    if !is_word(&path) || path.starts_with('/') || path.starts_with("..") {
+        return Err(GenerateError::InvalidOutDir { directory: directory.clone() });
+    }
+    Ok(Some(path))
+}
+
+/// Generates a Dockerfile that serves the project's folder, or the one that `output_dir` names, without a build.
+pub(super) fn static_folder(source: &Source<'_>) -> Result<Generated, GenerateError> {
+    let directory = output_dir(source.settings)?.unwrap_or_else(|| ".".into());
+    if directory != "." && !source.has(&directory) {
+        return Err(GenerateError::NoDirectory { path: directory });
+    }
+
+    let fallback = if source.has(&resolve(&directory, "404.html")) { MANY_PAGES } else { SINGLE_PAGE };
+    let site = Site { directory: directory.clone(), hashed_prefix: None, fallback };
+    let stage = site.labelled_stage("", "LABEL holdfast.language=static\n");
+
+    let place = if directory == "." { "this folder" } else { &directory };
+    let mut notes =
+        vec![format!("the files in {place} become public, except dotfiles and what .dockerignore lists")];
+    for key in [SettingKey::Version, SettingKey::BuildCommand, SettingKey::StartCommand] {
+        if source.settings.get(key).is_some_and(|value| !value.is_empty()) {
+            notes.push(format!("`{}` is not used, because the project has only static files", key.name()));
+        }
+    }
+
+    let mut generated = Generated::new("a static site, served by nginx".into(), &stage, notes);
+    generated.evidence.extend(Some(resolve(&directory, "index.html")).filter(|page| source.has(page)));
+    generated.start = Start::Site(Some(directory));
+    Ok(generated)
 }
 
 impl Site {
@@ -31,7 +63,27 @@ impl Site {
     /// `origin` is the text that precedes the site's directory in the `COPY` instruction. It is `--from=base /app/` for
     /// a site that an earlier stage has built, and empty for files from the build context.
     pub fn stage(&self, origin: &str) -> String {
-        let Self { directory, hashed_prefix, fallback } = self;
+        self.labelled_stage(origin, "")
+    }
+
+    /// The same stage with a `LABEL` instruction, which stands before the files so that it stays in the cache.
+    pub fn labelled_stage(&self, origin: &str, labels: &str) -> String {
+        format!(
+            r#"FROM docker.io/library/nginx:1.30-alpine-slim
+{config}USER nginx
+{labels}EXPOSE {PORT}
+ENTRYPOINT []
+CMD ["nginx", "-e", "stderr", "-g", "daemon off;"]
+COPY --chown=nginx:nginx {origin}{directory} /srv/site
+"#,
+            config = self.config_instruction(PORT),
+            directory = self.directory,
+        )
+    }
+
+    /// The instruction that configures nginx to serve `/srv/site`.
+    pub fn config_instruction(&self, port: u16) -> String {
+        let Self { hashed_prefix, fallback, .. } = self;
 
         // A file with a content hash in its name never changes, so browsers may cache it for a year.
         let immutable_rule = match hashed_prefix {
@@ -55,7 +107,7 @@ http {{
     application/javascript application/json application/wasm;
   map $uri $cache_control {{ default no-cache;{immutable_rule} }}
   server {{
-    listen {PORT};
+    listen {port};
     root /srv/site;
     add_header Cache-Control $cache_control;
     error_page 404 /404.html;
@@ -67,16 +119,8 @@ http {{
 }}"
         );
 
-        format!(
-            r#"FROM docker.io/library/nginx:1.30-alpine-slim
-# nginx runs without root, so it writes only to /tmp. The last location handles deep links.
-{config}USER nginx
-EXPOSE {PORT}
-ENTRYPOINT []
-CMD ["nginx", "-e", "stderr", "-g", "daemon off;"]
-COPY --chown=nginx:nginx {origin}{directory} /srv/site
-"#,
-            config = write_file("/etc/nginx/nginx.conf", &config),
-        )
+        let comment =
+            "# nginx runs without root, so it writes only to /tmp. The last location handles deep links.";
+        format!("{comment}\n{}", write_file("/etc/nginx/nginx.conf", &config))
     }
 }

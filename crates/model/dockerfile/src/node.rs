@@ -1,312 +1,353 @@
-//! Node.js: a server, or a site that is built with Node.js and served by nginx.
+//! Node.js and Bun: a server, or a site that is built with them and served by nginx.
+//!
+//! - No development server or watcher is started, unless the user writes it out or version 1.0 has deployed it.
+//! - The dependencies are installed before the source is copied, also in a workspace.
+//! - A build that has written nothing to start fails.
+
+mod package;
+mod shell;
+mod workspace;
+
+mod frameworks;
+mod lock;
+mod project;
+mod scripts;
+
+mod apps;
+mod build;
+mod database;
+mod dependencies;
+mod deployed;
+mod installer;
+mod launch;
+mod needs;
+mod server;
+mod version;
 
 pub(crate) mod assets;
+mod output;
+mod stages;
 
-use super::{
+use crate::{
     error::GenerateError,
-    generated::Generated,
-    nginx::{self, MANY_PAGES, SINGLE_PAGE, Site},
-    node_packages::{Installer, Package},
-    source::{Source, quoted_after},
-    syntax::{ARGS_COMMENT, PORT, copy_for_install, is_word, run_build, start_instructions, system_packages},
-    versions::NODE,
+    folder::resolve,
+    generated::{Generated, Needs, Start},
+    nginx,
+    settings::{Choice, Question, SettingKey},
+    source::{Source, lines},
+    syntax::PORT,
 };
+use build::Build;
+use database::Database;
+use dependencies::Dependencies;
+use deployed::KEPT_LABEL;
+use frameworks::Framework;
+use launch::{Launch, Server, own_setting};
+use package::Package;
+use project::Project;
+use shell::Manager;
+use stages::Plan;
 
-/// The frameworks by their packages. Vite is last, because others are built on it.
-const FRAMEWORKS: [(&str, &str); 4] =
-    [("next", "a Next.js"), ("@sveltejs/kit", "a SvelteKit"), ("astro", "an Astro"), ("vite", "a Vite")];
-const DEVELOPMENT_SERVERS: [&str; 5] = ["vite", "astro", "next dev", "react-scripts", "ng serve"];
-const SYSTEM_PACKAGES: [(&str, &str); 2] = [("prisma", "openssl"), ("node-gyp node-pty", "g++ make python3")];
-const COPY_SOURCE: &str = "COPY --chown=node:node . .\n";
-
-enum Output {
-    Site(Site),
-    /// The script that starts the server.
-    Server(String),
-}
+/// The names of the scripts that build a project, with the preferred one first.
+const BUILD_SCRIPTS: [&str; 4] = ["build", "heroku-postbuild", "build:prod", "build:production"];
+/// The folders that only a build writes.
+const OUTPUT_FOLDERS: [&str; 4] = ["dist", "build", "out", ".output"];
 
 /// Generates a Dockerfile for a project with a `package.json`.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> {
-    let text = source.text("package.json")?;
-    let json = serde_json::from_str(&text).map_err(GenerateError::InvalidPackageJson)?;
-    let package = Package(json);
-
-    // `framework` is the framework's package name. `title` begins the project's description, as in "a Node.js app".
-    let no_framework = ("", "a Node.js");
-    let (framework, title) =
-        FRAMEWORKS.into_iter().find(|(name, _)| package.has(name)).unwrap_or(no_framework);
-
-    let has_build = package.script("build").is_some();
-    let output = match detect_output(source, &package, framework)? {
-        Some(Output::Site(_)) if !has_build => {
-            return Err(GenerateError::NoBuildScript);
-        }
-        Some(output) => output,
-        None if source.has("index.html") && !has_build => return Ok(nginx::static_folder(source)),
-        None => {
-            return Err(GenerateError::NoStartScript);
-        }
+    let Some(parent) = workspace::find_root(source, &Package::read(source, ".")?)? else {
+        return generate_for(&Project::at_root(source)?);
     };
 
-    let version = NODE.version(source, package.range("node"))?;
-    let installer = Installer::detect(source, &package, &version)?;
-    let program = installer.program;
+    let root_directory = resolve(source.directory, &parent.path);
+    let root = Source::open(source.folder, &root_directory, source.settings)?;
+    let mut generated = generate_for(&Project::below(&root, source, &parent.path_of_folder)?)?;
+    generated.context = Some(parent.path);
+    Ok(generated)
+}
+
+/// How an image starts, and where that choice comes from.
+struct Decision {
+    launch: Launch,
+    /// Whether it is the choice of version 1.0, and today's would be another.
+    is_kept: bool,
+}
+
+/// The way in which the app itself is built.
+enum AppBuild<'a> {
+    Nothing,
+    /// The script of this name.
+    Script(&'a str),
+    Command(&'a str),
+}
+
+impl AppBuild<'_> {
+    fn command(&self, manager: Manager) -> Option<String> {
+        match self {
+            Self::Nothing => None,
+            Self::Script(name) => Some(format!("{} run {name}", manager.program())),
+            Self::Command(command) => Some((*command).to_owned()),
+        }
+    }
+}
+
+fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
+    let source = project.source;
+    let output_dir = nginx::output_dir(source.settings)?;
+    let framework = frameworks::detect(&project.package);
 
     let mut notes = Vec::new();
-    if installer.lock_file.is_none() {
+    let Decision { launch, is_kept } = decide(project, framework, &mut notes)?;
+    if let Launch::Folder = launch {
+        return nginx::static_folder(source);
+    }
+    let start_script = launch.server().map(Server::shown_script).unwrap_or_default();
+    let app_build = app_build(project, framework, &launch)?;
+
+    // The scripts have a say in the choice of the package manager, so they are first read as if npm ran them.
+    let own_scripts = format!("({})\n({start_script})", app_build.command(Manager::Npm).unwrap_or_default());
+    let mut dependencies = Dependencies::plan(project, &own_scripts, source.settings)?;
+    let manager = dependencies.installer.manager;
+
+    let entry_text = server::entry_text(project, framework, &start_script);
+    let database = Database::detect(project, &entry_text)?;
+    let installed = dependencies.installed_directories();
+    let build = Build::plan(project, manager, &installed, app_build.command(manager).as_deref(), &database);
+    let build_script = build.script();
+    if build_script.is_none() {
+        check_nothing_to_build(&launch, output_dir.as_deref())?;
+    }
+
+    let mut needs = Needs::default();
+    if launch.server().is_some() {
+        needs = needs::collect(project, &database, &build, &start_script, &mut notes);
+        needs.build_reads_variables = framework.is_some_and(|it| it.build_runs_app)
+            || (database.prisma_directory.is_some() && source.has("prisma.config.ts"));
+    }
+
+    let run_script = all_run_scripts(source, &start_script, &needs)?;
+    let all_scripts = format!("{run_script}\n{}", build_script.as_deref().unwrap_or_default());
+    dependencies.provide_for(&all_scripts);
+    let keeps_development_dependencies = is_kept
+        || build.changes_dependencies
+        || server::needs_development_dependencies(project, framework, &dependencies, &run_script)?;
+
+    let port = if is_kept { PORT } else { server::port(&start_script, &entry_text) };
+    if port != PORT {
         notes.push(format!(
-            "there is no lock file, so versions can change between builds; `{program} install` writes one"
+            "the app listens on port {port} whatever PORT says, so the image exposes that port"
         ));
     }
-    let uses_npm_12 = installer.setup.contains(" npm@12");
-    let lists_allowed_scripts = !package.0["allowScripts"].is_null();
-    if uses_npm_12 && !lists_allowed_scripts {
-        notes.push("npm 12 runs only the install scripts that `allowScripts` in package.json lists".into());
+
+    let version = &dependencies.version.number;
+    let kept_label = if is_kept { format!(" {KEPT_LABEL}=1.0") } else { String::new() };
+    let plan = Plan {
+        project,
+        framework,
+        dependencies: &dependencies,
+        launch: &launch,
+        build_script: build_script.as_deref(),
+        output_dir: output_dir.as_deref(),
+        port,
+        program_directories: program_directories(project, &all_scripts),
+        keeps_development_dependencies,
+        volume_paths: needs.volumes.values().map(String::as_str).collect(),
+        labels: format!("LABEL holdfast.language=node holdfast.version={version}{kept_label}\n"),
+    };
+
+    add_notes(&plan, &mut notes)?;
+    let mut generated = Generated::new(description(&plan), &plan.stages(), notes);
+    generated.evidence = evidence(&plan, &database);
+    generated.start =
+        if launch.server().is_some() { Start::Command(start_script) } else { Start::Site(output_dir) };
+    generated.build_command = build_script;
+    generated.needs = needs;
+    Ok(generated)
+}
+
+/// Decides how the image starts. A deployed app keeps what version 1.0 has chosen for it.
+fn decide(
+    project: &Project<'_>,
+    framework: Option<&'static Framework>,
+    notes: &mut Vec<String>,
+) -> Result<Decision, GenerateError> {
+    let mut own_notes = Vec::new();
+    let decided = match apps::question(project) {
+        Some(question) => Err(GenerateError::Undecided(question)),
+        None => launch::decide(project, framework, &mut own_notes),
+    };
+
+    let differing = match (deployed::kept_launch(project, framework)?, &decided) {
+        (None, _) | (Some(Launch::Site(_)), Ok(Launch::Site(_))) => None,
+        (Some(Launch::Server(old)), Ok(Launch::Server(new))) if old.script == new.script => None,
+        (kept, _) => kept,
+    };
+    let Some(kept) = differing else {
+        notes.extend(own_notes);
+        return Ok(Decision { launch: decided?, is_kept: false });
+    };
+
+    if let Some(Server { script, .. }) = kept.server() {
+        let better_line = match decided.as_ref().map(Launch::server) {
+            Ok(Some(server)) => SettingKey::StartCommand.line(&server.shown_script()),
+            Ok(None) => SettingKey::OutputDir.line(frameworks::usual_folder(framework)),
+            Err(_) => SettingKey::StartCommand.line("node FILE"),
+        };
+        notes.push(format!(
+            "the app keeps its command `{script}`, which a new app would not get; \
+             to change that, add a line like this to holdfast.toml: {better_line}"
+        ));
     }
-    if source.has(".env.production") {
+    Ok(Decision { launch: kept, is_kept: true })
+}
+
+fn app_build<'a>(
+    project: &'a Project<'_>,
+    framework: Option<&'static Framework>,
+    launch: &Launch,
+) -> Result<AppBuild<'a>, GenerateError> {
+    if let Some(command) = &project.source.settings.build_command {
+        return Ok(if command.trim().is_empty() { AppBuild::Nothing } else { AppBuild::Command(command) });
+    }
+
+    // A bundler beside a server may only be there for the tests.
+    let framework = framework.filter(|it| !it.is_bundler || launch.server().is_none());
+    let mut watcher = None;
+    for name in framework.and_then(|it| it.build_script).into_iter().chain(BUILD_SCRIPTS) {
+        match project.package.script(name) {
+            Some(script) if scripts::is_for_development(project, script) => watcher = Some(script),
+            Some(_) => return Ok(AppBuild::Script(name)),
+            None => {}
+        }
+    }
+
+    match (framework, watcher) {
+        (Some(framework), _) if !framework.build.is_empty() => Ok(AppBuild::Command(framework.build)),
+        (_, Some(script)) => {
+            Err(ask_for_build(&format!("the build script `{script}` watches, and would never end")))
+        }
+        _ => Ok(AppBuild::Nothing),
+    }
+}
+
+/// Refuses a project that builds nothing, but would start what only a build writes.
+fn check_nothing_to_build(launch: &Launch, output_dir: Option<&str>) -> Result<(), GenerateError> {
+    let Some(server) = launch.server() else {
+        return match output_dir {
+            Some(_) => Ok(()),
+            None => Err(ask_for_build("package.json has no `build` script that writes the site")),
+        };
+    };
+
+    let Some(file) = server.files.first() else { return Ok(()) };
+    let top_folder = file.split('/').next().unwrap_or_default();
+    if OUTPUT_FOLDERS.contains(&top_folder) {
+        return Err(ask_for_build(&format!(
+            "the app starts {file}, but there is no `build` script that writes it"
+        )));
+    }
+    Ok(())
+}
+
+fn ask_for_build(reason: &str) -> GenerateError {
+    let answer = own_setting(SettingKey::BuildCommand, "npm run compile");
+    let choices = vec![Choice { effect: "say how the project is built".into(), answer }];
+    GenerateError::Undecided(Question { reason: reason.into(), choices })
+}
+
+/// One script with all commands that run in the image: the server, the Procfile's other processes, and the release.
+fn all_run_scripts(source: &Source<'_>, start_script: &str, needs: &Needs) -> Result<String, GenerateError> {
+    let mut script = format!("({start_script})\n({})", needs.release_command.as_deref().unwrap_or_default());
+    for (name, command) in lines(&source.text("Procfile")?).filter_map(|line| line.split_once(':')) {
+        if name.trim() != "web" {
+            script += &format!("\n({command})");
+        }
+    }
+    Ok(script)
+}
+
+/// The directories, relative to the root, of the packages whose programs a script may run. The app comes first.
+fn program_directories(project: &Project<'_>, script: &str) -> Vec<String> {
+    let mut paths = vec![project.path.clone()];
+    let mut directories = vec![project.path_from_app(".")];
+    directories.extend(scripts::commands(project, script).into_iter().map(|command| command.directory));
+
+    for directory in directories {
+        if let Some(path) = project.path_from_root(&directory)
+            && !paths.contains(&path)
+            && project.package_at(&directory).is_some()
+        {
+            paths.push(path);
+        }
+    }
+    paths
+}
+
+fn description(plan: &Plan<'_>) -> String {
+    let is_site = plan.launch.server().is_none();
+    let runs_bun = plan.launch.server().is_some_and(|server| server.script.starts_with("bun "));
+    let title = match plan.framework {
+        Some(framework) if is_site || framework.server.is_some() => framework.title,
+        _ if runs_bun => "a Bun",
+        _ => "a Node.js",
+    };
+
+    let kind = if is_site { "site" } else { "app" };
+    let place = if plan.project.is_root() {
+        String::new()
+    } else {
+        format!(" in {} of a workspace", plan.project.path)
+    };
+    let program = plan.dependencies.installer.manager.program();
+    format!("{title} {kind}{place}, built with {program} on Node.js {}", plan.dependencies.version.number)
+}
+
+fn evidence(plan: &Plan<'_>, database: &Database) -> Vec<String> {
+    let project = plan.project;
+    let mut files = vec!["package.json".to_owned()];
+    files.extend(plan.framework.and_then(|framework| framework.config_file(project.source)));
+    files.extend(plan.dependencies.installer.lock_file.map(|file| project.path_from_app(file)));
+    for subproject in &plan.dependencies.subprojects {
+        files.push(project.path_from_app(&format!("{}/package.json", subproject.path)));
+    }
+    files.extend(database.schema.as_ref().map(|schema| schema.file.clone()));
+    files
+}
+
+fn add_notes(plan: &Plan<'_>, notes: &mut Vec<String>) -> Result<(), GenerateError> {
+    let Plan { project, dependencies, .. } = plan;
+    notes.extend(dependencies.version.note.clone());
+    notes.extend(dependencies.installer.notes.iter().cloned());
+
+    let used_lock = dependencies.installer.lock_file;
+    for manager in Manager::ALL.into_iter().filter(|manager| *manager != dependencies.installer.manager) {
+        if let (Some(used), Some(unused)) =
+            (used_lock, project.root.existing_paths(manager.lock_files()).first())
+        {
+            notes.push(format!(
+                "{used} is used, and {unused} is not; `packageManager` in package.json chooses"
+            ));
+        }
+    }
+
+    if let Launch::Either(..) = plan.launch {
+        notes.push(
+            "the configuration may ask for a static site; if the build writes one, nginx serves it".into(),
+        );
+    }
+    if plan.output_dir == Some(".") {
+        notes.push(
+            "the files in this folder become public, except dotfiles and what .dockerignore lists".into(),
+        );
+    }
+    if project.source.has(".env.production") {
         notes.push(".env.production is part of the build, so keep secrets out of it".into());
     }
-    if source.text(".npmrc")?.contains("_auth") {
+    if project.root.text(".npmrc")?.contains("_auth") {
         notes.push(".npmrc is part of the build, so its credentials can end up in the image".into());
     }
-
-    let kind = if matches!(output, Output::Site(_)) { "site" } else { "app" };
-    let stages = format!(
-        "FROM {image} AS base\n{system}{setup}RUN install -d -o node -g node /app\nUSER node\nWORKDIR /app\n{rest}",
-        image = NODE.image(&version),
-        system = system_packages(&SYSTEM_PACKAGES, |name| package.has(name)),
-        setup = installer.setup,
-        rest = app_instructions(source, &package, &installer, &output)?,
-    );
-    Ok(Generated::new(format!("{title} {kind}, built with {program} on Node.js {version}"), &stages, notes))
+    Ok(())
 }
 
-/// Decides whether a project is a static site or a server, and how it is served or started. Returns `None` if there is
-/// no way to start the project.
-///
-/// `framework` is the package name of the project's framework, or empty if it uses no known framework.
-fn detect_output(
-    source: &Source<'_>,
-    package: &Package,
-    framework: &str,
-) -> Result<Option<Output>, GenerateError> {
-    // The configuration file may have any of these extensions. A missing file reads as empty.
-    let mut config = String::new();
-    for extension in ["js", "mjs", "ts", "mts"] {
-        config += &source.text(&format!("{framework}.config.{extension}"))?;
-    }
-
-    // A start script makes the project a server, unless Next.js is configured to export a static site.
-    let is_static_export = framework == "next" && quoted_after(&config, "output") == Some("export");
-    let declared_script = start_script(source, package);
-    if !is_static_export && let Some(script) = declared_script {
-        return Ok(Some(Output::Server(script)));
-    }
-
-    // Otherwise follow the framework's conventions. `static_site` takes the default output directory, and the URL
-    // prefix of the files that have a content hash in their names.
-    let output = match framework {
-        "next" if is_static_export => static_site(&config, "out", Some("/_next/static/"), MANY_PAGES)?,
-        "next" => Output::Server("next start".into()),
-
-        "@sveltejs/kit" if package.has("@sveltejs/adapter-static") => {
-            static_site(&config, "build", Some("/_app/immutable/"), MANY_PAGES)?
-        }
-        "@sveltejs/kit" if has_adapter(package, "@sveltejs/adapter-", "node auto") => {
-            Output::Server("node build".into())
-        }
-        "@sveltejs/kit" => {
-            return Err(GenerateError::SvelteKitAdapter);
-        }
-
-        "astro" if package.has("@astrojs/node") => Output::Server("node dist/server/entry.mjs".into()),
-        "astro" if has_adapter(package, "@astrojs/", "vercel netlify cloudflare") => {
-            return Err(GenerateError::AstroAdapter);
-        }
-        "astro" => static_site(&config, "dist", Some("/_astro/"), MANY_PAGES)?,
-
-        "vite" if source.has("index.html") => {
-            // Vite copies `public/assets` into `/assets/` too, and those files have no hash in their names.
-            let hashed_prefix = if source.has("public/assets") { None } else { Some("/assets/") };
-            static_site(&config, "dist", hashed_prefix, SINGLE_PAGE)?
-        }
-
-        _ => match server_file(source, package) {
-            Some(file) => Output::Server(format!("node {file}")),
-            None => return Ok(None),
-        },
-    };
-    Ok(Some(output))
-}
-
-/// A site in the directory that the framework's `config` names, or else in the default one.
-fn static_site(
-    config: &str,
-    default_directory: &str,
-    hashed_prefix: Option<&'static str>,
-    fallback: &'static str,
-) -> Result<Output, GenerateError> {
-    let directory = quoted_after(config, "outDir").unwrap_or(default_directory);
-    if !is_word(directory) {
-        return Err(GenerateError::InvalidOutDir { directory: directory.to_owned() });
-    }
-    Ok(Output::Site(Site { directory: directory.into(), hashed_prefix, fallback }))
-}
-
-fn has_adapter(package: &Package, prefix: &str, names: &str) -> bool {
-    names.split(' ').any(|name| package.has(&format!("{prefix}{name}")))
-}
-
-/// The file that starts the server of a project without a framework and without a `start` script.
-fn server_file<'a>(source: &Source<'_>, package: &'a Package) -> Option<&'a str> {
-    if source.has("server.js") {
-        return Some("server.js");
-    }
-
-    // Beside a page, a script with another name is probably for the browser.
-    if source.has("index.html") && !package.has("express") {
-        return None;
-    }
-
-    if let Some(main) = package.0["main"].as_str()
-        && is_word(main)
-        && source.has(main)
-    {
-        return Some(main);
-    }
-    ["index.js", "app.js"].into_iter().find(|file| source.has(file))
-}
-
-/// The declared way to start. It bypasses the package manager, whose shell does not pass signals on.
-fn start_script(source: &Source<'_>, package: &Package) -> Option<String> {
-    let command = source.procfile_command.as_deref().unwrap_or("npm start");
-    let words: Vec<&str> = command.split_whitespace().filter(|word| *word != "run").collect();
-    let ["npm" | "pnpm" | "yarn", name] = words[..] else { return Some(command.into()) };
-
-    let script = package.script(name)?;
-    let is_development = DEVELOPMENT_SERVERS
-        .iter()
-        .any(|server| script == *server || script.starts_with(&format!("{server} ")));
-    if is_development {
-        return None;
-    }
-
-    match package.script(&format!("pre{name}")) {
-        Some(before) => Some(format!("{before} && {script}")),
-        None => Some(script.to_owned()),
-    }
-}
-
-/// Returns the Dockerfile instructions that install the dependencies, build the project and start it.
-fn app_instructions(
-    source: &Source<'_>,
-    package: &Package,
-    installer: &Installer,
-    output: &Output,
-) -> Result<String, GenerateError> {
-    let Installer { install_all, install_production, .. } = installer;
-    let needs_source = package.install_needs_source(source)?;
-    let copy_inputs = copy_install_inputs(source, installer);
-
-    // Copy the source after the installation, so that the installed dependencies stay cached when the source changes.
-    // If the installation reads the source, it must be copied before.
-    let copy_before = if needs_source { COPY_SOURCE } else { &copy_inputs };
-    let copy_after = if needs_source { "" } else { COPY_SOURCE };
-
-    let has_build = package.script("build").is_some();
-    let build = if has_build {
-        build_step(source, package, installer, copy_after) + "\n"
-    } else {
-        copy_after.to_owned()
-    };
-
-    let script = match output {
-        Output::Site(site) => {
-            let serve = site.stage("--from=base /app/");
-            return Ok(format!("{copy_before}{install_all}{build}\n{serve}"));
-        }
-        Output::Server(script) => script,
-    };
-
-    // Without this header, SvelteKit assumes HTTPS and refuses forms that arrive over HTTP.
-    let proxy = if package.has("@sveltejs/kit") { " PROTOCOL_HEADER=x-forwarded-proto" } else { "" };
-    let run = format!(
-        "ENV NODE_ENV=production HOST=0.0.0.0 PORT={PORT} PATH=/app/node_modules/.bin:$PATH{proxy}\n{}",
-        start_instructions(script)
-    );
-
-    // If the development dependencies stay in the image, or if there is nothing to build, one stage is enough.
-    let keeps_dev_dependencies = needs_source || runs_development_tool(source, package, script)?;
-    if keeps_dev_dependencies {
-        return Ok(format!(
-            "{copy_before}# The image keeps devDependencies, because the project's scripts use them.\n{install_all}{run}{build}"
-        ));
-    }
-    if !has_build {
-        return Ok(format!("{copy_before}{install_production}{run}{copy_after}"));
-    }
-
-    // Build in a separate stage that has all dependencies, and copy only its result into the final image.
-    let build_and_clean =
-        build_step(source, package, installer, copy_after) + " && rm -rf node_modules .next/cache\n";
-    Ok(format!(
-        "{copy_before}\nFROM base AS build\n{install_all}{build_and_clean}\n# The final image has no devDependencies.\n\
-         FROM base\n{install_production}{run}COPY --from=build --chown=node:node /app ./\n"
-    ))
-}
-
-/// The instructions that copy only what the package manager reads.
-fn copy_install_inputs(source: &Source<'_>, installer: &Installer) -> String {
-    let mut files =
-        source.existing_paths("package.json .npmrc .yarnrc .yarnrc.yml pnpm-workspace.yaml .pnpmfile.cjs");
-    files.extend(installer.lock_file);
-
-    let mut instructions = copy_for_install("node", &files);
-    for path in source.existing_paths("patches .yarn/releases .yarn/plugins .yarn/patches") {
-        instructions.push_str(&format!("COPY --chown=node:node {path} {path}\n"));
-    }
-    instructions
-}
-
-fn build_step(source: &Source<'_>, package: &Package, installer: &Installer, copy: &str) -> String {
-    let adapter = if package.has("@sveltejs/adapter-auto") {
-        "# This variable makes SvelteKit's adapter-auto install and use adapter-node.\nENV GCP_BUILDPACKS=1\n"
-    } else {
-        ""
-    };
-    let mount = "--mount=type=secret,id=env,target=/app/.env.production.local,uid=1000";
-    format!(
-        "{adapter}{ARGS_COMMENT}{copy}# The optional build secret `env` holds the variables that must stay out of the image.\n{}",
-        run_build(source.settings, &[mount], &format!("{} run build", installer.program)),
-    )
-}
-
-/// Whether the start script or the Procfile runs one of the devDependencies, itself or through another script.
-fn runs_development_tool(
-    source: &Source<'_>,
-    package: &Package,
-    script: &str,
-) -> Result<bool, GenerateError> {
-    let commands = format!("{script} {}", source.text("Procfile")?);
-    let words: Vec<&str> = commands.split_whitespace().collect();
-
-    let mut all_words = words.clone();
-    for pair in words.windows(2) {
-        if ["run", "pnpm", "yarn"].contains(&pair[0])
-            && let Some(called_script) = package.script(pair[1])
-        {
-            all_words.extend(called_script.split_whitespace());
-        }
-    }
-
-    let mut packages = all_words.into_iter().map(package_of_program);
-    Ok(packages.any(|name| package.0["devDependencies"][name].is_string()))
-}
-
-fn package_of_program(program: &str) -> &str {
-    match program {
-        "tsc" => "typescript",
-        "nest" => "@nestjs/cli",
-        other => other,
-    }
-}
+#[cfg(test)]
+mod tests;

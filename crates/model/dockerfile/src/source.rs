@@ -11,8 +11,8 @@ use super::{
 const SEARCHED_MAX: usize = 64;
 
 pub(super) struct Source<'a> {
-    folder: &'a dyn Folder,
-    directory: &'a str,
+    pub folder: &'a dyn Folder,
+    pub directory: &'a str,
     pub settings: &'a Settings,
     /// The names in the directory. A lock file may be too large to read, but it is listed here.
     names: Vec<String>,

@@ -1,7 +1,7 @@
 use super::{versions::choose_version, *};
 use std::collections::BTreeSet;
 
-type Project<'a> = &'a [(&'a str, &'a str)];
+pub(crate) type Project<'a> = &'a [(&'a str, &'a str)];
 
 const PAGE: (&str, &str) = ("index.html", "");
 const LOCK: (&str, &str) = ("package-lock.json", "");
@@ -13,7 +13,7 @@ const MANAGE: (&str, &str) =
 const MODULE: (&str, &str) = ("go.mod", "module example.com/shop/v2\ngo 1.27.1");
 
 /// Files by their paths.
-struct Files<'a>(&'a [(&'a str, &'a str)]);
+pub(crate) struct Files<'a>(pub(crate) &'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
     fn read(&self, path: &str) -> Result<Entry, ReadError> {
@@ -37,14 +37,14 @@ impl Folder for Files<'_> {
 
 /// Each wanted text appears; one that begins with `!` does not.
 #[track_caller]
-fn check(output: &str, wanted: &[&str]) {
+pub(crate) fn check(output: &str, wanted: &[&str]) {
     for text in wanted {
         let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
         assert!(is_right, "{text}\n\n{output}");
     }
 }
 
-fn output(files: Project<'_>) -> String {
+pub(crate) fn output(files: Project<'_>) -> String {
     generate_dockerfile(&Files(files), "", &Settings::default())
         .map_or_else(|error| format!("error: {error}"), |it| it.dockerfile)
 }
@@ -75,9 +75,9 @@ fn dockerfiles_match_golden_files() {
 fn adapters_decide_between_site_and_server() {
     for (dependencies, wanted) in [
         ("vite @sveltejs/kit @sveltejs/adapter-auto", r#"CMD ["node", "build"]"#),
-        ("@sveltejs/kit @sveltejs/adapter-static", "/app/build /srv/site"),
+        ("@sveltejs/kit @sveltejs/adapter-static", "for folder in build;"),
         ("@sveltejs/kit @sveltejs/adapter-vercel", "error: SvelteKit's adapter"),
-        ("astro", "/app/dist /srv/site"),
+        ("astro", "for folder in dist;"),
         ("astro @astrojs/node", "entry.mjs"),
     ] {
         check(&output(&[("package.json", &package(dependencies))]), &[wanted]);
@@ -113,8 +113,8 @@ fn refusals_name_the_way_on() {
     let cases: &[(Project<'_>, _)] = &[
         (&[("README", "")], "none of go.mod"),
         (&[SERVER, ("Gemfile", "")], "add a Dockerfile"),
-        (&[SERVER, ("bun.lock", "")], "use npm"),
-        (&[("package.json", "[]")], "add a `start` script"),
+        (&[("package.json", r#"{"packageManager":"cnpm@9"}"#), ("app.js", "")], "use npm"),
+        (&[("package.json", "[]")], "image.build.start_command"),
         (&[("requirements.txt", "")], "Procfile"),
         (&[MANAGE, ("poetry.lock", "")], "export it"),
         (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], "`web: a`"),
@@ -130,7 +130,6 @@ fn project_values_cannot_add_instructions() {
         (&[("package.json", r#"{"scripts":{"start":"a\"\nRUN b"}}"#)], r#""a\"\nRUN b"]"#),
         (&[("package.json", r#"{"packageManager":"pnpm@9\nRUN b"}"#), ("app.js", "")], "error: "),
         (&[SERVER, (".nvmrc", "22 AS b")], "error: "),
-        (&[VITE, PAGE, ("vite.config.js", "outDir: 'a $b'")], "error: "),
         (&[MODULE, ("cmd/a;b/a.go", "package main")], "error: "),
     ];
     for (files, wanted) in cases {

@@ -33,7 +33,9 @@ pub(super) const PYTHON: Runtime = Runtime {
 };
 
 /// The names that `.nvmrc` can have instead of a number.
-const ALIASES: [(&str, &str); 7] = [
+const ALIASES: [(&str, &str); 9] = [
+    ("lts/fermium", "14"),
+    ("lts/gallium", "16"),
     ("lts/hydrogen", "18"),
     ("lts/iron", "20"),
     ("lts/jod", "22"),
@@ -46,15 +48,29 @@ const ALIASES: [(&str, &str); 7] = [
 impl Runtime {
     /// The version to use. A version file wins over the `range` of the project's own manifest.
     pub fn version(&self, source: &Source<'_>, range: Option<&str>) -> Result<String, GenerateError> {
+        let in_file = self.declared_in_file(source)?;
+        self.choose(in_file.as_deref().or(range).unwrap_or("*"))
+    }
+
+    /// What a version file or `.tool-versions` says.
+    pub fn declared_in_file(&self, source: &Source<'_>) -> Result<Option<String>, GenerateError> {
         let file = match source.existing_paths(self.files).first() {
             Some(name) => source.text(name)?,
             None => String::new(),
         };
         let tool = tool_version(source, self.tools)?;
-        let declared = lines(&file).next().or(tool.as_deref()).or(range).unwrap_or("*");
+        Ok(lines(&file).next().map(str::to_owned).or(tool))
+    }
 
+    /// The range that a declared version stands for, which may be a name such as `lts/jod`.
+    pub fn range_of<'a>(&self, declared: &'a str) -> &'a str {
         let range = ALIASES.iter().find(|(name, _)| *name == declared).map_or(declared, |(_, range)| range);
-        choose_version(range.trim_start_matches("python-"), self.current).ok_or_else(|| {
+        range.strip_prefix(self.image).and_then(|rest| rest.strip_prefix('-')).unwrap_or(range)
+    }
+
+    /// The preferred version among those that a declared version or range allows.
+    pub fn choose(&self, declared: &str) -> Result<String, GenerateError> {
+        choose_version(self.range_of(declared), self.current).ok_or_else(|| {
             let file = self.files.split(' ').next().unwrap_or_default();
             GenerateError::UnknownVersion { image: self.image, declared: declared.to_owned(), file }
         })
@@ -95,12 +111,12 @@ pub(super) fn choose_version(range: &str, release_lines: &str) -> Option<String>
     let mut candidates: Vec<&str> = release_lines.split(' ').collect();
     candidates.extend(lowest_line.as_deref());
 
-    for line in candidates {
-        if range.split("||").any(|comparisons| allows(comparisons, &version_numbers(line))) {
-            return Some(line.to_owned());
-        }
-    }
-    None
+    candidates.into_iter().find(|line| is_in_range(range, line)).map(str::to_owned)
+}
+
+/// Whether the newest release of a line is likely to be in a range.
+pub(super) fn is_in_range(range: &str, line: &str) -> bool {
+    range.split("||").any(|comparisons| allows(comparisons, &version_numbers(line)))
 }
 
 fn dotted(numbers: &[u32]) -> String {

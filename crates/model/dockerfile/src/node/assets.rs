@@ -5,12 +5,12 @@
 //! other language, it takes [`Assets::runtime_stage`], and continues a stage of its own with [`Assets::add_runtime`] and
 //! [`Assets::install_instructions`].
 
+use super::{build::Build, database::Database, dependencies::Dependencies, project::Project};
 use crate::{
     error::GenerateError,
-    node_packages::{Installer, Package},
     settings::Settings,
     source::Source,
-    syntax::{ARGS_COMMENT, copy_for_install, run_build},
+    syntax::{ARGS_COMMENT, run_build},
     versions::NODE,
 };
 
@@ -24,8 +24,10 @@ pub(crate) struct Assets {
     /// The script that builds the frontend, as in `npm run build`.
     pub build_command: String,
     image: String,
-    installer: Installer,
-    install_files: Vec<&'static str>,
+    /// The instructions that provide the package manager.
+    setup: String,
+    /// The instructions that install the dependencies, in which `node` is the user.
+    install: String,
 }
 
 impl Assets {
@@ -34,23 +36,30 @@ impl Assets {
         if !source.has("package.json") {
             return Ok(None);
         }
-        let text = source.text("package.json")?;
-        let package = Package(serde_json::from_str(&text).map_err(GenerateError::InvalidPackageJson)?);
-        let Some(script) = BUILD_SCRIPTS.into_iter().find(|name| package.script(name).is_some()) else {
+        let project = Project::at_root(source)?;
+        let Some(name) = BUILD_SCRIPTS.into_iter().find(|name| project.package.script(name).is_some()) else {
             return Ok(None);
         };
 
-        let version = NODE.version(source, package.range("node"))?;
-        let installer = Installer::detect(source, &package, &version)?;
-        let mut install_files = source.existing_paths("package.json .npmrc .yarnrc.yml pnpm-workspace.yaml");
-        install_files.extend(installer.lock_file);
+        // The settings of the source are for the other language.
+        let dependencies = Dependencies::plan(&project, &format!("npm run {name}"), &Settings::default())?;
+        let manager = dependencies.installer.manager;
+        let version = &dependencies.version.number;
+
+        let call = format!("{} run {name}", manager.program());
+        let installed = dependencies.installed_directories();
+        let build = Build::plan(&project, manager, &installed, Some(&call), &Database::default());
+        let build_command = match build.script() {
+            Some(script) if script != call => format!("export PATH=$PWD/node_modules/.bin:$PATH && {script}"),
+            _ => call,
+        };
 
         Ok(Some(Self {
-            description: format!("{} on Node.js {version}", installer.program),
-            build_command: format!("{} run {script}", installer.program),
-            image: NODE.image(&version),
-            installer,
-            install_files,
+            description: format!("{} on Node.js {version}", manager.program()),
+            build_command,
+            image: NODE.image(version),
+            setup: dependencies.setup(),
+            install: dependencies.copy_inputs() + &dependencies.install_all(),
         }))
     }
 
@@ -59,7 +68,7 @@ impl Assets {
         format!(
             "FROM {} AS assets\n{}RUN install -d -o node -g node /app\nUSER node\nWORKDIR /app\n{}",
             self.image,
-            self.installer.setup,
+            self.setup,
             self.install_instructions("node")
         )
     }
@@ -77,14 +86,11 @@ impl Assets {
 
     /// The instructions that add Node.js and the package manager to a stage that is based on Debian. They need root.
     pub fn add_runtime(&self) -> String {
-        format!(
-            "COPY --from=node /usr/local /opt/node\nENV PATH=$PATH:/opt/node/bin\n{}",
-            self.installer.setup
-        )
+        format!("COPY --from=node /usr/local /opt/node\nENV PATH=$PATH:/opt/node/bin\n{}", self.setup)
     }
 
     /// The instructions that install the dependencies in the working directory. `user` runs them, and needs a home.
     pub fn install_instructions(&self, user: &str) -> String {
-        copy_for_install(user, &self.install_files) + &self.installer.install_all
+        self.install.replace("--chown=node:node", &format!("--chown={user}:{user}"))
     }
 }

@@ -1,0 +1,383 @@
+use super::{
+    assets::Assets,
+    frameworks::{self, ANY_SITE},
+    launch::{Launch, Server},
+    output,
+    package::Package,
+};
+use crate::{
+    DeployedImage, Entry, Folder, GenerateError, Generated, Parent, ReadError, SettingKey, Settings,
+    generate_dockerfile, resolve,
+    source::Source,
+    tests::{Files, Project, check},
+};
+use serde_json::{Value, json};
+use std::{cell::RefCell, process::Command};
+
+const PAGE: (&str, &str) = ("index.html", "");
+
+/// A `package.json`. Each of `dependencies` is a name, or a name and a range with `=` between them.
+fn package(dependencies: &str, scripts: Value) -> String {
+    let mut package = json!({ "scripts": scripts });
+    for dependency in dependencies.split_whitespace() {
+        let (name, range) = dependency.split_once('=').unwrap_or((dependency, "*"));
+        package["dependencies"][name] = range.into();
+    }
+    package.to_string()
+}
+
+fn setting(key: SettingKey, value: &str) -> Settings {
+    let mut settings = Settings::default();
+    settings.set(key, value.into());
+    settings
+}
+
+/// The summary, the notes, the needs and the Dockerfile, or else the error.
+fn describe(result: Result<Generated, GenerateError>) -> String {
+    match result {
+        Ok(it) => format!("{}\n{}\n{:?}\n{}", it.summary(), it.notes.join("\n"), it.needs, it.dockerfile),
+        Err(error) => format!("error: {error}"),
+    }
+}
+
+fn plan_with(package: &str, other_files: Project<'_>, settings: &Settings) -> String {
+    let files = [&[("package.json", package)], other_files].concat();
+    describe(generate_dockerfile(&Files(&files), "", settings))
+}
+
+fn plan(package: &str, other_files: Project<'_>) -> String {
+    plan_with(package, other_files, &Settings::default())
+}
+
+/// The instructions from the copy of the source on, which a changed line runs again.
+fn after_source(plan: &str) -> &str {
+    let (_, rest) = plan.split_once("COPY --chown=node:node . ").expect("the source is copied");
+    rest.split("\nFROM ").next().unwrap_or(rest)
+}
+
+#[test]
+fn frameworks_start_for_production() {
+    let site = "nginx serves the folder that the build writes";
+    for (dependencies, start, wanted) in [
+        ("@11ty/eleventy", "eleventy --serve", site),
+        ("gatsby", "gatsby develop", site),
+        ("@docusaurus/core", "docusaurus start", site),
+        ("webpack", "cross-env NODE_ENV=development webpack serve --open", site),
+        ("react-scripts", "react-scripts --openssl-legacy-provider start", site),
+        ("react-scripts serve", "serve -s build", site),
+        ("parcel", "parcel src/index.html", site),
+        ("vite", "npm run build && npx vite preview", site),
+        ("@angular/core", "ng serve", site),
+        ("@angular/core @angular/ssr", "ng serve", "exec node $(cat /app/.holdfast-server)"),
+        ("@nestjs/core", "nest start", "starts with `node dist/main.js`"),
+        ("next", "next", r#"CMD ["next", "start"]"#),
+        ("nuxt", "nuxt dev", r#"CMD ["node", ".output/server/index.mjs"]"#),
+        ("@react-router/dev vite", "react-router dev", "`react-router-serve build/server/index.js`"),
+    ] {
+        check(&plan(&package(dependencies, json!({ "build": "b", "start": start })), &[]), &[wanted]);
+    }
+}
+
+#[test]
+fn watchers_are_never_started() {
+    for (scripts, wanted) in [
+        (json!({ "start": "nodemon api.js" }), r#"CMD ["node", "api.js"]"#),
+        (json!({ "start": "node --watch api.js" }), r#"CMD ["node", "api.js"]"#),
+        (json!({ "start": "tsx watch api.ts" }), r#"CMD ["tsx", "api.ts"]"#),
+        (json!({ "dev": "bun --hot api.ts" }), r#"CMD ["bun", "api.ts"]"#),
+        (json!({ "start": "yarn dev", "dev": "nodemon a", "start:prod": "node b" }), r#"CMD ["node", "b"]"#),
+        (json!({ "start": "concurrently \"node a\" npm:css", "css": "sass -w a b" }), "start_command"),
+        (json!({ "start": "run-p watch:*", "watch:a": "tsc --watch" }), "start_command"),
+        (json!({ "start": "node a", "build": "tsc --watch" }), "build_command"),
+    ] {
+        check(&plan(&package("express", scripts), &[]), &[wanted]);
+    }
+}
+
+#[test]
+fn called_script_gets_the_signals() {
+    let scripts = json!({ "start": "pnpm with-env node a.js", "with-env": "dotenv -e .env --" });
+    check(&plan(&package("", scripts), &[]), &["exec dotenv -e .env -- node a.js"]);
+
+    let files = [("api/package.json", &*package("koa", json!({ "start": "node a.js" })))];
+    let text = plan(&package("", json!({ "start": "npm start --prefix api" })), &files);
+    check(&text, &["cd api && exec node a.js", "RUN cd api && npm install &&"]);
+}
+
+#[test]
+fn scripts_that_call_each_other_end() {
+    let scripts = json!({ "start": "npm run build", "build": "npm start && npm start && npm run build" });
+    check(&plan(&package("", scripts), &[]), &["CMD"]);
+}
+
+#[test]
+fn site_beside_a_server_is_a_question() {
+    let text = plan(&package("vite express", json!({ "build": "vite build" })), &[PAGE, ("server.js", "")]);
+    check(&text, &["error: ", r#"start_command = "node server.js""#, r#"output_dir = "dist""#]);
+}
+
+#[test]
+fn unbuilt_server_is_a_question() {
+    check(&plan(&package("koa", json!({ "start": "node dist/a.js" })), &[]), &["error: ", "build_command"]);
+}
+
+#[test]
+fn conditional_export_is_left_to_the_build() {
+    let next = package("next", json!({ "build": "next build", "start": "next start" }));
+    for (config, wanted) in [
+        ("// output: 'export'", ["FROM base AS build", "!nginx"]),
+        ("output: 'export',", ["library/nginx", "!next start"]),
+        ("output: process.env.A ? 'export' : undefined", ["then exec nginx", "exec next start"]),
+    ] {
+        check(&plan(&next, &[("next.config.js", config)]), &wanted);
+    }
+}
+
+#[test]
+fn settings_win() {
+    let app = package("vite", json!({ "build": "b", "start": "node a.js" }));
+    let files = [PAGE, (".nvmrc", "20"), ("yarn.lock", "")];
+    for (key, value, wanted) in [
+        (SettingKey::Version, "22", "node:22-trixie-slim"),
+        (SettingKey::StartCommand, "nodemon b.js", r#"CMD ["nodemon", "b.js"]"#),
+        (SettingKey::OutputDir, "./www/", "--from=base /app/www /srv/site"),
+        (SettingKey::OutputDir, "a\nRUN b", "error: `output_dir`"),
+        (SettingKey::OutputDir, "../a", "error: `output_dir`"),
+        (SettingKey::BuildCommand, "corepack enable; yarn; yarn make", "the build runs `yarn make`"),
+        (SettingKey::BuildCommand, "a '\nRUN b'", "!\nRUN b"),
+        (SettingKey::BuildCommand, "", "!the build runs"),
+    ] {
+        check(&plan_with(&app, &files, &setting(key, value)), &[wanted]);
+    }
+}
+
+#[test]
+fn changed_line_installs_nothing() {
+    let scripts = json!({
+        "prepare": "husky",
+        "postinstall": "patch-package && cd web && npm ci",
+        "build": "npm install && npm run build --prefix web",
+        "start": "node a.js",
+    });
+    let frontend = package("react-scripts", json!({ "build": "react-scripts build" }));
+    let files = [("web/package.json", &*frontend), ("pnpm-lock.yaml", ""), ("package-lock.json", "")];
+    let text = plan(&package("", scripts), &files);
+
+    check(&text, &["&& npm ci &&", "RUN cd web && npm install &&", "pnpm-lock.yaml is not"]);
+    check(
+        after_source(&text),
+        &["patch-package", "npm run build --prefix web", "!install", "!npm ci", "!husky"],
+    );
+}
+
+#[test]
+fn prisma_migrates_in_the_release() {
+    let schema = "datasource db {\n provider = \"postgresql\"\n url = env(\"SHOP_URL\")\n}";
+    let files = [("prisma/schema.prisma", schema), ("prisma/migrations/1/migration.sql", "")];
+    for build in ["next build", "prisma migrate deploy && next build"] {
+        let text = plan(&package("next prisma", json!({ "build": build })), &files);
+        check(
+            &text,
+            &[r#"release_command: Some("prisma migrate deploy")"#, r#"postgres_variable: Some("SHOP_URL")"#],
+        );
+        check(after_source(&text), &["prisma generate", "!migrate", "!npm install"]);
+    }
+}
+
+#[test]
+fn libraries_get_their_variables() {
+    let config = "dialect: 'postgresql',\nurl: process.env.DB_URL";
+    let files = [("drizzle.config.ts", config), ("drizzle/0.sql", "")];
+    let text = plan(&package("next next-auth drizzle-kit", json!({})), &files);
+    check(&text, &["drizzle-kit migrate", r#"postgres_variable: Some("DB_URL")"#, "${routes.web.url}"]);
+
+    let required = [r#"required_variables: {"DB_URL"}"#, "postgres_variable: None"];
+    check(&plan(&package("next drizzle-kit @neondatabase/serverless", json!({})), &files), &required);
+
+    let import = ("src/lib/server/db.ts", "import { DB_URL } from '$env/static/private';");
+    let sveltekit = package("@sveltejs/kit @sveltejs/adapter-node drizzle-kit", json!({}));
+    check(&plan(&sveltekit, &[files[0], import]), &required);
+}
+
+#[test]
+fn fixed_port_is_exposed() {
+    let app = package("", json!({ "start": "node a.js" }));
+    check(&plan(&app, &[("a.js", "app.listen(3000);")]), &["PORT=3000", "EXPOSE 3000"]);
+    check(
+        &plan(&app, &[("a.js", "const port = 3000;\napp.listen(process.env.PORT || port);")]),
+        &["EXPOSE 8080"],
+    );
+    check(&plan(&package("next", json!({ "start": "next start -p 4000" })), &[]), &["EXPOSE 4000"]);
+}
+
+#[test]
+fn open_version_follows_pins_and_lock_file() {
+    let engines = r#"{"packages":{"node_modules/a":{"version":"1.0.0","engines":{"node":">=18 <=22.x"}}}}"#;
+    let pnpm = "lockfileVersion: '9.0'\npackages:\n\n  a@1.0.0:\n    engines: {node: ^18 || ^20}\n";
+    let cases: &[(_, Project<'_>, _)] = &[
+        ("@strapi/strapi=4.1.7", &[], "node:16-slim"),
+        ("@strapi/strapi=^4.1.7", &[], "node:20-trixie-slim"),
+        ("webpack=^4.0.0", &[("yarn.lock", "\nwebpack@^4.0.0:\n  version \"4.41.0\"")], "webpack 4.41.0"),
+        ("a", &[("package-lock.json", engines)], "node:22-trixie-slim"),
+        ("a", &[("pnpm-lock.yaml", pnpm)], "node:20-trixie-slim"),
+        ("", &[("package-lock.json", r#"{"lockfileVersion":1}"#)], "node:16-slim"),
+        ("@strapi/strapi=4.1.7", &[(".nvmrc", "22")], "node:22-trixie-slim"),
+    ];
+    for (dependencies, files, wanted) in cases {
+        check(&plan(&package(dependencies, json!({ "build": "b", "start": "a" })), files), &[wanted]);
+    }
+}
+
+#[test]
+fn deployed_app_keeps_command_and_version() {
+    let gatsby = package("gatsby=4.0.0", json!({ "build": "gatsby build", "start": "gatsby develop" }));
+    let mut image = DeployedImage {
+        command: vec!["gatsby".into(), "develop".into()],
+        versions: [("NODE_VERSION".into(), "22.1.0".into())].into(),
+        ..DeployedImage::default()
+    };
+    let kept = [r#"CMD ["gatsby", "develop"]"#, "holdfast.start=1.0", "node:22-", r#"output_dir = "public""#];
+    let mut settings = Settings { deployed: Some(image.clone()), ..Settings::default() };
+    check(&plan_with(&gatsby, &[], &settings), &kept);
+
+    for (name, value) in [("language", "node"), ("version", "22"), ("start", "1.0")] {
+        image.labels.insert(format!("holdfast.{name}"), value.into());
+    }
+    settings.deployed = Some(image);
+    check(&plan_with(&gatsby, &[], &settings), &kept);
+
+    settings.output_dir = Some("public".into());
+    check(
+        &plan_with(&gatsby, &[(".nvmrc", "20")], &settings),
+        &["library/nginx", "node:20-", "!holdfast.start"],
+    );
+}
+
+const WORKSPACE: Project<'_> = &[
+    ("package.json", r#"{"scripts":{"postinstall":"turbo build"}}"#),
+    (
+        "pnpm-workspace.yaml",
+        "packages:\n  - 'apps/*' # Apps.\n  - libs/**\n  - '!apps/old'\ncatalog:\n  a: 1",
+    ),
+    ("pnpm-lock.yaml", ""),
+    (".nvmrc", "22"),
+    ("apps/web/package.json", r#"{"name":"web","dependencies":{"next":"16","cart":"workspace:*"}}"#),
+    ("apps/api/package.json", r#"{"name":"api","scripts":{"start":"node a.js"}}"#),
+    ("apps/old/package.json", r#"{"scripts":{"start":"node a.js"},"dependencies":{"cart":"workspace:*"}}"#),
+    ("libs/cart/package.json", r#"{"name":"cart","scripts":{"build":"tsc"},"dependencies":{"tax":"*"}}"#),
+    ("libs/money/tax/package.json", r#"{"name":"tax","scripts":{"build":"tsc"}}"#),
+];
+
+/// A directory of a repository as a folder of its own, which records what is read.
+struct Subfolder<'a> {
+    repository: Files<'a>,
+    read_paths: RefCell<Vec<String>>,
+}
+
+impl Folder for Subfolder<'_> {
+    fn read(&self, path: &str) -> Result<Entry, ReadError> {
+        self.read_paths.borrow_mut().push(path.to_owned());
+        self.repository.read(&resolve("apps/web", path))
+    }
+
+    fn variable(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn parents(&self) -> Vec<Parent> {
+        vec![Parent { path: "../..".into(), path_of_folder: "apps/web".into() }]
+    }
+}
+
+#[test]
+fn member_is_installed_from_the_root() {
+    let settings = Settings::default();
+    let generated = generate_dockerfile(&Files(WORKSPACE), "apps/web", &settings).unwrap();
+    assert_eq!(generated.context.as_deref(), Some("../.."));
+    holdfast_golden::assert_file(
+        format!("{}/src/golden/workspace.txt", env!("CARGO_MANIFEST_DIR")),
+        &generated.dockerfile,
+    );
+
+    let folder = Subfolder { repository: Files(WORKSPACE), read_paths: RefCell::default() };
+    assert_eq!(generate_dockerfile(&folder, "", &settings).unwrap().dockerfile, generated.dockerfile);
+
+    check(
+        &describe(generate_dockerfile(&Files(WORKSPACE), "apps/old", &settings)),
+        &["error: ", "workspace"],
+    );
+}
+
+#[test]
+fn project_with_a_lock_file_reads_no_parent() {
+    let files = [
+        ("package.json", "{}"),
+        ("apps/web/package.json", "{}"),
+        ("apps/web/app.js", ""),
+        ("apps/web/yarn.lock", ""),
+    ];
+    let folder = Subfolder { repository: Files(&files), read_paths: RefCell::default() };
+    assert_eq!(generate_dockerfile(&folder, "", &Settings::default()).unwrap().context, None);
+    assert!(!folder.read_paths.borrow().iter().any(|path| path.starts_with("..")));
+}
+
+#[test]
+fn root_of_a_workspace_asks_for_the_app() {
+    let text = describe(generate_dockerfile(&Files(WORKSPACE), "", &Settings::default()));
+    check(&text, &["--dir apps/api", "--dir apps/web", "!apps/old", "!libs"]);
+
+    let root = r#"{"scripts":{"start":"pnpm --filter api start"}}"#;
+    check(&plan(root, &WORKSPACE[1..]), &["cd apps/api && exec node a.js"]);
+}
+
+#[test]
+fn assets_ignore_the_version_of_the_other_language() {
+    let files = [("package.json", &*package("vite", json!({ "build": "vite build" }))), ("bun.lock", "")];
+    let folder = Files(&files);
+    let settings = setting(SettingKey::Version, "8.4");
+    let assets = Assets::detect(&Source::open(&folder, "", &settings).unwrap()).unwrap().unwrap();
+
+    check(&assets.stage(), &["node:24-", "bun install --frozen-lockfile"]);
+    check(&assets.install_instructions("app"), &["--chown=app:app package.json bun.lock"]);
+    assert_eq!(assets.build_command, "bun run build");
+}
+
+/// Runs the script that finds the output, in a folder where a build has written `files`. `began` is the time of the
+/// build's start, in the words of `touch`. Returns what it prints, and what it leaves.
+fn find_output(launch: &Launch, files: &str, began: &str) -> String {
+    let script = output::script(launch, None).unwrap().replace("/app/", "$ROOT/").replace("/tmp/", "$ROOT/");
+    let test = r#"export ROOT=$(mktemp -d); trap 'rm -r "$ROOT"' EXIT; mkdir "$ROOT/app"; cd "$ROOT/app"
+        for file in $2; do mkdir -p "$(dirname "$file")"; echo '<script src="/shop/a.js">' > "$file"; done
+        touch -d "$3" "$ROOT/build-began"; sh -c "$1" 2>&1; echo "status $?"
+        cat "$ROOT/.holdfast-server"; ls "$ROOT/.holdfast-site/shop/""#;
+    let output = Command::new("sh").args(["-c", test, "sh", &script, files, began]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn site_is_found_where_the_build_wrote_it() {
+    let site = Launch::Site(&ANY_SITE);
+    for (files, wanted) in [
+        ("dist/index.html www/index.html", ["is in dist.", "status 0\nindex.html"]),
+        ("index.html dist/web/index.html dist/web/a/index.html", ["is in ./dist/web.", "status 0"]),
+        ("node_modules/a/index.html dist/a.js", ["output_dir", "status 1"]),
+        ("a/index.html b/index.html", ["output_dir", "status 1"]),
+    ] {
+        check(&find_output(&site, files, "yesterday"), &wanted);
+    }
+    check(&find_output(&site, "dist/index.html", "tomorrow"), &["status 1"]);
+}
+
+#[test]
+fn written_files_choose_between_server_and_site() {
+    let next = frameworks::detect(&Package(json!({ "dependencies": { "next": "*" } }))).unwrap();
+    let server = Server { script: "node".into(), files: vec!["*/BUILD_ID".into()], takes_file: true };
+    let either = Launch::Either(server, next.site.as_ref().unwrap());
+    for (files, wanted) in [
+        (".next/BUILD_ID out/index.html", "status 0\n./.next/BUILD_ID"),
+        (".next/BUILD_ID .next/export-detail.json out/index.html", "is in out."),
+        (".next/server/index.html", "status 1"),
+    ] {
+        check(&find_output(&either, files, "yesterday"), &[wanted]);
+    }
+}
