@@ -44,9 +44,9 @@ pub enum GenerateError {
          use the whole repository, and name the app's folder with --dir"
     )]
     NoWorkspaceRoot,
-    /// A workspace has too many members, or too many directories to search for them.
-    #[error("the workspace is too large (at most {members_max} packages); add a Dockerfile")]
-    WorkspaceTooLarge { members_max: usize },
+    /// A project has too many packages of its own, or too many directories to search for them.
+    #[error("the project has too many folders with packages (maximum {max}); add a Dockerfile")]
+    TooManyPackages { max: usize },
     /// SvelteKit builds for another platform.
     #[error("SvelteKit's adapter is for another platform; use @sveltejs/adapter-node")]
     SvelteKitAdapter,

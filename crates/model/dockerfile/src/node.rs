@@ -52,6 +52,9 @@ use stages::Plan;
 const BUILD_SCRIPTS: [&str; 4] = ["build", "heroku-postbuild", "build:prod", "build:production"];
 /// The folders that only a build writes.
 const OUTPUT_FOLDERS: [&str; 4] = ["dist", "build", "out", ".output"];
+/// The paths that show a server, or functions for another platform, beside a site.
+const BACKEND_PATHS: &str = "server/package.json backend/package.json api/package.json api/index.js api/index.ts \
+     netlify/functions functions/api worker/index.ts";
 
 /// Generates a Dockerfile for a project with a `package.json`.
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> {
@@ -74,19 +77,19 @@ struct Decision {
 }
 
 /// The way in which the app itself is built.
-enum AppBuild<'a> {
+enum AppBuild {
     Nothing,
     /// The script of this name.
-    Script(&'a str),
-    Command(&'a str),
+    Script(&'static str),
+    Command(String),
 }
 
-impl AppBuild<'_> {
+impl AppBuild {
     fn command(&self, manager: Manager) -> Option<String> {
         match self {
             Self::Nothing => None,
             Self::Script(name) => Some(format!("{} run {name}", manager.program())),
-            Self::Command(command) => Some((*command).to_owned()),
+            Self::Command(command) => Some(command.clone()),
         }
     }
 }
@@ -172,10 +175,15 @@ fn decide(
     notes: &mut Vec<String>,
 ) -> Result<Decision, GenerateError> {
     let mut own_notes = Vec::new();
-    let decided = match apps::question(project) {
+    let mut decided = match apps::question(project) {
         Some(question) => Err(GenerateError::Undecided(question)),
         None => launch::decide(project, framework, &mut own_notes),
     };
+    if let Err(GenerateError::Undecided(question)) = &mut decided
+        && project.members.is_empty()
+    {
+        question.choices.extend(apps::in_subfolders(project));
+    }
 
     let differing = match (deployed::kept_launch(project, framework)?, &decided) {
         (None, _) | (Some(Launch::Site(_)), Ok(Launch::Site(_))) => None,
@@ -201,17 +209,16 @@ fn decide(
     Ok(Decision { launch: kept, is_kept: true })
 }
 
-fn app_build<'a>(
-    project: &'a Project<'_>,
-    framework: Option<&'static Framework>,
+fn app_build(
+    project: &Project<'_>,
+    framework: Option<&Framework>,
     launch: &Launch,
-) -> Result<AppBuild<'a>, GenerateError> {
+) -> Result<AppBuild, GenerateError> {
     if let Some(command) = &project.source.settings.build_command {
-        return Ok(if command.trim().is_empty() { AppBuild::Nothing } else { AppBuild::Command(command) });
+        return Ok(AppBuild::Command(build::with_shell_scripts(project, command)?));
     }
 
-    // A bundler beside a server may only be there for the tests.
-    let framework = framework.filter(|it| !it.is_bundler || launch.server().is_none());
+    let framework = framework.filter(|framework| launch.needs_build_of(framework));
     let mut watcher = None;
     for name in framework.and_then(|it| it.build_script).into_iter().chain(BUILD_SCRIPTS) {
         match project.package.script(name) {
@@ -222,7 +229,7 @@ fn app_build<'a>(
     }
 
     match (framework, watcher) {
-        (Some(framework), _) if !framework.build.is_empty() => Ok(AppBuild::Command(framework.build)),
+        (Some(framework), _) if !framework.build.is_empty() => Ok(AppBuild::Command(framework.build.into())),
         (_, Some(script)) => {
             Err(ask_for_build(&format!("the build script `{script}` watches, and would never end")))
         }
@@ -334,6 +341,11 @@ fn add_notes(plan: &Plan<'_>, notes: &mut Vec<String>) -> Result<(), GenerateErr
         notes.push(
             "the configuration may ask for a static site; if the build writes one, nginx serves it".into(),
         );
+    }
+    if let Launch::Site(_) = plan.launch
+        && let Some(path) = project.source.existing_paths(BACKEND_PATHS).first()
+    {
+        notes.push(format!("only the site is deployed; the backend that {path} belongs to does not run"));
     }
     if plan.output_dir == Some(".") {
         notes.push(

@@ -1,4 +1,4 @@
-//! Finds the apps of a workspace whose root is no app itself, so that the user can choose one.
+//! Finds the apps in the subfolders of a project that is no app itself, so that the user can choose one.
 
 use super::{
     frameworks::{self, SERVER_LIBRARIES},
@@ -8,7 +8,10 @@ use super::{
     shell::{Call, Target},
     workspace::Member,
 };
-use crate::settings::{Answer, Choice, Question};
+use crate::{
+    folder::resolve,
+    settings::{Answer, Choice, Question},
+};
 
 /// Asks which member to deploy. Returns `None` if the project is an app itself, or has no members that are apps.
 pub(super) fn question(project: &Project<'_>) -> Option<Question> {
@@ -16,16 +19,32 @@ pub(super) fn question(project: &Project<'_>) -> Option<Question> {
         return None;
     }
 
+    let choices = choices(project, &project.members);
+    let reason = "this folder is the root of a workspace, and is no app itself".to_owned();
+    if choices.is_empty() { None } else { Some(Question { reason, choices }) }
+}
+
+/// The answers that choose an app in a subfolder of a project that is no workspace.
+pub(super) fn in_subfolders(project: &Project<'_>) -> Vec<Choice> {
+    let mut subfolders = Vec::new();
+    for path in project.source.children(".", "") {
+        let path = resolve(".", &path);
+        if let Some(package) = project.package_at(&path) {
+            subfolders.push(Member { path, package });
+        }
+    }
+    choices(project, &subfolders)
+}
+
+fn choices(project: &Project<'_>, members: &[Member]) -> Vec<Choice> {
     let mut choices = Vec::new();
-    for member in &project.members {
+    for member in members {
         if let Some(title) = app_title(project, member) {
             let effect = format!("deploy {title} app in {}", member.path);
             choices.push(Choice { effect, answer: Answer::Directory(member.path.clone()) });
         }
     }
-
-    let reason = "this folder is the root of a workspace, and is no app itself".to_owned();
-    if choices.is_empty() { None } else { Some(Question { reason, choices }) }
+    choices
 }
 
 fn is_app_itself(project: &Project<'_>) -> bool {

@@ -10,7 +10,7 @@ use super::{
     scripts::{self, CALL_DEPTH_MAX},
     shell::{self, Action, Call, Manager, Target},
 };
-use crate::folder::resolve;
+use crate::{error::GenerateError, folder::resolve, source::lines};
 
 /// The scripts that a package manager runs during an installation, in their order.
 pub(super) const INSTALL_SCRIPTS: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
@@ -107,6 +107,32 @@ impl Build {
     }
 }
 
+/// Replaces each step that runs a plain shell script, such as `./build.sh`, by the lines of that script. So an
+/// installation in it is found too. A script with more than a list of commands is left to Bash.
+pub(super) fn with_shell_scripts(project: &Project<'_>, command: &str) -> Result<String, GenerateError> {
+    let mut steps = Vec::new();
+    for step in shell::steps(command) {
+        let file = resolve(".", step.trim_start_matches("bash ").trim_start_matches("sh "));
+        if !file.ends_with(".sh") || project.path_from_root(&file).is_none() || !project.source.has(&file) {
+            steps.push(step.to_owned());
+            continue;
+        }
+
+        let text = project.source.text(&file)?;
+        let commands: Vec<&str> = lines(&text).filter(|line| !line.starts_with("set -")).collect();
+        let is_plain = commands.iter().all(|line| {
+            !line.contains(['$', '[', '{', '#', ';', '<', '\\', '`', '(', '|'])
+                && !line.starts_with("source ")
+        });
+        if is_plain && !commands.is_empty() {
+            steps.push(in_directory(".", &commands.join(" && ")));
+        } else {
+            steps.push(format!("bash {file}"));
+        }
+    }
+    Ok(steps.join(" && "))
+}
+
 /// Whether a command changes the schema of a database.
 pub(super) fn is_migration(words: &[String]) -> bool {
     let command = words.join(" ") + " ";
@@ -156,9 +182,8 @@ impl Planner<'_> {
         for name in INSTALL_SCRIPTS {
             let Some(script) = package.script(name) else { continue };
             let is_for_checkout = name == "prepare" && is_checkout_step(script);
-            let only_builds =
-                directory == "." && shell::steps(script).len() == 1 && script.ends_with(" build");
-            if is_for_checkout || (only_builds && package.script("build").is_some()) {
+            let repeats_build = directory == "." && calls_build(script) && package.script("build").is_some();
+            if is_for_checkout || repeats_build {
                 continue;
             }
 
@@ -274,6 +299,11 @@ fn grouped(directory: &str, remainder: Remainder) -> Remainder {
         }
         other => other,
     }
+}
+
+fn calls_build(script: &str) -> bool {
+    let Some((program, rest)) = script.trim().split_once(' ') else { return false };
+    Manager::named(program).is_some() && rest.trim_start_matches("run ") == "build"
 }
 
 fn is_checkout_step(step: &str) -> bool {

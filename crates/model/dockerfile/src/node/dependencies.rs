@@ -8,7 +8,7 @@ use super::{
     project::Project,
     scripts::{self, Command},
     shell::{Action, Call, Manager},
-    version::{self, Version},
+    version::{self, LockedPackage, Version},
 };
 use crate::{error::GenerateError, folder::resolve, settings::Settings, syntax::is_word};
 use std::collections::BTreeSet;
@@ -46,26 +46,19 @@ impl<'a> Dependencies<'a> {
 
         let own_install = OwnInstall::find(&commands, ".");
         let lock = choose_lock(project.root, ".", &project.root_package, own_install.manager)?;
-        let version = version::choose(project, &lock, settings)?;
+        let folders = subproject_folders(project, &commands)?;
+
+        let mut packages = vec![LockedPackage { package: &project.package, lock: &lock }];
+        packages.extend(folders.iter().map(|it| LockedPackage { package: &it.package, lock: &it.lock }));
+        let version = version::choose(project, &packages, settings)?;
+
         let mut installer = Installer::new(project.root, &project.root_package, &lock, &version.number)?;
         installer.adopt_options(&own_install.options);
 
         let mut subprojects = Vec::new();
-        for directory in used_directories(&commands) {
-            let Some(path) = project.path_from_root(&directory) else { continue };
-            let is_installed = path == "." || project.members.iter().any(|member| member.path == path);
-            if is_installed || subprojects.len() == SUBPROJECTS_MAX {
-                continue;
-            }
-            let Some(package) = project.package_at(&directory) else { continue };
-            if package.dependencies().is_empty() {
-                continue;
-            }
-
-            let own_install = OwnInstall::find(&commands, &directory);
-            let lock = choose_lock(project.root, &path, &package, own_install.manager)?;
+        for SubprojectFolder { path, package, lock, install_options } in folders {
             let mut installer = Installer::new(project.root, &package, &lock, &version.number)?;
-            installer.adopt_options(&own_install.options);
+            installer.adopt_options(&install_options);
             subprojects.push(Subproject { path, package, installer });
         }
 
@@ -183,7 +176,7 @@ impl<'a> Dependencies<'a> {
                 continue;
             }
 
-            // `COPY` leaves an archive as it is. A path such as `vendor/…` may be written by another installer.
+            // A path such as `vendor/…` may be written by another installer.
             if self.project.root.has(&path) {
                 instructions += &format!("COPY --chown=node:node {path} {path}\n");
             }
@@ -215,6 +208,37 @@ impl OwnInstall {
         }
         Self::default()
     }
+}
+
+/// A [`Subproject`] before the version of Node.js is known.
+struct SubprojectFolder {
+    path: String,
+    package: Package,
+    lock: Lock,
+    install_options: Vec<String>,
+}
+
+fn subproject_folders(
+    project: &Project<'_>,
+    commands: &[Command],
+) -> Result<Vec<SubprojectFolder>, GenerateError> {
+    let mut folders = Vec::new();
+    for directory in used_directories(commands) {
+        let Some(path) = project.path_from_root(&directory) else { continue };
+        let Some(package) = project.package_at(&directory) else { continue };
+        let is_installed = path == "." || project.members.iter().any(|member| member.path == path);
+        if is_installed || package.dependencies().is_empty() {
+            continue;
+        }
+        if folders.len() == SUBPROJECTS_MAX {
+            return Err(GenerateError::TooManyPackages { max: SUBPROJECTS_MAX });
+        }
+
+        let own_install = OwnInstall::find(commands, &directory);
+        let lock = choose_lock(project.root, &path, &package, own_install.manager)?;
+        folders.push(SubprojectFolder { path, package, lock, install_options: own_install.options });
+    }
+    Ok(folders)
 }
 
 /// The directories in which commands run, and the top directories of the files that they run.

@@ -37,16 +37,18 @@ pub(super) fn kept_launch(
     let instruction = format!("CMD [{}]\n", words.join(", "));
 
     Ok(match choice_of_1_0(project)? {
+        OldChoice::Folder if runs_nginx => Some(Launch::Folder),
         OldChoice::Site if runs_nginx => Some(Launch::site_of(framework)),
         OldChoice::Script(script) if start_instructions(&script).ends_with(&instruction) => {
             Some(Launch::Server(Server { script, files: Vec::new(), takes_file: false }))
         }
-        OldChoice::Site | OldChoice::Script(_) | OldChoice::Other => None,
+        OldChoice::Folder | OldChoice::Site | OldChoice::Script(_) | OldChoice::Other => None,
     })
 }
 
 /// What version 1.0 makes of a project.
 enum OldChoice {
+    Folder,
     Site,
     Script(String),
     Other,
@@ -73,10 +75,12 @@ fn choice_of_1_0(project: &Project<'_>) -> Result<OldChoice, GenerateError> {
         "node dist/server/entry.mjs"
     } else if package.has_any("@sveltejs/kit astro") || (package.has("vite") && source.has("index.html")) {
         return Ok(OldChoice::Site);
+    } else if let Some(file) = server_file(project) {
+        &format!("node {file}")
+    } else if source.has("index.html") && package.script("build").is_none() {
+        return Ok(OldChoice::Folder);
     } else {
-        return Ok(
-            server_file(project).map_or(OldChoice::Other, |file| OldChoice::Script(format!("node {file}")))
-        );
+        return Ok(OldChoice::Other);
     };
     Ok(OldChoice::Script(script.into()))
 }
@@ -98,6 +102,11 @@ fn start_script(project: &Project<'_>) -> Option<String> {
 }
 
 fn server_file<'a>(project: &'a Project<'_>) -> Option<&'a str> {
+    let has_only_page = project.source.has("index.html") && !project.package.has("express");
+    if has_only_page && !project.source.has("server.js") {
+        return None;
+    }
+
     let main = project.package.0["main"].as_str().filter(|main| is_word(main));
     let mut files = ["server.js"].into_iter().chain(main).chain(["index.js", "app.js"]);
     files.find(|file| project.source.has(file))

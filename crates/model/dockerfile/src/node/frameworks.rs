@@ -20,7 +20,7 @@ pub(super) struct Framework {
     pub build: &'static str,
     /// The script that is preferred to `build`.
     pub build_script: Option<&'static str>,
-    /// The variables of the build, as they stand after `ENV`.
+    /// A variable of the build, as `NAME=value`.
     pub build_env: &'static str,
     /// The variables of the server, as they stand after `ENV`.
     pub server_env: &'static str,
@@ -209,7 +209,6 @@ const FRAMEWORKS: &[Framework] = &[
         ..framework("a Nest", "@nestjs/core|@nestjs/cli", "nest build")
     },
     Framework {
-        build_env: "NODE_ENV=production",
         server: Some(program("strapi start", "")),
         needs_development_tools: true,
         ..framework("a Strapi", "@strapi/strapi|strapi", "strapi build")
@@ -293,6 +292,7 @@ pub(super) const LIBRARIES: &[Library] = &[
         ..library("@adonisjs/lucid", "", "")
     },
     Library { volumes: "data=.data", ..library("@nuxthub/core", "", "") },
+    Library { release: Some("nuxt-db migrate"), ..library("@nuxthub/core drizzle-orm", "", "") },
     Library {
         volumes: "uploads=public/uploads",
         ..library(

@@ -56,10 +56,14 @@ impl Server {
         if let [command] = programs[..] {
             let own_server = framework.and_then(|it| it.server.as_ref());
             if let Some(file) = command.file() {
-                let names = [file.clone(), format!("{file}.js")];
+                let mut names = vec![file.clone()];
+                if !file.ends_with("js") && !file.ends_with(".ts") {
+                    names.push(format!("{file}.js"));
+                }
+
                 let is_in_app = !file.starts_with("..") && !file.starts_with('/') && file != ".";
                 if is_in_app && !names.iter().any(|name| project.source.has(name)) {
-                    files = names.into();
+                    files = names;
                 }
             } else if let Some(server) = own_server
                 && !server.takes_file
@@ -97,6 +101,17 @@ impl Launch {
         match self {
             Self::Server(server) | Self::Either(server, _) => Some(server),
             Self::Folder | Self::Site(_) => None,
+        }
+    }
+
+    /// Whether it starts what the framework builds. A server may have a framework among its dependencies for other ends.
+    pub fn needs_build_of(&self, framework: &Framework) -> bool {
+        match (self.server(), &framework.server) {
+            (None, _) => true,
+            (Some(server), Some(own_server)) => {
+                !server.files.is_empty() || server.script == own_server.command
+            }
+            (Some(_), None) => false,
         }
     }
 
@@ -160,7 +175,7 @@ pub(super) fn declared_script(project: &Project<'_>, notes: &mut Vec<String>) ->
         notes.push(format!("`{script}` is not used, because it is for development"));
     }
 
-    for name in PRODUCTION_SCRIPTS {
+    for name in PRODUCTION_SCRIPTS.into_iter().filter(|name| project.package.script(name).is_some()) {
         if let Some(script) = scripts::inline_last_call(project, &format!("npm run {name}"))
             && !scripts::is_for_development(project, &script)
         {

@@ -168,7 +168,7 @@ pub(super) fn target_directories(project: &Project<'_>, directory: &str, target:
 
 /// Replaces the last step of a script by the script that it calls, because package managers do not pass signals on.
 ///
-/// Returns `None` if that step calls a script that npm would not find.
+/// Returns `None` if that step calls `start`, and there is no such script.
 pub(super) fn inline_last_call(project: &Project<'_>, script: &str) -> Option<String> {
     let mut script = script.trim().to_owned();
     for _ in 0..CALL_DEPTH_MAX {
@@ -178,7 +178,8 @@ pub(super) fn inline_last_call(project: &Project<'_>, script: &str) -> Option<St
 
         // Assignments such as `NODE_ENV=production` may stand before the call.
         let words = shell::words(last);
-        let program_index = words.iter().position(|word| !word.contains('=') && word != "cross-env")?;
+        let program_index =
+            words.iter().take_while(|word| word.contains('=') || *word == "cross-env").count();
         let Some(Call { target, action: Action::Run { name, arguments } }) =
             Call::parse(&words[program_index..])
         else {
@@ -199,7 +200,7 @@ pub(super) fn inline_last_call(project: &Project<'_>, script: &str) -> Option<St
         let [target_directory] = &target_directories(project, &directory, &target)[..] else { break };
         let Some(package) = project.package_at(target_directory) else { break };
         let Some(called) = package.script(&name) else {
-            if name == "start" || words[program_index] == "npm" {
+            if name == "start" {
                 return None;
             }
             break;

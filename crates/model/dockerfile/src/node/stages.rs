@@ -131,8 +131,11 @@ impl Plan<'_> {
             steps.push(format!("rm -rf {}", leftovers.join(" ")));
         }
 
+        // An argument is a default that the user can replace, and does not stay in the image.
         let env = match self.framework {
-            Some(framework) if !framework.build_env.is_empty() => format!("ENV {}\n", framework.build_env),
+            Some(framework) if !framework.build_env.is_empty() => {
+                format!("ARG {}\n", framework.build_env)
+            }
             _ => String::new(),
         };
         let mount =

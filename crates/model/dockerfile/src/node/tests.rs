@@ -144,11 +144,19 @@ fn settings_win() {
         (SettingKey::OutputDir, "a\nRUN b", "error: `output_dir`"),
         (SettingKey::OutputDir, "../a", "error: `output_dir`"),
         (SettingKey::BuildCommand, "corepack enable; yarn; yarn make", "the build runs `yarn make`"),
-        (SettingKey::BuildCommand, "a '\nRUN b'", "!\nRUN b"),
         (SettingKey::BuildCommand, "", "!the build runs"),
     ] {
         check(&plan_with(&app, &files, &setting(key, value)), &[wanted]);
     }
+}
+
+#[test]
+fn scripts_cannot_add_instructions() {
+    let scripts = json!({ "postinstall": "a '\nRUN b'", "start": "cd 'a\nRUN b' && node 'a\nRUN b'" });
+    let app = package("", scripts);
+    let settings = setting(SettingKey::BuildCommand, "if a; then\nRUN b\nfi");
+    let generated = generate_dockerfile(&Files(&[("package.json", &app)]), "", &settings).unwrap();
+    check(&generated.dockerfile, &["RUN b", "!\nRUN b"]);
 }
 
 #[test]
@@ -167,6 +175,39 @@ fn changed_line_installs_nothing() {
     check(
         after_source(&text),
         &["patch-package", "npm run build --prefix web", "!install", "!npm ci", "!husky"],
+    );
+}
+
+#[test]
+fn shell_script_of_a_build_installs_nothing() {
+    let app = package("", json!({ "start": "node a.js" }));
+    let settings = setting(SettingKey::BuildCommand, "./build.sh");
+    for (script, wanted) in [
+        ("#!/bin/bash\nset -e\nnpm ci\nnpm run css\n", "the build runs `npm run css`"),
+        ("[[ -e a ]] && make", "the build runs `bash build.sh`"),
+    ] {
+        check(&plan_with(&app, &[("build.sh", script)], &settings), &[wanted]);
+    }
+}
+
+#[test]
+fn frontend_has_a_say_in_the_version() {
+    let app = package("", json!({ "build": "cd web && npm run build", "start": "node a.js" }));
+    for (build, wanted) in [("b", "node:16-slim"), ("b --openssl-legacy-provider", "node:24-")] {
+        let frontend = package("react-scripts=4.0.3", json!({ "build": build }));
+        check(&plan(&app, &[("web/package.json", &frontend)]), &[wanted]);
+    }
+}
+
+#[test]
+fn apps_in_subfolders_are_offered() {
+    let root =
+        package("", json!({ "start": "concurrently 'npm start --prefix web' 'npm start --prefix api'" }));
+    let web = package("react-scripts", json!({ "start": "react-scripts start" }));
+    let api = package("express", json!({ "start": "node a.js" }));
+    check(
+        &plan(&root, &[("web/package.json", &web), ("api/package.json", &api)]),
+        &["--dir api", "--dir web"],
     );
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     lock::{DEPENDENCIES_MAX, Lock, Locked},
-    package::Dependency,
+    package::{Dependency, Package},
     project::Project,
 };
 use crate::{
@@ -73,10 +73,16 @@ struct Limit {
     cause: String,
 }
 
+/// A package that is installed, and the lock file that it is installed from.
+pub(super) struct LockedPackage<'a> {
+    pub package: &'a Package,
+    pub lock: &'a Lock,
+}
+
 /// Chooses the version. `settings` may differ from those of the project's source, which can be for another language.
 pub(super) fn choose(
     project: &Project<'_>,
-    lock: &Lock,
+    packages: &[LockedPackage<'_>],
     settings: &Settings,
 ) -> Result<Version, GenerateError> {
     let declared = declared_range(project, settings)?;
@@ -89,7 +95,7 @@ pub(super) fn choose(
         return Ok(Version { number: usual, note: None });
     }
 
-    let limits = limits(project, lock);
+    let limits: Vec<Limit> = packages.iter().flat_map(|it| limits(it.package, it.lock)).collect();
     if let Some(deployed) = &settings.deployed {
         // The image of a site that version 1.0 has built does not say its version, which was the usual one.
         let line = deployed_line(deployed).unwrap_or_else(|| usual.clone());
@@ -160,11 +166,11 @@ fn needs_newer(limit: &Limit, line: &str) -> bool {
     allowed.map(version_numbers).min().is_some_and(|oldest| oldest > version_numbers(line))
 }
 
-/// The limits of a project, with the most reliable first.
-fn limits(project: &Project<'_>, lock: &Lock) -> Vec<Limit> {
+/// The limits of a package, with the most reliable first.
+fn limits(package: &Package, lock: &Lock) -> Vec<Limit> {
     let mut from_engines = Vec::new();
     let mut from_pins = Vec::new();
-    for dependency in project.package.dependencies().iter().take(DEPENDENCIES_MAX) {
+    for dependency in package.dependencies().iter().take(DEPENDENCIES_MAX) {
         let Locked { mut version, node_range } = installed(lock, dependency);
         if version.is_empty() {
             continue;
@@ -179,17 +185,22 @@ fn limits(project: &Project<'_>, lock: &Lock) -> Vec<Limit> {
             from_pins.push(Limit { range: format!("<={}", pin.newest_node), cause: cause.clone() });
         }
         if let Some(range) = node_range
-            && project.package.has_in_production(dependency.name)
+            && package.has_in_production(dependency.name)
         {
             from_engines.push(Limit { range, cause });
         }
     }
 
-    let mut limits = from_pins;
+    // This option lets webpack 4 run on newer versions, and older ones reject it.
+    let mut limits = Vec::new();
+    if package.0["scripts"].to_string().contains("--openssl-legacy-provider") {
+        limits.push(Limit { range: ">=18".into(), cause: "--openssl-legacy-provider".into() });
+    }
+    limits.extend(from_pins);
     limits.extend(from_engines);
     if let Some(file) = lock.file
         && lock.is_old()
-        && project.package.script("build").is_some()
+        && package.script("build").is_some()
     {
         limits.push(Limit { range: OLD_LOCK_RANGE.into(), cause: format!("the old format of {file}") });
     }

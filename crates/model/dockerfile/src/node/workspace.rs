@@ -57,7 +57,7 @@ pub(super) fn members(root: &Source<'_>) -> Result<Vec<Member>, GenerateError> {
 
     search.found.retain(|path| path != "." && is_member(&patterns, path));
     if search.listings_left == 0 || search.found.len() > MEMBERS_MAX {
-        return Err(GenerateError::WorkspaceTooLarge { members_max: MEMBERS_MAX });
+        return Err(GenerateError::TooManyPackages { max: MEMBERS_MAX });
     }
 
     let mut members = Vec::new();
