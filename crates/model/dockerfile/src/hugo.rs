@@ -80,6 +80,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
     let script = format!("rm -rf {directory} && {command}");
     let mounts = ["--mount=type=cache,target=/var/cache/hugo/modules"];
     let site = Site { directory: directory.clone(), hashed_prefix: None, fallback: MANY_PAGES };
+    let labels = format!("LABEL holdfast.language=hugo holdfast.version={version_text}\n");
     let stages = format!(
         "{node_stage}FROM {image} AS build
 {install_hugo}WORKDIR /app
@@ -92,14 +93,13 @@ COPY . .
 {build}
 RUN test -f {directory}/index.html || {{ echo 'error: Hugo wrote no {directory}/index.html; check the theme'; exit 1; }}
 
-{serve}LABEL holdfast.language=hugo holdfast.version={version_text}
-",
+{serve}",
         node_stage = frontend.as_ref().map_or("", |frontend| &frontend.stages),
         image = if source.has("go.mod") { GO_IMAGE } else { "docker.io/library/debian:trixie-slim" },
         install_hugo = install_instruction(version.numbers),
         install_packages = frontend.as_ref().map_or("", |frontend| &frontend.install),
         build = run_build(source.settings, &mounts, &script),
-        serve = site.stage("--from=build /app/"),
+        serve = site.labelled_stage("--from=build /app/", &labels),
     );
 
     let description = format!("a Hugo site, built with Hugo {version_text}");

@@ -17,14 +17,13 @@ mod go;
 mod hugo;
 mod nginx;
 mod node;
-mod node_packages;
 mod python;
 mod rust;
 
 mod language;
 
 pub use error::GenerateError;
-pub use folder::{Entry, FILE_BYTES, Folder, Parent, ReadError, resolve};
+pub use folder::{Entry, FILE_BYTES, Folder, LARGE_FILE_BYTES, Parent, ReadError, resolve};
 pub use generated::{GENERATED_HEADER, Generated, Needs, Start};
 pub use settings::{Answer, Choice, DeployedImage, Question, SettingKey, Settings};
 pub use syntax::{PORT, declare_build_args, with_exec};
@@ -58,7 +57,7 @@ pub const DEFAULT_IGNORE: &str = "\
 **/.git
 **/.env
 **/.env.*
-!.env.production
+!**/.env.production
 **/node_modules
 **/.venv
 **/__pycache__
@@ -66,9 +65,13 @@ venv
 db.sqlite3
 target/debug
 target/release
-.astro
-.next
-.svelte-kit
+**/.angular
+**/.astro
+**/.next
+**/.nuxt
+**/.output
+**/.svelte-kit
+**/.turbo
 .pnp.*
 .yarn/cache
 .yarn/unplugged

@@ -75,9 +75,9 @@ fn dockerfiles_match_golden_files() {
 fn adapters_decide_between_site_and_server() {
     for (dependencies, wanted) in [
         ("vite @sveltejs/kit @sveltejs/adapter-auto", r#"CMD ["node", "build"]"#),
-        ("@sveltejs/kit @sveltejs/adapter-static", "/app/build /srv/site"),
+        ("@sveltejs/kit @sveltejs/adapter-static", "for folder in build;"),
         ("@sveltejs/kit @sveltejs/adapter-vercel", "error: SvelteKit's adapter"),
-        ("astro", "/app/dist /srv/site"),
+        ("astro", "for folder in dist;"),
         ("astro @astrojs/node", "entry.mjs"),
     ] {
         check(&output(&[("package.json", &package(dependencies))]), &[wanted]);
@@ -112,8 +112,8 @@ fn declarations_are_followed() {
 fn refusals_name_the_way_on() {
     let cases: &[(Project<'_>, _)] = &[
         (&[("README", "")], "no file of a project"),
-        (&[SERVER, ("bun.lock", "")], "use npm"),
-        (&[("package.json", "[]")], "add a `start` script"),
+        (&[("package.json", r#"{"packageManager":"cnpm@9"}"#), ("app.js", "")], "use npm"),
+        (&[("package.json", "[]")], "image.build.start_command"),
         (&[("requirements.txt", "")], "Procfile"),
         (&[MANAGE, ("poetry.lock", "")], "export it"),
         (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], r#"start_command = "a""#),
@@ -129,7 +129,6 @@ fn project_values_cannot_add_instructions() {
         (&[("package.json", r#"{"scripts":{"start":"a\"\nRUN b"}}"#)], r#""a\"\nRUN b"]"#),
         (&[("package.json", r#"{"packageManager":"pnpm@9\nRUN b"}"#), ("app.js", "")], "error: "),
         (&[SERVER, (".nvmrc", "22 AS b")], "error: "),
-        (&[VITE, PAGE, ("vite.config.js", "outDir: 'a $b'")], "error: "),
         (&[MODULE, ("cmd/a;b/a.go", "package main")], "error: "),
     ];
     for (files, wanted) in cases {

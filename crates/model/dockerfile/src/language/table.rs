@@ -90,7 +90,7 @@ pub(super) const LANGUAGES: &[Language] = &[
         title: "a static site",
         programs: "",
         evidence: evidence::static_site,
-        support: Support::Template(static_site),
+        support: Support::Template(nginx::static_folder),
     },
     Language {
         name: "ruby",
@@ -146,8 +146,4 @@ impl Language {
     pub fn is_named(&self, name: &str) -> bool {
         self.name == name || self.aliases.split_whitespace().any(|alias| alias == name)
     }
-}
-
-fn static_site(source: &Source<'_>) -> Result<Generated, GenerateError> {
-    Ok(nginx::static_folder(source))
 }
