@@ -11,7 +11,7 @@ mod table;
 use super::{
     error::GenerateError,
     folder::{Folder, resolve},
-    generated::Generated,
+    generated::{Generated, Start},
     settings::{Answer, Choice, Question, SettingKey, Settings},
     source::Source,
     syntax::is_word,
@@ -64,12 +64,12 @@ pub(super) fn generate(
         let question = subfolder_question(&source);
         return Err(question.map_or(GenerateError::NoProject, GenerateError::Undecided));
     };
-    if chosen.language.name == STATIC {
-        check_nothing_is_exposed(&source)?;
-    }
 
     match run_template(&source, chosen.language, &chosen.evidence.file) {
         Ok(mut generated) => {
+            if generated.start == Start::Site(Some(".".into())) {
+                check_nothing_is_exposed(&source)?;
+            }
             generated.notes.extend(unused_language_notes(chosen, &candidates, &generated));
             Ok(generated)
         }
@@ -150,7 +150,9 @@ fn deployed_language<'c>(source: &Source<'_>, candidates: &'c [Candidate]) -> Op
     let deployed = source.settings.deployed.as_ref()?;
     let names = match deployed.labels.get(LANGUAGE_LABEL) {
         Some(name) => vec![name.as_str()],
-        None if source.existing_paths(REFUSED_BY_1_0).is_empty() => LANGUAGES_OF_1_0.to_vec(),
+        None if deployed.labels.is_empty() && source.existing_paths(REFUSED_BY_1_0).is_empty() => {
+            LANGUAGES_OF_1_0.to_vec()
+        }
         None => Vec::new(),
     };
 
@@ -182,7 +184,7 @@ fn language_of_command<'c>(source: &Source<'_>, candidates: &'c [Candidate]) -> 
 
 /// Asks before a folder is published that has the sources of a server or of a build.
 fn check_nothing_is_exposed(source: &Source<'_>) -> Result<(), GenerateError> {
-    if source.settings.deployed.is_some() || source.settings.output_dir.is_some() {
+    if source.settings.deployed.is_some() {
         return Ok(());
     }
 

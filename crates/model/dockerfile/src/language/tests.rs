@@ -72,6 +72,7 @@ fn deployed_app_keeps_its_language() {
 fn sources_are_not_published_unasked() {
     let files = [PAGE, ("contact.php", "")];
     check(&output(&files), &["error: ", "contact.php", r#"language = "static""#]);
+    check(&output(&[PAGE, LINTER, ("contact.php", "")]), &["error: ", "contact.php"]);
     let settings = Settings { language: Some("static".into()), ..Settings::default() };
     check(&output_with(&files, &settings), &[AS_SITE]);
 
