@@ -346,7 +346,7 @@ fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
     write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
     let mut paths = vec!["Dockerfile"];
     if Path::new(".dockerignore").symlink_metadata().is_err() {
-        write_new(Path::new(".dockerignore"), holdfast_dockerfile::DEFAULT_IGNORE)?;
+        write_new(Path::new(".dockerignore"), &holdfast_dockerfile::default_ignore(&generated.dockerfile))?;
         paths.push(".dockerignore");
     }
 

@@ -11,7 +11,7 @@ use crate::{
     manifest::{Build, BuildSecret},
 };
 use holdfast_api::Code;
-use holdfast_dockerfile::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, generate_dockerfile};
+use holdfast_dockerfile::{GENERATED_HEADER, declare_build_args, default_ignore, generate_dockerfile};
 use holdfast_types::SecretKey;
 use std::{
     collections::BTreeMap,
@@ -84,7 +84,7 @@ impl Inputs {
         // A generated Dockerfile gets default ignore rules, unless the project has rules of its own.
         let has_ignore_file = dockerfile_ignore_rules.is_some() || !ignore_files.is_empty();
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
-            dockerfile_ignore_rules = Some(DEFAULT_IGNORE.to_owned());
+            dockerfile_ignore_rules = Some(default_ignore(&dockerfile));
         }
         Ok(Self { build: build.clone(), context, dockerfile, dockerfile_ignore_rules, context_ignore_rules })
     }

@@ -26,6 +26,23 @@ pub enum GenerateError {
     /// No image has the declared version of the runtime.
     #[error("no image of {image} is known for the version {declared:?}; put a version number into {file}")]
     UnknownVersion { image: &'static str, declared: String, file: &'static str },
+    /// `composer.json` or `composer.lock` cannot be parsed.
+    #[error("{file} is not valid JSON: {error}")]
+    InvalidComposerFile { file: &'static str, error: serde_json::Error },
+    /// No supported release of Debian has a PHP that the project and all its packages allow.
+    #[error(
+        "{origin} requires PHP {constraint:?}, and Holdfast needs one of {available} that all packages allow; \
+         update the packages with Composer, or add a Dockerfile"
+    )]
+    UnavailablePhp { origin: String, constraint: String, available: String },
+    /// Debian has no package with a required extension of PHP.
+    #[error("{origin} requires {extension}, which Debian does not have for PHP {php}; add a Dockerfile")]
+    UnavailablePhpExtension { origin: String, extension: String, php: &'static str },
+    /// The folder that a PHP app is to be served from is missing, or cannot stand in a Dockerfile.
+    #[error(
+        "the document root {path:?} is not a plain folder of the project; name one in image.build.output_dir"
+    )]
+    InvalidDocumentRoot { path: String },
     /// `go.mod` has no usable `module` line.
     #[error("go.mod names no valid module; correct its `module` line")]
     NoGoModule,

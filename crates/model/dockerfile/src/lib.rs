@@ -7,6 +7,7 @@
 mod error;
 mod folder;
 mod generated;
+mod ignore;
 mod settings;
 mod source;
 mod syntax;
@@ -16,6 +17,7 @@ mod go;
 mod nginx;
 mod node;
 mod node_packages;
+mod php;
 mod python;
 
 pub use error::GenerateError;
@@ -53,9 +55,13 @@ Dockerfile
 holdfast.toml
 ";
 
+/// The `.dockerignore` for one generated Dockerfile: [`DEFAULT_IGNORE`], and the rules that its template adds.
+pub fn default_ignore(dockerfile: &str) -> String {
+    DEFAULT_IGNORE.to_owned() + &ignore::added_rules(dockerfile)
+}
+
 /// Projects in these languages often have a `package.json` or an `index.html` too, which is not the app.
-const OTHER_LANGUAGES: &str =
-    "Gemfile composer.json index.php Cargo.toml mix.exs pom.xml build.gradle build.gradle.kts deno.json";
+const OTHER_LANGUAGES: &str = "Gemfile Cargo.toml mix.exs pom.xml build.gradle build.gradle.kts deno.json";
 
 /// Generates a Dockerfile for the project in `directory`. That path is relative to `folder`, and is empty if the
 /// project is the folder itself.
@@ -70,6 +76,10 @@ pub fn generate_dockerfile(
     let source = Source::open(folder, directory, settings)?;
     if let Some(file) = source.existing_paths(OTHER_LANGUAGES).first() {
         return Err(GenerateError::OtherLanguage { file });
+    }
+
+    if source.has("composer.json") || source.has("index.php") {
+        return php::generate(&source);
     }
 
     // The first of `PROJECT_FILES` that exists decides the kind of project.
