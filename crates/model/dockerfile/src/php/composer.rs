@@ -112,12 +112,6 @@ impl Composer {
         self.json["config"]["vendor-dir"].as_str().and_then(local_path).unwrap_or("vendor")
     }
 
-    /// Whether a package may have to be cloned, because it has no archive.
-    pub fn needs_git(&self) -> bool {
-        self.locked.iter().any(|package| package["dist"].is_null())
-            || self.repositories().iter().any(|it| it["type"] == "vcs" || it["type"] == "git")
-    }
-
     /// The instructions that install the packages. They need no source, since they run no scripts and write no autoloader.
     pub fn install_instructions(&self, source: &Source<'_>) -> String {
         let mut text =

@@ -58,10 +58,8 @@ pub(super) fn debian_packages(
     }
 
     if let Some(composer) = composer {
-        packages.extend(["composer".to_owned(), "unzip".to_owned()]);
-        if composer.needs_git() {
-            packages.push("git".to_owned());
-        }
+        // Composer clones a package that has no archive, or whose download fails.
+        packages.extend(["composer", "git", "unzip"].map(str::to_owned));
         suffixes.extend(required_packages(composer, release)?);
     }
 

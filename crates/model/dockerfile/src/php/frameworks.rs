@@ -53,7 +53,7 @@ static FRAMEWORKS: [Framework; 4] = [
         secret: Some(laravel::KEY),
         // With `public/hot`, the pages would load their assets from Vite's development server.
         local_files: "public/hot public/storage bootstrap/cache/*.php database/*.sqlite* storage/*.key \
-            storage/app/private storage/app/public storage/framework storage/logs",
+            storage/framework storage/logs",
         directories: "bootstrap/cache storage/app/public storage/logs storage/framework/cache/data \
             storage/framework/sessions storage/framework/views",
         before_start: Some("php artisan config:cache"),

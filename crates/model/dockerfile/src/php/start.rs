@@ -155,7 +155,14 @@ impl<'a> ServerCommand<'a> {
     fn note(&self) -> Option<String> {
         let name = self.server.words;
         if self.server.is_for_development {
-            return Some(format!("`{name}` is a server for development, so Apache runs instead"));
+            let mut note = format!("`{name}` is a server for development, so Apache runs instead");
+            if let Some(router) = self.words.last()
+                && router.ends_with(".php")
+                && !router.ends_with("index.php")
+            {
+                note += &format!("; paths without a file go to index.php, and not to {router}");
+            }
+            return Some(note);
         }
         if self.words.iter().any(|word| CONFIG_OPTIONS.contains(word)) {
             return Some(format!(

@@ -97,7 +97,7 @@ fn deployed_version_stays_while_the_project_allows_it() {
 
 #[test]
 fn required_extensions_become_packages() {
-    let lock = r#"{"packages":[{"name":"a/b","dist":{},"require":{"ext-pdo_odbc":"*","ext-json":"*"}}],
+    let lock = r#"{"packages":[{"name":"a/b","require":{"ext-pdo_odbc":"*","ext-json":"*"}}],
         "packages-dev":[{"name":"c/d","require":{"ext-xdebug":"*"}}]}"#;
     let json = ("composer.json", r#"{"require":{"ext-GD":"*"}}"#);
     check(
