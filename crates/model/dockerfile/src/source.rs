@@ -11,8 +11,8 @@ use super::{
 const SEARCHED_MAX: usize = 64;
 
 pub(super) struct Source<'a> {
-    folder: &'a dyn Folder,
-    directory: &'a str,
+    pub folder: &'a dyn Folder,
+    pub directory: &'a str,
     pub settings: &'a Settings,
     /// The names in the directory. A lock file may be too large to read, but it is listed here.
     names: Vec<String>,
@@ -70,7 +70,8 @@ impl<'a> Source<'a> {
         names.take(SEARCHED_MAX).map(|name| format!("{directory}/{name}")).collect()
     }
 
-    fn list(&self, path: &str) -> Vec<String> {
+    /// The names in a directory. There are none if it is missing or cannot be listed.
+    pub fn list(&self, path: &str) -> Vec<String> {
         match self.folder.read(&resolve(self.directory, path)) {
             Ok(Entry::Directory(names)) => names,
             _ => Vec::new(),

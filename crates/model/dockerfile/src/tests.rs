@@ -111,13 +111,12 @@ fn declarations_are_followed() {
 #[test]
 fn refusals_name_the_way_on() {
     let cases: &[(Project<'_>, _)] = &[
-        (&[("README", "")], "none of go.mod"),
-        (&[SERVER, ("Gemfile", "")], "add a Dockerfile"),
+        (&[("README", "")], "no file of a project"),
         (&[SERVER, ("bun.lock", "")], "use npm"),
         (&[("package.json", "[]")], "add a `start` script"),
         (&[("requirements.txt", "")], "Procfile"),
         (&[MANAGE, ("poetry.lock", "")], "export it"),
-        (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], "`web: a`"),
+        (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], r#"start_command = "a""#),
     ];
     for (files, wanted) in cases {
         check(&output(files), &["error: ", wanted]);
