@@ -82,10 +82,9 @@ impl Launch {
             None => find_root(source, framework),
         };
 
-        // A folder with scripts is never a static site, because nginx would publish their code.
         if let Ok(folder) = root
             && source.settings.output_dir.is_some()
-            && !has_scripts(source, folder)
+            && is_built_site(source, folder)
         {
             return Ok(Self { script: String::new(), served: Served::Site(folder.into()), evidence: None });
         }
@@ -232,6 +231,12 @@ fn find_root(source: &Source<'_>, framework: Option<&Framework>) -> Result<&'sta
 
 fn index_path(root: &str) -> String {
     if root == "." { "index.php".to_owned() } else { format!("{root}/index.php") }
+}
+
+/// Only the output of a build is a static site. A folder of the source may have scripts, which nginx would publish.
+fn is_built_site(source: &Source<'_>, folder: &str) -> bool {
+    let is_built = source.settings.build_command.is_some() || !source.has(folder);
+    is_built && folder != "." && !has_scripts(source, folder)
 }
 
 fn has_scripts(source: &Source<'_>, folder: &str) -> bool {

@@ -153,6 +153,10 @@ fn output_without_scripts_is_a_static_site() {
     let generated = generate_with(&[COMPOSER], &[], &settings);
     assert_eq!(generated.start, Start::Site(Some("build".into())));
     check(&generated.dockerfile, &["jigsaw build", "--from=build /app/build"]);
+
+    let nested_script = ("site/admin/index.php", "");
+    let generated = generate_with(&[COMPOSER, nested_script], &[], &setting(SettingKey::OutputDir, "site"));
+    check(&generated.dockerfile, &["DocumentRoot /app/site", "!nginx"]);
 }
 
 #[test]
