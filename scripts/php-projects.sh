@@ -233,10 +233,11 @@ projects() {
 
 get() { "${CURL:-curl}" -fsSL -m 30 -b "$work/cookies" -c "$work/cookies" "$@"; }
 apply() { "${HOLDFAST:-holdfast}" apply --remote --yes &> "$work/log" || { tail -30 "$work/log"; return 1; }; }
+dependencies_image() { grep -Eom 1 'FROM [0-9a-f]{64}' "$work/log"; }
 
 # Deploys the project in the current directory. Any command that fails ends the trial.
 try() {
-    local note=note-$RANDOM url page sheet token action path
+    local note=note-$RANDOM url page sheet token action path dependencies
     apply
     url=$(grep -Eo 'https?://[^ /]+' "$work/log" | tail -1)
     page=$(get "$url/")
@@ -254,10 +255,11 @@ try() {
         if get "$url/$path" 2> /dev/null | grep -E 'APP_|packages'; then return 1; fi
     done
 
-    # A changed file installs nothing, and a framework's database keeps the note.
+    # A changed file leaves the stage with the packages as it is, and a framework's database keeps the note.
+    dependencies=$(dependencies_image)
     echo "$note" > changed.txt
     apply
-    if grep -E 'Installing|added [0-9]+ package' "$work/log"; then return 1; fi
+    [[ $(dependencies_image) == "$dependencies" ]]
     [[ $1 == plain || $1 == slim || $(get "$url/") == *"$note"* ]]
     echo "ok      $1 $url"
 }
