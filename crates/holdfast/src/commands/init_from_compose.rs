@@ -25,7 +25,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{Code, SecretText, operation::PathParams, routes};
 use holdfast_compose::{Deployed, Input, Message, SettingKey, Topic, Translation};
-use holdfast_dockerfile::{DEFAULT_IGNORE, GenerateError, Generated, generate_dockerfile, resolve};
+use holdfast_dockerfile::{GenerateError, Generated, default_ignore, generate_dockerfile, resolve};
 use holdfast_manifest::{SettingsFile, at_origins, deployed, deployed_release};
 use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
 use std::{
@@ -473,7 +473,7 @@ fn write_dockerfile(selection: &Selection, grants: &Grants, global: &Global) -> 
     let mut paths = vec![dockerfile.display().to_string()];
     if !has_rules {
         let ignore_file = selection.path(ignore_name);
-        write_new(&ignore_file, DEFAULT_IGNORE)?;
+        write_new(&ignore_file, &default_ignore(&generated.dockerfile))?;
         paths.push(ignore_file.display().to_string());
     }
 

@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_api::{Code, built_release::BuiltRelease};
 use holdfast_dockerfile::{
-    DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, SettingKey, Settings, generate_dockerfile,
+    DeployedImage, GENERATED_HEADER, SettingKey, Settings, default_ignore, generate_dockerfile,
 };
 use holdfast_manifest::deployed_image;
 use holdfast_types::manifest::Manifest;
@@ -119,7 +119,7 @@ impl Inputs {
         // A generated Dockerfile gets default ignore rules, unless the project has rules of its own.
         let has_ignore_file = dockerfile_ignore_rules.is_some() || !ignore_files.is_empty();
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
-            dockerfile_ignore_rules = Some(DEFAULT_IGNORE.to_owned());
+            dockerfile_ignore_rules = Some(default_ignore(&dockerfile));
         }
         Ok(Self {
             build: build.clone(),

@@ -7,6 +7,7 @@
 mod error;
 mod folder;
 mod generated;
+mod ignore;
 mod settings;
 mod source;
 mod syntax;
@@ -17,6 +18,7 @@ mod go;
 mod hugo;
 mod nginx;
 mod node;
+mod php;
 mod python;
 mod rust;
 
@@ -80,6 +82,11 @@ target/release
 Dockerfile
 holdfast.toml
 ";
+
+/// The `.dockerignore` for one generated Dockerfile: [`DEFAULT_IGNORE`], and the rules that its template adds.
+pub fn default_ignore(dockerfile: &str) -> String {
+    DEFAULT_IGNORE.to_owned() + &ignore::added_rules(dockerfile)
+}
 
 /// Generates a Dockerfile for the project in `directory`. That path is relative to `folder`, and is empty if the
 /// project is the folder itself.

@@ -5,10 +5,6 @@ use crate::source::Source;
 /// How an image named `app` gets from the user's machine to Holdfast.
 const DEPLOY_IMAGE: &str = "and deploy it with `holdfast deploy --app NAME --image local:app:latest`";
 
-pub(super) fn any(_: &Source<'_>) -> String {
-    "add a Dockerfile".into()
-}
-
 pub(super) fn ruby(source: &Source<'_>) -> String {
     if source.has("config/application.rb") {
         return "write one with `bundle add dockerfile-rails --group development && bin/rails generate dockerfile`"

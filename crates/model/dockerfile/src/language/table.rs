@@ -5,7 +5,7 @@ use super::{
     own_ways,
 };
 use crate::{
-    error::GenerateError, generated::Generated, go, hugo, nginx, node, python, rust, source::Source,
+    error::GenerateError, generated::Generated, go, hugo, nginx, node, php, python, rust, source::Source,
 };
 
 /// The name of the language of a `package.json`.
@@ -74,7 +74,7 @@ pub(super) const LANGUAGES: &[Language] = &[
         title: "PHP",
         programs: "php heroku-php-apache2 heroku-php-nginx",
         evidence: evidence::php,
-        support: Support::OwnWay(own_ways::any),
+        support: Support::Template(php::generate),
     },
     Language {
         name: NODE,
