@@ -1,5 +1,7 @@
 //! Node.js: a server, or a site that is built with Node.js and served by nginx.
 
+pub(crate) mod assets;
+
 use super::{
     error::GenerateError,
     generated::Generated,
