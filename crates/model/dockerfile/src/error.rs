@@ -62,19 +62,10 @@ pub enum GenerateError {
     /// No version of the package manager is in the declared range.
     #[error("{range:?} is not a version of {program}; correct `packageManager` in package.json")]
     UnknownPackageManagerVersion { range: String, program: &'static str },
-    /// `pyproject.toml` cannot be parsed.
-    #[error("pyproject.toml is not valid TOML: {}", .0.message())]
-    InvalidPyproject(toml::de::Error),
-    /// The Python dependencies are in a file that neither uv nor pip installs from.
-    #[error("Holdfast cannot install from {file}; export it to requirements.txt, or add a Dockerfile")]
-    UnsupportedDependencyFile { file: &'static str },
+    /// `pyproject.toml` or `Pipfile` cannot be parsed.
+    #[error("{path} is not valid TOML: {reason}")]
+    InvalidToml { path: String, reason: String },
     /// `manage.py` does not name the settings of a Django project.
     #[error("manage.py names no module in DJANGO_SETTINGS_MODULE; name one there, or add a Dockerfile")]
     NoDjangoSettings,
-    /// Nothing says how a Python app starts.
-    #[error(
-        "found no manage.py, and no FastAPI or Flask app in a file such as main.py or app.py; \
-         name the command in a Procfile, as in `web: python serve.py`"
-    )]
-    NoPythonApp,
 }

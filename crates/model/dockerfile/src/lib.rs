@@ -78,7 +78,7 @@ pub fn generate_dockerfile(
         Some("index.html") => nginx::static_folder(&source),
         Some("go.mod") => go::generate(&source)?,
         // All other project files belong to Python.
-        Some(_) => python::generate(&source)?,
+        Some(_) => return python::generate(&source),
         None => return Err(GenerateError::NoProject),
     };
 

@@ -1,7 +1,7 @@
 use super::{versions::choose_version, *};
 use std::collections::BTreeSet;
 
-type Project<'a> = &'a [(&'a str, &'a str)];
+pub(crate) type Project<'a> = &'a [(&'a str, &'a str)];
 
 const PAGE: (&str, &str) = ("index.html", "");
 const LOCK: (&str, &str) = ("package-lock.json", "");
@@ -13,7 +13,7 @@ const MANAGE: (&str, &str) =
 const MODULE: (&str, &str) = ("go.mod", "module example.com/shop/v2\ngo 1.27.1");
 
 /// Files by their paths.
-struct Files<'a>(&'a [(&'a str, &'a str)]);
+pub(crate) struct Files<'a>(pub(crate) &'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
     fn read(&self, path: &str) -> Result<Entry, ReadError> {
@@ -37,14 +37,14 @@ impl Folder for Files<'_> {
 
 /// Each wanted text appears; one that begins with `!` does not.
 #[track_caller]
-fn check(output: &str, wanted: &[&str]) {
+pub(crate) fn check(output: &str, wanted: &[&str]) {
     for text in wanted {
         let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
         assert!(is_right, "{text}\n\n{output}");
     }
 }
 
-fn output(files: Project<'_>) -> String {
+pub(crate) fn output(files: Project<'_>) -> String {
     generate_dockerfile(&Files(files), "", &Settings::default())
         .map_or_else(|error| format!("error: {error}"), |it| it.dockerfile)
 }
@@ -116,7 +116,6 @@ fn refusals_name_the_way_on() {
         (&[SERVER, ("bun.lock", "")], "use npm"),
         (&[("package.json", "[]")], "add a `start` script"),
         (&[("requirements.txt", "")], "Procfile"),
-        (&[MANAGE, ("poetry.lock", "")], "export it"),
         (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], "`web: a`"),
     ];
     for (files, wanted) in cases {

@@ -1,0 +1,327 @@
+//! Runs a Django project in production: its server, its static files, its database and its secret key.
+
+use super::{
+    app::{App, given_command},
+    build::{Steps, is_migration},
+    code::{Code, is_dotted_name},
+    dependencies::Dependencies,
+    django_project::Project,
+    django_settings::{self, DATA_DIRECTORY, SQLITE_IN_VOLUME, WITHOUT_COMPRESSION},
+    frameworks::{GUNICORN, UVICORN},
+    history::{DATABASE_LABEL, deployed_label, is_deployed_command, is_from_first_template},
+    variables,
+};
+use crate::{error::GenerateError, folder::resolve, source::Source};
+
+/// The modules of Django's apps that are searched for a variable with the site's address.
+const REQUEST_MODULES: [&str; 2] = ["context_processors.py", "middleware.py"];
+
+/// Where the app keeps its data.
+enum Database {
+    /// The settings have none, or the app was deployed before Holdfast looked after it.
+    Unmanaged,
+    /// The settings read a URL from this variable.
+    Postgres(String),
+    /// The settings name an SQLite file, which moves to a volume.
+    Sqlite,
+    /// The settings name a server in another way.
+    External,
+}
+
+/// Returns `None` if the project is not Django's.
+pub(super) fn detect(
+    source: &Source<'_>,
+    dependencies: &Dependencies,
+    steps: &Steps,
+) -> Result<Option<App>, GenerateError> {
+    let is_old_app = is_from_first_template(source.settings);
+    let Some(directory) = Project::find_directory(source)? else { return Ok(None) };
+    if !directory.is_empty() && (is_old_app || !dependencies.has("django")) {
+        return Ok(None);
+    }
+
+    let mut project = Project::read(source, directory)?;
+    if !is_old_app {
+        project.prefer_production(source)?;
+    }
+    let database =
+        if is_old_app { Database::Unmanaged } else { choose_database(source, &project, dependencies) };
+
+    let django = Django { source, dependencies, steps, project, database };
+    let mut app = django.app()?;
+    django.add_settings(&mut app);
+    if !is_old_app {
+        django.add_needs(&mut app);
+    }
+    django.add_notes(&mut app);
+    Ok(Some(app))
+}
+
+fn choose_database(source: &Source<'_>, project: &Project, dependencies: &Dependencies) -> Database {
+    let settings = &project.settings;
+    let has_begun_with_sqlite = deployed_label(source.settings, DATABASE_LABEL) == Some("sqlite");
+
+    if has_begun_with_sqlite {
+        Database::Sqlite
+    } else if let Some(variable) = variables::postgres_variable(settings, dependencies) {
+        Database::Postgres(variable)
+    } else if settings.contains("sqlite") {
+        Database::Sqlite
+    } else if settings.contains("DATABASES") {
+        Database::External
+    } else {
+        Database::Unmanaged
+    }
+}
+
+struct Django<'a> {
+    source: &'a Source<'a>,
+    dependencies: &'a Dependencies,
+    steps: &'a Steps,
+    project: Project,
+    database: Database,
+}
+
+impl Django<'_> {
+    /// The app with its start command.
+    fn app(&self) -> Result<App, GenerateError> {
+        let production = self.server_command();
+        let script = given_command(self.source).unwrap_or(&production);
+
+        let mut app = App::new("Django", script);
+        app.evidence.push(resolve(&self.project.directory, "manage.py"));
+        app.evidence.extend(self.project.module_path(self.source, &self.project.module));
+        app.packages = vec!["django", "whitenoise"];
+        if production.starts_with(UVICORN) && script == production {
+            app.packages.push("websockets");
+        }
+
+        app.start.replace_development_server(self.source, Some(&production), &mut app.notes)?;
+        app.start.listen_publicly(self.source)?;
+        app.start.preparation = self.preparation(script) + &app.start.preparation;
+
+        let old_script = self.first_template_command()?;
+        if is_from_first_template(self.source.settings)
+            && self.source.settings.start_command.is_none()
+            && is_deployed_command(self.source.settings, &old_script)
+        {
+            let better = app.start.script();
+            app.notes.clear();
+            app.keep_command(&old_script, &better);
+        }
+        Ok(app)
+    }
+
+    fn server_command(&self) -> String {
+        if self.dependencies.lists("channels")
+            && let Some(module) = self.application_module("ASGI_APPLICATION")
+        {
+            return format!("{UVICORN} {module}:application");
+        }
+        match self.application_module("WSGI_APPLICATION") {
+            Some(module) => format!("{GUNICORN} {module}"),
+            None => format!("{GUNICORN} {}.wsgi", self.project.package()),
+        }
+    }
+
+    /// The module in a setting such as `WSGI_APPLICATION = "shop.wsgi.application"`.
+    fn application_module(&self, setting: &str) -> Option<&str> {
+        let path = self.project.settings.assignment(setting)?.strings().next()?;
+        path.strip_suffix(".application").filter(|module| is_dotted_name(module))
+    }
+
+    /// The commands that must run before the server, unless `script` has them. Each is followed by `&&`.
+    ///
+    /// Static files are collected at the start and not in the build, because settings often need the app's secrets.
+    /// SQLite is migrated at the start, because a release task does not have the volume.
+    fn preparation(&self, script: &str) -> String {
+        let settings = &self.project.settings;
+        let mut commands = Vec::new();
+
+        if matches!(self.database, Database::Sqlite) && !is_migration(script) {
+            commands.push(self.migration_command());
+        }
+
+        let is_compressed =
+            self.dependencies.has("django-compressor") && settings.contains("COMPRESS_OFFLINE");
+        let needs_static_files = self.steps.collects_static_files
+            || self.dependencies.lists("whitenoise")
+            || settings.contains("whitenoise")
+            || settings.contains("ManifestStatic")
+            || is_compressed;
+        let has_command = settings.contains("staticfiles") || !settings.contains("INSTALLED_APPS");
+        if needs_static_files && has_command && !script.contains("collectstatic") {
+            commands.push(self.manage("collectstatic --noinput"));
+        }
+        if is_compressed && !script.contains("manage.py compress") {
+            commands.push(self.manage("compress --force"));
+        }
+
+        commands.iter().flat_map(|command| [command, " && "]).collect()
+    }
+
+    /// The command that version 1.0 gave to this project.
+    fn first_template_command(&self) -> Result<String, GenerateError> {
+        let default = format!("{GUNICORN} {}.wsgi", self.project.package());
+        let command = self.source.procfile_command.clone().unwrap_or(default);
+
+        let settings = self.source.text(&format!("{}.py", self.project.default_module.replace('.', "/")))?;
+        let needs_static_files = self.dependencies.lists("whitenoise") || settings.contains("ManifestStatic");
+        if needs_static_files && !command.contains("collectstatic") {
+            return Ok(format!("python manage.py collectstatic --noinput && {command}"));
+        }
+        Ok(command)
+    }
+
+    fn manage(&self, arguments: &str) -> String {
+        format!("python {} {arguments}", resolve(&self.project.directory, "manage.py"))
+    }
+
+    fn migration_command(&self) -> String {
+        if self.steps.release.is_empty() {
+            return self.manage("migrate --noinput");
+        }
+        self.steps.release.join(" && ")
+    }
+
+    fn add_settings(&self, app: &mut App) {
+        let mut additions = Vec::new();
+        if self.dependencies.has("django-compressor") {
+            additions.push(WITHOUT_COMPRESSION.to_owned());
+        }
+        app.directories.push("/opt/python/static");
+
+        match &self.database {
+            Database::Postgres(variable) => additions.push(django_settings::postgres_addition(variable)),
+            Database::Sqlite => {
+                additions.push(SQLITE_IN_VOLUME.to_owned());
+                app.directories.push(DATA_DIRECTORY);
+                app.instructions += &format!("LABEL {DATABASE_LABEL}=sqlite\n");
+            }
+            Database::Unmanaged | Database::External => {}
+        }
+        app.instructions += &django_settings::settings_instruction(&self.project.module, &additions);
+
+        let mut env = "PYTHONPATH=/opt/python".to_owned();
+        if !self.project.directory.is_empty() {
+            env += &format!(":/app/{}", self.project.directory);
+        }
+        env += " DJANGO_SETTINGS_MODULE=holdfast_settings";
+
+        // Settings may choose their database by `DEBUG`, so an old app's own variable stays as it is.
+        if !is_from_first_template(self.source.settings) {
+            app.instructions += &django_settings::hook_instruction();
+            if let Some(assignment) = debug_off(&self.project.settings) {
+                env += &format!(" {assignment}");
+            }
+        }
+        app.instructions += &format!("ENV {env}\n");
+    }
+
+    fn add_needs(&self, app: &mut App) {
+        let settings = &self.project.settings;
+        match &self.database {
+            Database::Postgres(variable) => app.needs.postgres_variable = Some(variable.clone()),
+            Database::Sqlite => {
+                app.needs.volumes.insert("data".into(), DATA_DIRECTORY.into());
+            }
+            Database::Unmanaged | Database::External => {}
+        }
+        if matches!(self.database, Database::Postgres(_) | Database::External) {
+            app.needs.release_command = Some(self.migration_command());
+        }
+
+        // The variable `SECRET_KEY` replaces a key that the settings take from no variable.
+        let key_variable = variables::secret_key_variable(settings);
+        app.generate_secret(key_variable.as_deref().unwrap_or("SECRET_KEY"));
+
+        variables::add_addresses(settings, &mut app.needs);
+        variables::add_addresses(&self.request_code(), &mut app.needs);
+        variables::add_required(settings, &mut app.needs);
+        if let Some(assignment) = debug_off(settings) {
+            app.needs.required_variables.retain(|name| !assignment.starts_with(&format!("{name}=")));
+        }
+    }
+
+    /// The code of the project's apps that runs for every request.
+    fn request_code(&self) -> Code {
+        let mut code = Code::default();
+        for directory in self.source.children(&resolve(&self.project.directory, "."), "") {
+            for name in REQUEST_MODULES {
+                code.append(&self.source.text(&format!("{directory}/{name}")).unwrap_or_default());
+            }
+        }
+        code
+    }
+
+    fn add_notes(&self, app: &mut App) {
+        let Project { module, default_module, settings, .. } = &self.project;
+        app.notes.push(
+            "Django runs with DEBUG off, and ALLOWED_HOSTS has the host names of all its routes; \
+             the variable DJANGO_DEBUG=1 turns debugging on"
+                .into(),
+        );
+        if module != default_module {
+            app.notes.push(format!(
+                "the settings are {module}, and not {default_module}; the variable DJANGO_SETTINGS_MODULE names others"
+            ));
+        }
+        if settings.contains("MEDIA_ROOT") && !self.dependencies.has("django-storages") {
+            app.notes.push(
+                "uploads in MEDIA_ROOT are lost with each deploy unless it is in a volume, and Django does not serve \
+                 them with DEBUG off"
+                    .into(),
+            );
+        }
+
+        match self.database {
+            Database::Sqlite => app.notes.push(format!(
+                "the SQLite database needs a volume at {DATA_DIRECTORY}, and is migrated at each start; \
+                 other processes and further instances of web do not share it"
+            )),
+            Database::External => {
+                app.notes.push("the settings name a database server, which Holdfast does not create".into());
+            }
+            Database::Unmanaged if is_from_first_template(self.source.settings) => {
+                self.add_old_app_notes(app)
+            }
+            Database::Unmanaged | Database::Postgres(_) => {}
+        }
+    }
+
+    /// Names what a new app would get.
+    fn add_old_app_notes(&self, app: &mut App) {
+        let settings = &self.project.settings;
+        if settings.contains("django-insecure-") {
+            app.notes.push(
+                "the settings have a SECRET_KEY for development; set the variable SECRET_KEY to replace it"
+                    .into(),
+            );
+        }
+        if settings.contains("backends.sqlite3") {
+            app.notes.push("an SQLite database is lost with each deploy unless it is in a volume".into());
+        }
+        if !self.source.text("Procfile").unwrap_or_default().contains("release:") {
+            app.notes.push("to run migrations, add `release: python manage.py migrate` to a Procfile".into());
+        }
+    }
+}
+
+/// The assignment, as in `DEBUG=False`, that turns off the variable from which the settings take `DEBUG`.
+///
+/// The additions turn off `DEBUG` in any case. This also reaches the settings that the project derives from it.
+fn debug_off(settings: &Code) -> Option<String> {
+    let statement = settings.assignment("DEBUG")?;
+    let read = statement.variable_reads().into_iter().find(|read| read.name.contains("DEBUG"))?;
+
+    // The value is spelled as the default is, because the settings can parse that spelling.
+    let value = match read.default.as_deref() {
+        Some("1") => "0",
+        Some("true") => "false",
+        Some("True") | None if statement.value().contains("int(") => "0",
+        Some("True") => "False",
+        None if read.is_required => "False",
+        _ => return None,
+    };
+    Some(format!("{}={value}", read.name))
+}
