@@ -1,6 +1,6 @@
 //! What a recognised app adds to its image and to its manifest.
 
-use super::start::StartCommand;
+use super::{history::DatabaseKind, start::StartCommand};
 use crate::{generated::Needs, settings::SettingKey, source::Source};
 
 pub(super) struct App {
@@ -16,6 +16,8 @@ pub(super) struct App {
     pub instructions: String,
     pub notes: Vec<String>,
     pub needs: Needs,
+    /// The database that later builds must give it again.
+    pub database: Option<DatabaseKind>,
 }
 
 impl App {
@@ -29,6 +31,7 @@ impl App {
             instructions: String::new(),
             notes: Vec::new(),
             needs: Needs::default(),
+            database: None,
         }
     }
 

@@ -114,7 +114,7 @@ fn split_steps(script: &str) -> Option<Vec<String>> {
 }
 
 /// The shell script of the project that a step runs without arguments, as in `./build.sh` or `bash build.sh`.
-fn script_path(step: &str) -> Option<&str> {
+pub(super) fn script_path(step: &str) -> Option<&str> {
     let path = step.trim_start_matches("bash ").trim_start_matches("sh ").trim_start_matches("./");
     let is_inside = !path.starts_with('/') && !path.contains("..");
     if is_word(path) && is_inside && path.strip_suffix(".sh").is_some() { Some(path) } else { None }

@@ -192,3 +192,8 @@ fn is_variable_name(name: &str) -> bool {
 pub(super) fn is_dotted_name(text: &str) -> bool {
     text.split('.').all(|part| !part.is_empty() && part.chars().all(is_name_char))
 }
+
+/// Whether the text names the machine on which the code runs.
+pub(super) fn is_loopback(text: &str) -> bool {
+    text.contains("localhost") || text.contains("127.0.0.1")
+}

@@ -128,6 +128,12 @@ impl Dependencies {
         self.has(name) && self.limits.get(name).is_some_and(|limit| limit.newest < version_numbers(version))
     }
 
+    /// Whether the project allows one version of the package, which is at least `version`.
+    pub fn is_pinned_since(&self, name: &str, version: &str) -> bool {
+        let Some(Limit { newest, .. }) = self.limits.get(name) else { return false };
+        !newest.contains(&u32::MAX) && *newest >= version_numbers(version)
+    }
+
     /// The package with its limit, as in `psycopg2-binary==2.9.9`.
     pub fn describe(&self, name: &str) -> String {
         let comparison = self.limits.get(name).map_or("", |limit| &limit.comparison);

@@ -8,7 +8,7 @@ use super::{
     django_project::Project,
     django_settings::{self, DATA_DIRECTORY, SQLITE_IN_VOLUME, WITHOUT_COMPRESSION},
     frameworks::{GUNICORN, UVICORN},
-    history::{DATABASE_LABEL, deployed_label, is_deployed_command, is_from_first_template},
+    history::{DatabaseKind, is_deployed_command, is_from_first_template},
     variables,
 };
 use crate::{error::GenerateError, folder::resolve, source::Source};
@@ -59,7 +59,7 @@ pub(super) fn detect(
 
 fn choose_database(source: &Source<'_>, project: &Project, dependencies: &Dependencies) -> Database {
     let settings = &project.settings;
-    let has_begun_with_sqlite = deployed_label(source.settings, DATABASE_LABEL) == Some("sqlite");
+    let has_begun_with_sqlite = DatabaseKind::Sqlite.is_deployed(source.settings);
 
     if has_begun_with_sqlite {
         Database::Sqlite
@@ -196,11 +196,11 @@ impl Django<'_> {
             Database::Sqlite => {
                 additions.push(SQLITE_IN_VOLUME.to_owned());
                 app.directories.push(DATA_DIRECTORY);
-                app.instructions += &format!("LABEL {DATABASE_LABEL}=sqlite\n");
+                app.database = Some(DatabaseKind::Sqlite);
             }
             Database::Unmanaged | Database::External => {}
         }
-        app.instructions += &django_settings::settings_instruction(&self.project.module, &additions);
+        let mut write = django_settings::settings_instruction(&self.project.module, &additions);
 
         let mut env = "PYTHONPATH=/opt/python".to_owned();
         if !self.project.directory.is_empty() {
@@ -210,12 +210,12 @@ impl Django<'_> {
 
         // Settings may choose their database by `DEBUG`, so an old app's own variable stays as it is.
         if !is_from_first_template(self.source.settings) {
-            app.instructions += &django_settings::hook_instruction();
+            write = django_settings::with_hook(&write);
             if let Some(assignment) = debug_off(&self.project.settings) {
                 env += &format!(" {assignment}");
             }
         }
-        app.instructions += &format!("ENV {env}\n");
+        app.instructions += &format!("{write}ENV {env}\n");
     }
 
     fn add_needs(&self, app: &mut App) {
@@ -277,7 +277,7 @@ impl Django<'_> {
         match self.database {
             Database::Sqlite => app.notes.push(format!(
                 "the SQLite database needs a volume at {DATA_DIRECTORY}, and is migrated at each start; \
-                 other processes and further instances of web do not share it"
+                 tasks, other processes and further instances of web do not share it"
             )),
             Database::External => {
                 app.notes.push("the settings name a database server, which Holdfast does not create".into());

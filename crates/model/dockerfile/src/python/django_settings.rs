@@ -87,8 +87,8 @@ pub(super) fn settings_instruction(module: &str, additions: &[String]) -> String
     format!("# These settings add what production needs to those of the project.\n{write}")
 }
 
-/// The instruction that writes [`HOOK`].
-pub(super) fn hook_instruction() -> String {
-    let write = write_file("sitecustomize.py", HOOK).replacen("RUN ", "RUN cd /opt/python && ", 1);
-    format!("# The same additions apply if a variable or the code names another module of settings.\n{write}")
+/// Makes that instruction also write [`HOOK`].
+pub(super) fn with_hook(instruction: &str) -> String {
+    let write = write_file("/opt/python/sitecustomize.py", HOOK);
+    format!("{} \\\n    && {}", instruction.trim_end(), write.trim_start_matches("RUN "))
 }

@@ -4,7 +4,7 @@ use super::{
     app::App,
     build::Steps,
     django,
-    history::{FIRST_TEMPLATE_LABEL, is_from_first_template},
+    history::{is_from_first_template, label_instruction},
     installer::Installer,
     other_apps,
     packages::{companions, debian_instruction},
@@ -100,7 +100,7 @@ FROM dependencies
 ENV PORT={port} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
 {labels}{start}{build}",
             instructions = app.instructions,
-            labels = self.labels(),
+            labels = label_instruction(self.source.settings, &self.version.number, app.database),
             build = self.build_instructions(),
         );
 
@@ -140,7 +140,7 @@ ENV PORT={port} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
             "{dependency_stage}\nFROM dependencies AS build\n{}\n{}{}",
             self.build_instructions(),
             site.stage("--from=build /app/"),
-            self.labels()
+            label_instruction(self.source.settings, &self.version.number, None)
         );
 
         let mut generated = self.finish(kind, &stages, evidence);
@@ -239,14 +239,6 @@ ENV VIRTUAL_ENV=/opt/venv PATH=/opt/venv/bin:$PATH
 
         let build = run_build(self.source.settings, &[], &self.steps.build.join(" && "));
         format!("{ARGS_COMMENT}{copy}{finish}{build}\n")
-    }
-
-    fn labels(&self) -> String {
-        let mut labels = format!("LABEL holdfast.language=python holdfast.version={}", self.version.number);
-        if is_from_first_template(self.source.settings) {
-            labels += &format!(" {FIRST_TEMPLATE_LABEL}=1.0");
-        }
-        labels + "\n"
     }
 
     fn finish(&self, kind: &str, stages: &str, mut evidence: Vec<String>) -> Generated {

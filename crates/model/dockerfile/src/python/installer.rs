@@ -5,6 +5,7 @@
 use super::{
     code::Code,
     dependencies::{Dependencies, package_name},
+    history::is_from_first_template,
 };
 use crate::{
     error::GenerateError,
@@ -52,7 +53,11 @@ impl Installer {
         let has_project = pyproject["project"].is_object();
         let requirements = source.existing_paths(REQUIREMENTS_FILES).first().copied();
 
-        let mut installer = if source.has("uv.lock") && has_project {
+        // Version 1.0 has used uv for each project that had none of these files.
+        let has_used_uv = is_from_first_template(source.settings)
+            && source.existing_paths("requirements.txt poetry.lock pdm.lock Pipfile").is_empty();
+
+        let mut installer = if has_project && (source.has("uv.lock") || has_used_uv) {
             uv(source, &pyproject)
         } else if let Some(file) = requirements {
             pip(source, file)?

@@ -5,7 +5,7 @@ use super::{
     code::Code,
     dependencies::Dependencies,
     frameworks::{FoundApp, app_in_file, find_apps},
-    history::{DATABASE_LABEL, deployed_label, is_deployed_command, is_from_first_template},
+    history::{DatabaseKind, is_deployed_command, is_from_first_template},
     start::{StartCommand, has_other_main_steps},
     variables,
 };
@@ -21,10 +21,9 @@ const SETTINGS_MODULES: [&str; 5] = ["config.py", "settings.py", "database.py", 
 /// The apps that a question offers.
 const CHOICES_MAX: usize = 4;
 
-/// These settings make the servers of Streamlit and Gradio fit for production, also where a script starts them.
+/// These settings make the server of Streamlit fit for production, also where a script starts it.
 const STREAMLIT_ENV: &str = "ENV STREAMLIT_SERVER_HEADLESS=true STREAMLIT_SERVER_FILE_WATCHER_TYPE=none \\\n    \
                              STREAMLIT_CLIENT_SHOW_ERROR_DETAILS=false\n";
-const GRADIO_ENV: &str = "ENV GRADIO_SERVER_NAME=0.0.0.0 GRADIO_SERVER_PORT=8080\n";
 
 /// Returns `None` if the project has no command and no app of a known framework.
 pub(super) fn detect(source: &Source<'_>, dependencies: &Dependencies) -> Result<Option<App>, GenerateError> {
@@ -59,7 +58,8 @@ pub(super) fn detect(source: &Source<'_>, dependencies: &Dependencies) -> Result
         app.instructions += STREAMLIT_ENV;
     }
     if app.framework == "Gradio" {
-        app.instructions += GRADIO_ENV;
+        app.instructions +=
+            &format!("ENV GRADIO_SERVER_NAME=0.0.0.0 GRADIO_SERVER_PORT={}\n", app.start.port);
     }
     if let Some(found) = found {
         describe(source, dependencies, found, &mut app);
@@ -86,7 +86,9 @@ fn choose(source: &Source<'_>, apps: &[FoundApp]) -> Result<usize, GenerateError
     for (index, app) in apps.iter().enumerate() {
         let mut start = StartCommand::parse(&app.command);
         start.listen_publicly(source)?;
-        if is_deployed_command(source.settings, &start.script()) {
+        if is_deployed_command(source.settings, &start.script())
+            || is_deployed_command(source.settings, &app.command)
+        {
             return Ok(index);
         }
     }
@@ -131,11 +133,11 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
 
     // An app that has begun without PostgreSQL has its data elsewhere.
     let is_new = source.settings.deployed.is_none();
-    if is_new || deployed_label(source.settings, DATABASE_LABEL) == Some("postgres") {
+    if is_new || DatabaseKind::Postgres.is_deployed(source.settings) {
         app.needs.postgres_variable = variables::postgres_variable(&code, dependencies);
     }
     if app.needs.postgres_variable.is_some() {
-        app.instructions += &format!("LABEL {DATABASE_LABEL}=postgres\n");
+        app.database = Some(DatabaseKind::Postgres);
         app.needs.release_command = migration_command(source, dependencies, &module);
     } else if code.contains("sqlite") {
         app.notes.push("an SQLite database is lost with each deploy unless it is in a volume".into());

@@ -11,14 +11,14 @@ const FIRST_COLUMN_MINOR: u32 = 9;
 /// For a compiled package, that is the first release with wheels for Linux. For another, it is the first that is not
 /// known to fail there. The numbers follow the release notes of the packages. A number that is too high only leads to
 /// an older Python. One that is too low leads to a build from source.
-const FIRST_RELEASES: [(&str, &str); 27] = [
+const FIRST_RELEASES: [(&str, &str); 28] = [
     ("aiohttp", "3.7 3.8 3.8.3 3.9 3.10.5 3.13"),
     ("asyncpg", "0.22 0.24 0.27 0.29 0.30 0.31"),
     ("brotli", "1.0.9 1.0.9 1.0.9 1.1 1.1 1.2"),
     ("celery", "4.3 5.2 5.3 5.3.5 5.5 5.6"),
     ("cffi", "1.14.3 1.15 1.15.1 1.16 1.17 2"),
-    ("django", "2.2 2.2 3.2 3.2 4.1 5.2.8"),
-    ("flask", "1 1.1 1.1 2 2 2.3"),
+    ("django", "2.2.17 3.2.9 4.1.3 4.2.8 5.1.3 5.2.8"),
+    ("flask", "1 1.1 1.1 2 2 3"),
     ("gevent", "20.12 21.8 22.10 23.9 24.10 25.9"),
     ("greenlet", "0.4.17 1.1 1.1.3 3 3.1 3.2.4"),
     ("grpcio", "1.34 1.41 1.49.1 1.59 1.66.2 1.75.1"),
@@ -29,6 +29,7 @@ const FIRST_RELEASES: [(&str, &str); 27] = [
     ("orjson", "3.4.1 3.6.4 3.8.1 3.9.9 3.10.7 3.11.1"),
     ("pandas", "1.1.3 1.3.4 1.5.1 2.1.1 2.2.3 2.3.3"),
     ("pillow", "8 8.3.2 9.3 10.1 10.4 11.3"),
+    ("psycopg", "3 3.0.1 3.1.4 3.1.12 3.2.3 3.2.10"),
     ("psycopg-binary", "3 3.0.1 3.1.4 3.1.12 3.2.3 3.2.10"),
     ("psycopg2", "2.8 2.8 2.9.5 2.9.9 2.9.10 2.9.11"),
     ("psycopg2-binary", "2.8.6 2.9.2 2.9.5 2.9.9 2.9.10 2.9.11"),
@@ -135,11 +136,11 @@ pub(super) fn too_old_for(dependencies: &Dependencies, minor: u32) -> Vec<String
     names
 }
 
-/// The oldest minor version of Python that has the newest allowed release of each limited package.
+/// The oldest minor version of Python that the pinned releases support.
 pub(super) fn minimum_minor(dependencies: &Dependencies) -> u32 {
     let mut minimum = 0;
     for Minimum { package, since, minor } in MINIMUMS {
-        if dependencies.has_limit(package) && !dependencies.is_older(package, since) {
+        if dependencies.is_pinned_since(package, since) {
             minimum = minimum.max(minor);
         }
     }
@@ -175,8 +176,9 @@ pub(super) enum Wheels {
 pub(super) fn debian_instruction(dependencies: &Dependencies, wheels: Wheels, tools: &[&str]) -> String {
     let mut rows = Vec::from(ALWAYS_NEEDED);
 
-    // pycurl has had wheels only since this release.
     let mut needed: Vec<&str> = tools.to_vec();
+
+    // pycurl has had wheels only since this release.
     if wheels == Wheels::MayBeMissing || dependencies.is_older("pycurl", "7.45.3") {
         needed.push(COMPILER);
         rows.extend(NEEDED_FROM_SOURCE);

@@ -1,10 +1,14 @@
 //! Makes a start command fit for production: no development server, no watcher, and an address that the edge reaches.
 
-use super::{code::Code, frameworks::app_in_file};
+use super::{
+    build::script_path,
+    code::{Code, is_loopback},
+    frameworks::app_in_file,
+};
 use crate::{
     error::GenerateError,
     settings::{Answer, Choice, Question, SettingKey},
-    source::Source,
+    source::{Source, lines},
     syntax::{PORT, is_word},
 };
 
@@ -127,7 +131,13 @@ impl StartCommand {
         production: Option<&str>,
         notes: &mut Vec<String>,
     ) -> Result<(), GenerateError> {
-        let replacement = if self.is_development_server() {
+        let is_development = is_development_command(&self.server);
+        if (is_development && self.server.contains(" & ")) || self.is_development_script(source)? {
+            let reason = format!("`{}` starts a development server among other commands", self.server);
+            return Err(self.question(reason, production));
+        }
+
+        let replacement = if is_development {
             production.map(str::to_owned)
         } else if let Some(path) = self.python_script()
             && let Some(app) = app_in_file(source, path)
@@ -179,9 +189,9 @@ impl StartCommand {
         }
 
         let address = values.join(" ");
-        let is_local = address.contains("127.0.0.1") || address.contains("localhost");
+
         let has_host = address.contains(':') || address.contains("0.0.0.0") || server.package == "waitress";
-        let is_right = address.contains('$') && has_host && !is_local;
+        let is_right = address.contains('$') && has_host && !is_loopback(&address);
         if is_right || (server.package == "gunicorn" && address.is_empty() && !self.has_fixed_bind(source)?) {
             return Ok(());
         }
@@ -205,7 +215,7 @@ impl StartCommand {
         let named = self.server.split([' ', '=']).find(|word| is_project_file(word));
         let code = Code::parse(&source.text(named.unwrap_or("gunicorn.conf.py"))?);
         let Some(bind) = code.assignment("bind") else { return Ok(false) };
-        Ok(!code.contains("PORT") || bind.text.contains("127.0.0.1") || bind.text.contains("localhost"))
+        Ok(!code.contains("PORT") || is_loopback(&bind.text))
     }
 
     fn known_server(&self) -> Option<&'static Server> {
@@ -217,9 +227,12 @@ impl StartCommand {
         self.server.contains([';', '|', '&', '\n', '>', '#']) || self.server.contains(" -- ")
     }
 
-    fn is_development_server(&self) -> bool {
-        let words: Vec<&str> = self.server.split_whitespace().collect();
-        DEVELOPMENT_SERVERS.iter().any(|server| server.split(' ').all(|word| words.contains(&word)))
+    /// Whether the command runs a shell script of the project that has only a development server.
+    fn is_development_script(&self, source: &Source<'_>) -> Result<bool, GenerateError> {
+        let Some(path) = script_path(&self.server) else { return Ok(false) };
+        let text = source.text(path)?;
+        let has_server = lines(&text).any(|line| Self::parse(line).known_server().is_some());
+        Ok(lines(&text).any(is_development_command) && !has_server)
     }
 
     /// The file that a command like `python app.py` runs.
@@ -243,7 +256,7 @@ impl StartCommand {
         let key = SettingKey::StartCommand;
         let choice = match production {
             Some(command) => Choice {
-                effect: "run the production server all the same".into(),
+                effect: "run only the production server".into(),
                 answer: Answer::Setting { key, value: format!("{}{command}", self.preparation) },
             },
             None => own_command_choice(),
@@ -260,6 +273,17 @@ pub(super) fn own_command_choice() -> Choice {
     }
 }
 
+fn is_development_command(command: &str) -> bool {
+    for server in DEVELOPMENT_SERVERS {
+        // The words must come in their order, because `poetry run flask …` is not `flask run`.
+        let mut words = command.split_whitespace();
+        if server.split(' ').all(|wanted| words.any(|word| word == wanted)) {
+            return true;
+        }
+    }
+    false
+}
+
 /// The call by which a script starts a development server, as in `app.run(debug=True)`.
 fn development_run(code: &Code) -> Option<&str> {
     for statement in &code.statements {
@@ -267,7 +291,8 @@ fn development_run(code: &Code) -> Option<&str> {
         let is_framework_server =
             ["app.run(", "application.run(", "app.run_server("].iter().any(|it| text.starts_with(it));
         let is_watcher = text.starts_with("uvicorn.run(") && text.contains("reload=True");
-        let is_local_uvicorn = text.starts_with("uvicorn.run(") && !text.contains("host");
+        let is_local_uvicorn =
+            text.starts_with("uvicorn.run(") && (!text.contains("host") || is_loopback(text));
         if (is_framework_server && !code.contains("Sanic(")) || is_watcher || is_local_uvicorn {
             return Some(text);
         }

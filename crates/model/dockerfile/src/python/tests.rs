@@ -68,7 +68,7 @@ fn undeclared_version_follows_the_pins() {
         ),
         ("psycopg2-binary>=2.9.9", &["python:3.14-"]),
         ("numpy<2", &["python:3.12-"]),
-        ("Django~=4.0.2", &["python:3.12-"]),
+        ("Django~=4.0.2", &["python:3.10-"]),
         ("numpy==1.21.6; python_version < '3.8'", &["python:3.14-"]),
         ("django==6.0\npillow==9.3.0", &["python:3.12-", "may be too new for pillow==9.3.0", "libjpeg-dev"]),
         ("gunicorn==20.1.0", &["'setuptools<81'"]),
@@ -180,6 +180,13 @@ fn development_servers_are_not_started() {
         &["error: ", "skip the other steps"],
     );
     check(&plan(&[FLASK, with_setup]), &["do not run"]);
+    let wrapper =
+        [MANAGE, ("Procfile", "web: ./run.sh"), ("run.sh", "./prepare\npython manage.py runserver")];
+    check(&plan(&wrapper), &["error: `./run.sh` starts a development server"]);
+    check(
+        &plan(&[FLASK, APP, ("Procfile", "web: uv run flask serve")]),
+        &["starts with `uv run flask serve`"],
+    );
     check(&plan(&[FLASK, ("Procfile", "web: flask run")]), &["error: ", "development server"]);
 }
 

@@ -1,7 +1,7 @@
 //! Finds out from the variables that an app reads what it needs: its address, a secret key, and values from the user.
 
 use super::{
-    code::{Code, VariableRead},
+    code::{Code, VariableRead, is_loopback},
     dependencies::Dependencies,
 };
 use crate::generated::Needs;
@@ -99,7 +99,7 @@ fn address_for(read: &VariableRead) -> Option<&'static str> {
 
     // A default that names a real site is a choice. One that names the laptop is there to be replaced.
     let default = read.default.as_deref().unwrap_or_default();
-    let is_local = default.contains("localhost") || default.contains("127.0.0.1");
+    let is_local = is_loopback(default);
     let is_open = is_own && default.is_empty();
     match kind {
         "URL" | "ROOT" | "ORIGIN" if is_local && default.starts_with("http") => Some(URL),

@@ -66,8 +66,11 @@ pub(super) fn choose(
         ));
     }
 
-    // A lock file shows all wheels. Without one, an old pin that is known suggests others that are not.
-    let has_unknown_pins = dependencies.wheels.is_empty() && !too_old_for(dependencies, MINORS[0]).is_empty();
+    // A lock file shows all wheels. Without one, an old pin that is known suggests others that are not. The image of
+    // an exact version gets no compiler on suspicion, because its Debian may no longer have packages.
+    let is_exact = version_numbers(&number).len() > 2;
+    let has_unknown_pins =
+        !is_exact && dependencies.wheels.is_empty() && !too_old_for(dependencies, MINORS[0]).is_empty();
     let wheels =
         if has_unknown_pins || !too_old.is_empty() { Wheels::MayBeMissing } else { Wheels::Expected };
     Ok(Version { number, wheels, note })
