@@ -6,7 +6,9 @@ use super::{
     code::{Code, is_dotted_name},
     dependencies::Dependencies,
     django_project::Project,
-    django_settings::{self, DATA_DIRECTORY, SQLITE_IN_VOLUME, WITHOUT_COMPRESSION},
+    django_settings::{
+        self, DATA_DIRECTORY, HOOK, MIGRATE_AT_START, SQLITE_IN_VOLUME, WITHOUT_COMPRESSION, with_module,
+    },
     frameworks::{GUNICORN, UVICORN},
     history::{DatabaseKind, is_deployed_command, is_from_first_template},
     variables,
@@ -15,6 +17,9 @@ use crate::{error::GenerateError, folder::resolve, source::Source};
 
 /// The modules of Django's apps that are searched for a variable with the site's address.
 const REQUEST_MODULES: [&str; 2] = ["context_processors.py", "middleware.py"];
+
+/// The name under which the image has [`MIGRATE_AT_START`].
+const MIGRATING_MODULE: &str = "holdfast_migrate";
 
 /// Where the app keeps its data.
 enum Database {
@@ -98,7 +103,7 @@ impl Django<'_> {
 
         app.start.replace_development_server(self.source, Some(&production), &mut app.notes)?;
         app.start.listen_publicly(self.source)?;
-        app.start.preparation = self.preparation(script) + &app.start.preparation;
+        app.start.preparation = self.preparation(&app.start.script()) + &app.start.preparation;
 
         let old_script = self.first_template_command()?;
         if is_from_first_template(self.source.settings)
@@ -118,9 +123,18 @@ impl Django<'_> {
         {
             return format!("{UVICORN} {module}:application");
         }
+
+        // Gunicorn reads only one file of settings, and that of the project comes first.
+        let mut server = GUNICORN.to_owned();
+        if matches!(self.database, Database::Sqlite)
+            && self.steps.release.is_empty()
+            && !self.source.has("gunicorn.conf.py")
+        {
+            server += &format!(" -c python:{MIGRATING_MODULE}");
+        }
         match self.application_module("WSGI_APPLICATION") {
-            Some(module) => format!("{GUNICORN} {module}"),
-            None => format!("{GUNICORN} {}.wsgi", self.project.package()),
+            Some(module) => format!("{server} {module}"),
+            None => format!("{server} {}.wsgi", self.project.package()),
         }
     }
 
@@ -138,7 +152,8 @@ impl Django<'_> {
         let settings = &self.project.settings;
         let mut commands = Vec::new();
 
-        if matches!(self.database, Database::Sqlite) && !is_migration(script) {
+        let migrates = is_migration(script) || script.contains(MIGRATING_MODULE);
+        if matches!(self.database, Database::Sqlite) && !migrates {
             commands.push(self.migration_command());
         }
 
@@ -202,6 +217,10 @@ impl Django<'_> {
         }
         let mut write = django_settings::settings_instruction(&self.project.module, &additions);
 
+        if app.start.server.contains(MIGRATING_MODULE) {
+            write = with_module(&write, MIGRATING_MODULE, MIGRATE_AT_START);
+        }
+
         let mut env = "PYTHONPATH=/opt/python".to_owned();
         if !self.project.directory.is_empty() {
             env += &format!(":/app/{}", self.project.directory);
@@ -210,7 +229,7 @@ impl Django<'_> {
 
         // Settings may choose their database by `DEBUG`, so an old app's own variable stays as it is.
         if !is_from_first_template(self.source.settings) {
-            write = django_settings::with_hook(&write);
+            write = with_module(&write, "sitecustomize", HOOK);
             if let Some(assignment) = debug_off(&self.project.settings) {
                 env += &format!(" {assignment}");
             }

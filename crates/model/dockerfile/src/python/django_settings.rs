@@ -57,7 +57,7 @@ if _url.hostname and "." not in _url.hostname and ":" not in _url.hostname and "
 
 /// A variable, an option or `wsgi.py` can name another module of settings. This hook, which Python loads when it
 /// starts, runs the additions at the end of that module. The first line of the additions is their import.
-const HOOK: &str = r#"import os, sys
+pub(super) const HOOK: &str = r#"import os, sys
 from importlib.machinery import PathFinder, SourceFileLoader
 class SettingsLoader(SourceFileLoader):
     def exec_module(self, module):
@@ -75,6 +75,14 @@ class SettingsFinder:
         return spec
 sys.meta_path.insert(0, SettingsFinder())"#;
 
+/// Settings for Gunicorn that migrate before it listens. Unlike `manage.py migrate`, they load Django no second time.
+pub(super) const MIGRATE_AT_START: &str = r#"preload_app = True
+def on_starting(server):
+    from django.core.management import call_command
+    from django.db import connections
+    call_command("migrate", interactive=False)
+    connections.close_all()"#;
+
 /// The addition that makes the URL in `variable` win over SQLite.
 pub(super) fn postgres_addition(variable: &str) -> String {
     POSTGRES.replace("VARIABLE", variable)
@@ -87,8 +95,8 @@ pub(super) fn settings_instruction(module: &str, additions: &[String]) -> String
     format!("# These settings add what production needs to those of the project.\n{write}")
 }
 
-/// Makes that instruction also write [`HOOK`].
-pub(super) fn with_hook(instruction: &str) -> String {
-    let write = write_file("/opt/python/sitecustomize.py", HOOK);
+/// Makes that instruction also write the module `name`. Buildah spends time on each instruction, even from its cache.
+pub(super) fn with_module(instruction: &str, name: &str, text: &str) -> String {
+    let write = write_file(&format!("/opt/python/{name}.py"), text);
     format!("{} \\\n    && {}", instruction.trim_end(), write.trim_start_matches("RUN "))
 }

@@ -249,7 +249,8 @@ fn new_django_app_gets_a_database() {
     let sqlite = generate(&[MANAGE, DJANGO, SQLITE], &Settings::default());
     assert_eq!(sqlite.needs.volumes["data"], "/var/lib/django");
     assert_eq!(sqlite.needs.release_command, None);
-    check(&sqlite.summary(), &["migrate --noinput && gunicorn"]);
+    check(&sqlite.dockerfile, &["-c python:holdfast_migrate shop.wsgi", "> /opt/python/holdfast_migrate.py"]);
+    check(&plan(&[MANAGE, DJANGO, SQLITE, ("Procfile", "web: ./serve")]), &["migrate --noinput && ./serve"]);
 
     // A driver that is added later does not replace the database that has the data.
     let later = generate(&[MANAGE, WITH_DRIVER, DATABASE_URL], &deployed_from(&sqlite.dockerfile));
