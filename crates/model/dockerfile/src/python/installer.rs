@@ -123,10 +123,11 @@ fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
     let settings = &pyproject["tool"]["uv"];
     let mut files = source.existing_paths("pyproject.toml uv.lock uv.toml");
 
-    // With dynamic metadata, a workspace or `sources`, uv needs the source to make a lock file or to check one.
+    // With dynamic metadata, a workspace or a local package, uv needs the source to make a lock file or to check one.
     let needs_source = !pyproject["project"]["dynamic"].is_null()
         || !settings["workspace"].is_null()
-        || !settings["sources"].is_null();
+        || !settings["sources"].is_null()
+        || has_local_dependency(pyproject);
     let locked = if source.has("uv.lock") { " --locked" } else { "" };
     let mut options = format!("{locked} --no-install-project");
     if needs_source && source.has("uv.lock") {
@@ -178,7 +179,7 @@ fn poetry(source: &Source<'_>, pyproject: &Value) -> Installer {
     let copy = copy_for_install("app", &source.existing_paths("pyproject.toml poetry.lock"));
     Installer {
         program: "Poetry",
-        setup: install_tool("poetry", "<3"),
+        setup: install_tool("poetry", "'poetry<3'"),
         install: format!("{CREATE_ENVIRONMENT}{copy}{install} --no-root --no-directory --compile\n"),
         finish,
         ..Installer::with_lock(source, pyproject, "poetry.lock")
@@ -193,7 +194,8 @@ fn pdm(source: &Source<'_>, pyproject: &Value) -> Installer {
 
     let mut installer = Installer {
         program: "PDM",
-        setup: install_tool("pdm", "<3") + "ENV PDM_CHECK_UPDATE=false\n",
+        // PDM 2.29 allows hishel 2, and fails with it.
+        setup: install_tool("pdm", "'pdm>=2.20,<3' 'hishel<2'") + "ENV PDM_CHECK_UPDATE=false\n",
         install: format!("{CREATE_ENVIRONMENT}{copy}RUN pdm --no-cache sync --prod --no-self\n"),
         ..Installer::with_lock(source, pyproject, "pdm.lock")
     };
@@ -235,7 +237,8 @@ fn pipenv(source: &Source<'_>) -> Result<Installer, GenerateError> {
     Ok(Installer {
         program: "Pipenv",
         file: if has_lock { "Pipfile.lock" } else { "Pipfile" },
-        setup: install_tool("pipenv", "<2028") + "ENV PIPENV_VERBOSITY=-1 PIPENV_CACHE_DIR=/tmp/pipenv\n",
+        setup: install_tool("pipenv", "'pipenv<2028'")
+            + "ENV PIPENV_VERBOSITY=-1 PIPENV_CACHE_DIR=/tmp/pipenv\n",
         install: format!("{CREATE_ENVIRONMENT}{}{install}", copy_for_install("app", &files)),
         add_command: PIP_INSTALL,
         finish,
@@ -394,9 +397,9 @@ fn install_exported(export: &str) -> String {
 }
 
 /// The instruction that installs a tool apart from the app's packages, so that their versions cannot conflict.
-fn install_tool(name: &str, range: &str) -> String {
+fn install_tool(name: &str, requirements: &str) -> String {
     format!(
-        "RUN python -m venv /opt/{name} && /opt/{name}/bin/{PIP_INSTALL} '{name}{range}' \\\n    \
+        "RUN python -m venv /opt/{name} && /opt/{name}/bin/{PIP_INSTALL} {requirements} \\\n    \
          && ln -s /opt/{name}/bin/{name} /usr/local/bin/\n"
     )
 }
