@@ -46,12 +46,6 @@ impl App {
             ));
         }
     }
-
-    /// Gives a variable a random value at the first deploy.
-    pub fn generate_secret(&mut self, name: &str) {
-        self.needs.generated_secrets.insert(name.to_owned());
-        self.needs.env.insert(name.to_owned(), format!("${{secrets.{name}}}"));
-    }
 }
 
 /// The start command that the settings or the Procfile name.

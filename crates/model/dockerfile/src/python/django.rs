@@ -252,7 +252,7 @@ impl Django<'_> {
 
         // The variable `SECRET_KEY` replaces a key that the settings take from no variable.
         let key_variable = variables::secret_key_variable(settings);
-        app.generate_secret(key_variable.as_deref().unwrap_or("SECRET_KEY"));
+        app.needs.generated_secrets.insert(key_variable.unwrap_or("SECRET_KEY".into()));
 
         variables::add_addresses(settings, &mut app.needs);
         variables::add_addresses(&self.request_code(), &mut app.needs);

@@ -145,7 +145,7 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
 
     if !is_from_first_template(source.settings) {
         if let Some(name) = variables::secret_key_variable(&code) {
-            app.generate_secret(&name);
+            app.needs.generated_secrets.insert(name);
         }
         variables::add_addresses(&code, &mut app.needs);
         variables::add_required(&code, &mut app.needs);

@@ -288,7 +288,7 @@ if TOKEN:
     let needs = generated.needs;
     assert_eq!(Vec::from_iter(needs.generated_secrets), ["SIGNING_KEY"]);
     assert_eq!(Vec::from_iter(needs.required_variables), ["TOKEN"]);
-    assert_eq!(Vec::from_iter(needs.env.keys()), ["SIGNING_KEY", "SITE_ROOT"]);
+    assert_eq!(Vec::from_iter(needs.env.keys()), ["SITE_ROOT"]);
     check(&generated.dockerfile, &["holdfast_settings DEBUG=false\n"]);
 }
 
