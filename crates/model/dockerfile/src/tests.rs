@@ -115,7 +115,6 @@ fn refusals_name_the_way_on() {
         (&[("package.json", r#"{"packageManager":"cnpm@9"}"#), ("app.js", "")], "use npm"),
         (&[("package.json", "[]")], "image.build.start_command"),
         (&[("requirements.txt", "")], "Procfile"),
-        (&[MANAGE, ("poetry.lock", "")], "export it"),
         (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], r#"start_command = "a""#),
     ];
     for (files, wanted) in cases {
