@@ -153,6 +153,7 @@ const fn is_for_builder(call: &BuildCall) -> bool {
         | BuildCall::Credentials
         | BuildCall::Fetched { .. }
         | BuildCall::Secrets(_)
+        | BuildCall::Urls(_)
         | BuildCall::Built { .. } => true,
         // The answer has the login of a registry.
         BuildCall::BaseImage { .. } => false,
