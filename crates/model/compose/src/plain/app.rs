@@ -1,7 +1,7 @@
 //! An app as the files of its project describe it, before it becomes a manifest.
 
 use crate::{name_of, toml_tree::Key, yaml::At};
-use holdfast_dockerfile::{Generated, Settings};
+use holdfast_dockerfile::{Generated, Settings, Start};
 use holdfast_types::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,11 @@ pub(super) const OWN_HOST: &str = "${routes.web.host}";
 pub(super) const POSTGRES_VERSION: u32 = 18;
 /// The size of a volume for which no file names one.
 pub(super) const VOLUME_SIZE: &str = "1Gi";
+
+/// Whether frameworks write a variable of this name into the files for browsers while they build.
+pub(super) fn is_for_browsers(name: &str) -> bool {
+    ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"].iter().any(|prefix| name.starts_with(prefix))
+}
 
 /// All that an app consists of.
 #[derive(Default)]
@@ -338,6 +343,16 @@ impl Build {
             dockerfile: String::new(),
             generated: None,
         }
+    }
+
+    /// Whether the image is a static site.
+    pub fn is_site(&self) -> bool {
+        self.generated.as_ref().is_some_and(|generated| matches!(generated.start, Start::Site(_)))
+    }
+
+    /// Whether the build runs the app's own code, which reads the variables of the app.
+    pub fn reads_variables(&self) -> bool {
+        self.generated.as_ref().is_some_and(|generated| generated.needs.build_reads_variables)
     }
 
     pub const fn is_generated(&self) -> bool {

@@ -1,19 +1,20 @@
 //! The variables that a project lists in a file such as `.env.example`.
 //!
-//! The values in that file are made for a laptop, so none is used. Most of its variables are optional, so only three
-//! kinds get a value: the URLs of data servers, secrets that only need to be random, and the app's own URL.
+//! The values in that file are made for a laptop, so none is used. Most of its variables are optional, so only these
+//! count: the URLs of data servers, secrets that only need to be random, the app's own URL, and the masked keys in a short
+//! file of an app whose build runs its code.
 
 use super::{
-    app::{App, Basis, OWN_URL, Part, Value, Variable},
+    app::{App, Basis, OWN_URL, Part, Value, Variable, is_for_browsers},
     document::listed,
     own_dockerfile::Stage,
 };
 use crate::{
     Translator,
-    passwords::has_word,
+    passwords::{has_word, is_password_name},
     yaml::{At, ENTRIES_MAX},
 };
-use holdfast_dockerfile::{Start, resolve};
+use holdfast_dockerfile::resolve;
 use holdfast_types::SecretKey;
 
 /// The names of the file, in their order.
@@ -28,6 +29,10 @@ const RANDOM_SECRETS: &str = "SECRET_KEY SECRET_KEY_BASE DJANGO_SECRET_KEY FLASK
 const OWN_URLS: &str = "BASE_URL APP_URL SITE_URL SITE_ROOT ORIGIN AUTH_URL NEXTAUTH_URL BETTER_AUTH_URL";
 /// The variables that the platform or the image decides.
 const IGNORED: &str = "PORT HOST HOSTNAME NODE_ENV";
+/// The signs of an example that stands for a real key.
+const MASKS: [&str; 5] = ["***", "xxx", "...", "<", "your"];
+/// The variables of a file that lists only what the app cannot do without. A longer one lists options too.
+const SHORT_FILE_MAX: usize = 8;
 /// The words in the name of a server's URL that production does without.
 const NOT_FOR_PRODUCTION: &str = "TEST TESTING DEV DEVELOPMENT LOCAL SHADOW E2E REPLICA";
 
@@ -64,47 +69,70 @@ struct Example<'a> {
 /// Adds the variables that each build's example file shows to be needed, and names the others in a note.
 pub(super) fn add(translator: &mut Translator<'_>, app: &mut App) {
     for index in 0..app.builds.len() {
-        let Some(path) = file_of(translator, app, index) else { continue };
-        let text = translator.optional_text(&path);
-        let build = &app.builds[index];
-        let is_site = build.generated.as_ref().is_some_and(|it| matches!(it.start, Start::Site(_)));
-        let stage_env = Stage::read(&build.dockerfile, None).env;
-
-        let mut others = Vec::new();
-        for example in examples(&text, &path) {
-            let name = example.name;
-            let value = if is_site { None } else { value_of(app, &example) };
-            match (app.value_for(index, name), value) {
-                // The example may explain a variable that the framework requires, or provide it.
-                (Some(Value::FromUser { basis: Basis::Inferred, .. }), Some(value)) => {
-                    if !is_compiled_in(app, index, &value) {
-                        app.replace(index, &Variable::new(name, value, &example.at));
-                    }
-                }
-                (Some(_), _) => {}
-                _ if stage_env.contains_key(name) || has_word(IGNORED, name) => {}
-                (None, Some(value)) => app.add_default(index, &Variable::new(name, value, &example.at)),
-                (None, None) if translator.has_value(name) => {}
-                (None, None) => others.push(name.to_owned()),
-            }
-        }
-
-        if !others.is_empty() {
-            let text = format!(
-                "the app may also read {}; they get no value from this file, so set those that you need with \
-                 `holdfast secrets set` or `holdfast vars set`",
-                listed(&others)
-            );
-            translator.note(&At::new(&path, ""), text);
+        if let Some(path) = file_of(translator, app, index) {
+            add_file(translator, app, index, &path);
         }
     }
 }
 
-/// Whether a required variable would get a value that its build cannot have. The build may write it into the image.
-fn is_compiled_in(app: &App, index: usize, value: &Value) -> bool {
-    let reads_variables =
-        app.builds[index].generated.as_ref().is_some_and(|it| it.needs.build_reads_variables);
-    reads_variables && !matches!(value, Value::FromUser { .. })
+fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: &str) {
+    let text = translator.optional_text(path);
+    let examples = examples(&text, path);
+    let build = &app.builds[index];
+    let is_site = build.is_site();
+    let build_reads_variables = build.reads_variables();
+    let image_variables = Stage::read(&build.dockerfile, None).env;
+
+    let mut others = Vec::new();
+    for example in &examples {
+        let Example { name, at, .. } = example;
+        let value = if is_site { None } else { value_of(app, example) };
+        match (app.value_for(index, name), value) {
+            // The example may explain a required variable. It may also provide one, unless the build would have to
+            // make do with a placeholder, which it may write into the image.
+            (Some(Value::FromUser { basis: Basis::Inferred, .. }), Some(value)) => {
+                if !build_reads_variables || matches!(value, Value::FromUser { .. } | Value::Expression(_)) {
+                    app.replace(index, &Variable::new(name, value, at));
+                }
+            }
+            (Some(_), _) => {}
+            _ if image_variables.contains_key(*name) || has_word(IGNORED, name) => {}
+            (None, Some(value)) => app.add_default(index, &Variable::new(name, value, at)),
+            (None, None)
+                if build_reads_variables && examples.len() <= SHORT_FILE_MAX && is_blank_to_fill(example) =>
+            {
+                app.add_default(index, &Variable::new(name, Value::from_user(name, "", Basis::Inferred), at));
+            }
+            (None, None) if translator.has_value(name) => {
+                if build_reads_variables && can_reach_build(translator, name) {
+                    app.builds[index].secrets.insert((*name).to_owned());
+                }
+            }
+            (None, None) => others.push((*name).to_owned()),
+        }
+    }
+
+    if !others.is_empty() {
+        let text = format!(
+            "the app may also read {}; they get no value from this file, so set those that you need with \
+             `holdfast secrets set` or `holdfast vars set`",
+            listed(&others)
+        );
+        translator.note(&At::new(path, ""), text);
+    }
+}
+
+/// Whether the example of a key is a mask such as `sk_***`, which asks the reader to put the real key there.
+fn is_blank_to_fill(example: &Example<'_>) -> bool {
+    let value = example.value.to_lowercase();
+    is_password_name(example.name) && MASKS.iter().any(|mask| value.contains(mask))
+}
+
+/// Whether a build can get a variable as a secret. One on this machine takes it from the shell, and not from the server.
+fn can_reach_build(translator: &Translator<'_>, name: &str) -> bool {
+    !is_for_browsers(name)
+        && !name.starts_with("HOLDFAST_")
+        && translator.input.folder.variable(name).is_some()
 }
 
 /// The example file of a build. An app in a workspace may have it at the workspace's root.

@@ -37,6 +37,8 @@ enum Need {
     Server { name: &'static str, kind: &'static str },
     /// This directory, below the image's working directory, outlives deploys.
     Volume(&'static str),
+    /// The user is told this.
+    Note(&'static str),
 }
 
 const RAILS: Sign = Sign { files: "config/application.rb", text: "Rails::Application" };
@@ -74,9 +76,19 @@ const FRAMEWORKS: &[Framework] = &[
         needs: &[Need::Server { name: "REDIS_URL", kind: "Redis" }],
     },
     Framework {
-        title: "a list of allowed hosts",
+        title: "Rails",
         signs: &[RAILS, Sign { files: "config/environments/production.rb", text: "APP_HOST" }],
         needs: &[Need::Value { name: "APP_HOST", value: OWN_HOST }],
+    },
+    Framework {
+        title: "Rails",
+        signs: &[
+            RAILS,
+            Sign { files: "config/credentials.yml.enc config/credentials/production.yml.enc", text: "--" },
+        ],
+        needs: &[Need::Note(
+            "the app has encrypted credentials; if it reads them, set the secret RAILS_MASTER_KEY",
+        )],
     },
     Framework {
         title: "Phoenix",
@@ -119,7 +131,7 @@ const FRAMEWORKS: &[Framework] = &[
         needs: &[Need::Server { name: DATABASE_URL, kind: "MySQL" }],
     },
     Framework {
-        title: "Python with a secret key",
+        title: "Python",
         signs: &[Sign { files: PYTHON_SETTINGS, text: "SECRET_KEY" }],
         needs: &[Need::Secret("SECRET_KEY")],
     },
@@ -129,12 +141,12 @@ const FRAMEWORKS: &[Framework] = &[
         needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
     },
     Framework {
-        title: "Django with PostgreSQL",
+        title: "Django",
         signs: &[PSYCOPG, Sign { files: PYTHON_DEPENDENCIES, text: "dj-database-url" }],
         needs: &[Need::Secret("SECRET_KEY"), Need::Postgres(DATABASE_URL, Part::Url)],
     },
     Framework {
-        title: "Prisma with PostgreSQL",
+        title: "Prisma",
         signs: &[
             Sign { files: "prisma/schema.prisma", text: "\"postgresql\"" },
             Sign { files: "prisma/schema.prisma prisma.config.ts", text: DATABASE_URL },
@@ -175,7 +187,9 @@ pub(super) fn add_needs(translator: &mut Translator<'_>, app: &mut App) {
             for need in framework.needs {
                 image.add(translator, app, need);
             }
-            titles.push(framework.title);
+            if !titles.contains(&framework.title) {
+                titles.push(framework.title);
+            }
             evidence.extend(files);
         }
 
@@ -233,6 +247,7 @@ impl OwnImage {
                 let hint = format!("the URL of a {kind} server, which you rent or run as another app");
                 self.set(app, name, Value::from_user(name, &hint, Basis::Inferred));
             }
+            Need::Note(text) => translator.note(&self.at, text),
             Need::Volume(directory) => match &self.stage.working_dir {
                 Some(base) => {
                     app.add_inferred_volume(self.index, directory, &resolve(base, directory), &self.at)

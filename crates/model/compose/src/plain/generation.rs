@@ -189,7 +189,13 @@ fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: usize, needs
         app.add_default(index, &variable);
     }
     for name in &needs.required_variables {
-        app.add_default(index, &Variable::new(name, Value::from_user(name, "", Basis::Inferred), &at));
+        let variable = Variable::new(name, Value::from_user(name, "", Basis::Inferred), &at);
+        // The build may write the value into the image, where a placeholder would become the secret.
+        if needs.build_reads_variables && matches!(app.value_for(index, name), Some(Value::Generated { .. }))
+        {
+            app.replace(index, &variable);
+        }
+        app.add_default(index, &variable);
     }
     for (name, path) in &needs.volumes {
         app.add_inferred_volume(index, name, path, &at);

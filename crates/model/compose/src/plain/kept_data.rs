@@ -23,6 +23,7 @@ pub(super) fn settle_servers(translator: &mut Translator<'_>, app: &mut App) {
             app.servers.push(server);
         } else if let Some(variable) = address_from_user(translator, app, name) {
             translator.note(at, format!("you have set {variable}, so the app gets no server {name}"));
+            share_url(translator, app, name, &variable);
             disconnect(app, name, "", server.basis);
         } else if server.is_postgres()
             && let Some(kept) = unclaimed.pop_first()
@@ -40,7 +41,7 @@ pub(super) fn settle_servers(translator: &mut Translator<'_>, app: &mut App) {
             app.servers.push(server);
         } else if release.is_some() && server.basis == Basis::Inferred {
             let hint =
-                "a deployed app gets no new database unless you declare [databases.db] after `holdfast init`";
+                "a deployed app gets no new server, unless you add one to the manifest of `holdfast init`";
             disconnect(app, name, hint, Basis::Inferred);
         } else {
             app.servers.push(server);
@@ -62,6 +63,19 @@ fn address_from_user(translator: &Translator<'_>, app: &App, server: &Name) -> O
         }
     }
     None
+}
+
+/// Gives the URL that the user has set in `secret` to each further variable that would have had the server's URL.
+fn share_url(translator: &Translator<'_>, app: &mut App, server: &Name, secret: &str) {
+    let url = Value::Server { name: server.clone(), part: Part::Url };
+    if !app.workloads.iter().any(|workload| workload.variable(secret) == Some(&url)) {
+        return;
+    }
+    for variable in app.workloads.iter_mut().flat_map(|workload| &mut workload.env) {
+        if variable.value == url && !translator.has_value(&variable.name) {
+            variable.value = Value::Optional(secret.to_owned());
+        }
+    }
 }
 
 /// The values that refer to a server.

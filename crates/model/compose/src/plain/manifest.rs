@@ -205,7 +205,7 @@ impl Writer<'_, '_> {
     }
 
     fn add_variables(&mut self, workload: &Workload, service: &mut Service) {
-        let is_site = self.app.build_of(workload).is_some_and(is_site);
+        let is_site = self.app.build_of(workload).is_some_and(Build::is_site);
         let mut dependencies = BTreeSet::new();
         for Variable { name, value, at } in &workload.env {
             let value = match value {
@@ -388,10 +388,6 @@ fn stage_of(build: &Build) -> Stage {
         Recipe::Dockerfile { target, .. } => Stage::read(&build.dockerfile, target.as_deref()),
         Recipe::Generated(_) => Stage::default(),
     }
-}
-
-fn is_site(build: &Build) -> bool {
-    build.generated.as_ref().is_some_and(|generated| matches!(generated.start, Start::Site(_)))
 }
 
 /// The value that a key would need in order to change nothing.

@@ -19,6 +19,7 @@ mod netlify;
 mod procfile;
 mod render;
 
+mod companions;
 mod example_variables;
 mod frameworks;
 mod generation;
@@ -54,10 +55,12 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let mut selection = selection::select(&mut translator);
     let Some(mut app) = describe(&mut translator, &mut selection) else { return Err(translator.errors) };
 
+    companions::add_queues(&mut app);
     frameworks::add_needs(&mut translator, &mut app);
     example_variables::add(&mut translator, &mut app);
     kept_data::settle_servers(&mut translator, &mut app);
     kept_data::settle_volumes(&mut translator, &mut app);
+    companions::allow_plain_connections(&mut translator, &mut app);
     values::settle(&mut translator, &mut app);
 
     let files = selection.used_files(&app);

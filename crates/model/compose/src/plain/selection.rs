@@ -5,7 +5,8 @@ use super::{
     app::{App, Build, Image, Recipe},
     document::{self, Syntax, listed},
     folder::{file_name, parent},
-    generation, heroku, netlify, procfile,
+    generation, heroku, netlify,
+    procfile::{self, Line},
 };
 use crate::{FILES_LABEL, FileKind, Translator, passwords::has_word, yaml::At};
 use holdfast_dockerfile::{GENERATED_HEADER, PROJECT_FILES, resolve};
@@ -250,7 +251,9 @@ impl Selection {
             Origin::Deployed => "the app keeps the files that it was deployed from, which are",
         };
         let mut text = format!("left aside: {}, because {reason} {}", listed(&unused), listed(used));
-        text += &format!("; to use {first}, pass -f {}", self.with_file(used, first).join(" -f "));
+        if !procfile::peek(translator, first).iter().any(Line::runs_data_server) {
+            text += &format!("; to use {first}, pass -f {}", self.with_file(used, first).join(" -f "));
+        }
         translator.note(&At::new(first, ""), text);
 
         if unused.iter().any(|path| path == "Procfile") {

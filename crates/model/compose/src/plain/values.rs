@@ -1,16 +1,13 @@
 //! Settles where the value of each variable comes from, what the builds get, and which values are still missing.
 
 use super::{
-    app::{App, Basis, Image, Part, Value, Variable},
+    app::{App, Basis, Image, Part, Value, Variable, is_for_browsers},
     document::listed,
 };
 use crate::{Message, Topic, Translator, add_message, passwords::is_password_name};
-use holdfast_dockerfile::Start;
 use holdfast_types::SecretKey;
 use std::collections::BTreeMap;
 
-/// The prefixes of the variables that frameworks write into the files for browsers while they build.
-const PUBLIC_PREFIXES: [&str; 4] = ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"];
 /// The domains under which other platforms name their apps.
 const PLATFORM_DOMAINS: [&str; 4] = [".herokuapp.com", ".onrender.com", ".fly.dev", ".flycast"];
 /// The host in the URL that a build gets for a server. No name below `invalid` exists.
@@ -79,9 +76,8 @@ fn leave_out_unset(translator: &mut Translator<'_>, app: &mut App) {
 
 /// Gives a build the variables that it reads. A static site has no other way to get them.
 fn give_to_build(translator: &mut Translator<'_>, app: &mut App, index: usize) {
-    let generated = app.builds[index].generated.as_ref();
-    let is_site = generated.is_some_and(|generated| matches!(generated.start, Start::Site(_)));
-    let reads_all = is_site || generated.is_some_and(|generated| generated.needs.build_reads_variables);
+    let is_site = app.builds[index].is_site();
+    let reads_all = is_site || app.builds[index].reads_variables();
     let Some(owner) = app.workloads.iter().find(|workload| workload.image == Image::Built(index)) else {
         return;
     };
@@ -90,7 +86,7 @@ fn give_to_build(translator: &mut Translator<'_>, app: &mut App, index: usize) {
     let mut secrets = Vec::new();
     let mut placeholders = Vec::new();
     for Variable { name, value, .. } in &owner.env {
-        let is_public = PUBLIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_public = is_for_browsers(name);
         // The build takes a variable for browsers from the environment by itself.
         if name.parse::<SecretKey>().is_err() || (is_public && translator.has_value(name)) {
             continue;
@@ -98,8 +94,8 @@ fn give_to_build(translator: &mut Translator<'_>, app: &mut App, index: usize) {
 
         match value {
             Value::Literal(text) | Value::Expression(text) if is_public || reads_all => {
-                let is_password =
-                    !is_public && (is_password_name(name) || text.contains('@') && text.contains("://"));
+                let has_login = text.contains('@') && text.contains("://");
+                let is_password = !is_public && (is_password_name(name) || has_login);
                 if !is_password && !text.contains("${secrets.") {
                     args.insert(name.clone(), text.clone());
                 }

@@ -103,7 +103,7 @@ impl<'a> Blueprint<'a> {
             }
 
             let workload = app.workload_mut(process.name.as_str()).expect("the process exists");
-            for variable in variables.into_iter().chain(env) {
+            for variable in env.into_iter().chain(variables) {
                 workload.set_variable(variable);
             }
         }
