@@ -77,6 +77,21 @@ fn question_on_a_terminal_takes_the_number_of_a_choice() {
 }
 
 #[test]
+fn typed_setting_is_saved_and_used() {
+    let fixture = Fixture::new(&[("Dockerfile", "FROM node:24\nCMD [\"npm\", \"run\", \"dev\"]\n")]);
+    let mut terminal = Terminal::of(fixture.command("init --print-secrets"));
+    terminal.shows("[1-1] ");
+    terminal.types("1\n");
+    terminal.shows("start_command (as in ");
+    terminal.types("node server.js\n");
+    assert_eq!(terminal.ends("Saved in holdfast.toml"), 0);
+    assert_eq!(fixture.manifest(), "image.build.start_command = \"node server.js\"\n");
+
+    fixture.run("init").success();
+    assert!(fixture.manifest().contains("node server.js"));
+}
+
+#[test]
 fn named_dockerfile_builds_the_current_folder() {
     let fixture = Fixture::new(&[("docker/Dockerfile", DOCKERFILE.1), READY_IMAGE]);
     fixture.run("init -f docker/Dockerfile -f compose.yaml").has_code(Code::InvalidRequest);

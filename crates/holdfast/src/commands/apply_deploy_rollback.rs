@@ -4,7 +4,7 @@ use super::{
     compose_notes::Notes,
     consent::{AllowArgs, require_consent, require_consent_for_manifest},
     data_questions, deploy_result,
-    init_from_compose::{self, PortConsent, Secrets},
+    init_from_compose::{self, ApplyOptions, PortConsent, Secrets},
     preview_manifest,
     registries::with_registry_login_hint,
     urls::{self, Serving, WithUrls},
@@ -134,8 +134,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         &args.compose,
         global,
         &grants,
-        port_consent,
-        target,
+        ApplyOptions { port_consent, target, secrets: &args.secret },
     )
     .await?;
 

@@ -2,7 +2,7 @@
 
 use super::{
     compose_notes::Notes,
-    consent::{AllowArgs, require_consent, require_consent_for_manifest},
+    consent::{AllowArgs, require_consent},
     project_questions::{Dialogue, Stop, overwrite},
 };
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     context::Context,
     failure::Failure,
     images::{
-        self,
+        self, Sources,
         built_release::{self, if_visible},
     },
     manifest::{
@@ -85,6 +85,15 @@ pub enum PortConsent {
 /// The values that go with an apply.
 pub type Secrets = BTreeMap<SecretKey, SecretText>;
 
+/// What the flags of an apply mean for its translation.
+#[derive(Clone, Copy)]
+pub struct ApplyOptions<'a> {
+    pub port_consent: PortConsent,
+    pub target: Target<'a>,
+    /// The secrets that get their values with this apply.
+    pub secrets: &'a [SecretKey],
+}
+
 /// Translates a Compose file or a Dockerfile into a manifest. Also returns the secrets that the manifest needs, and the
 /// notes about the translation.
 ///
@@ -95,8 +104,7 @@ pub async fn translate_unless_manifest(
     args: &ComposeArgs,
     global: &Global,
     grants: &Grants,
-    port_consent: PortConsent,
-    target: Target<'_>,
+    options: ApplyOptions<'_>,
 ) -> Result<Option<(Loaded, Secrets, Notes)>, Failure> {
     let mut dialogue = Dialogue::new(context.form);
     loop {
@@ -108,7 +116,7 @@ pub async fn translate_unless_manifest(
 
         let project = open(selection, args, &grants)?;
         let input = input_of(&project, args, global);
-        match translate_for_server(context, &project, input, port_consent, target).await {
+        match translate_for_server(context, &project, input, options).await {
             Ok(translated) => return Ok(Some(translated)),
             Err(stop) => dialogue.resolve(stop, selection)?,
         }
@@ -120,34 +128,43 @@ async fn translate_for_server(
     context: &Context,
     project: &Project,
     mut input: Input<'_>,
-    port_consent: PortConsent,
-    target: Target<'_>,
+    options: ApplyOptions<'_>,
 ) -> Result<(Loaded, Secrets, Notes), Stop> {
-    // Translate once to learn the name of the app, and to ask for consent before contacting the server.
-    let environment = match translate(project, &input, target) {
-        Ok((_, loaded)) => {
-            let app = require_consent_for_manifest(context, &project.consent, Ok(loaded)).await?.manifest.app;
-            read_environment(context, &app).await?
-        }
-        Err(stop) => {
-            let app = holdfast_compose::app_name(&input);
-            require_consent(&project.consent)?;
-            if project.has_chosen_files() {
-                return Err(stop);
-            }
+    let ApplyOptions { port_consent, target, secrets: given_secrets } = options;
 
-            // A deployed app keeps its files, so the error may not concern it, and its user is not asked.
-            match read_environment(context, &app).await {
-                Ok(environment) => environment,
-                Err(failure) if stop.is_question() => return Err(failure.into()),
-                Err(_) => return Err(stop),
-            }
+    // Translate once to learn the name of the app, and to ask for consent before contacting the server.
+    let first_attempt = translate(project, &input, target);
+    let app = match &first_attempt {
+        Ok((_, loaded)) => {
+            // This finds the images that need consent. Its errors come later, if they concern the final manifest too.
+            let _found = Sources::find(context, loaded).await;
+            loaded.manifest.app.clone()
         }
+        Err(_) => holdfast_compose::app_name(&input),
+    };
+    require_consent(&project.consent)?;
+
+    // A deployed app keeps its files, so an error of the first attempt may not concern it, and its user is not asked.
+    let environment = match first_attempt {
+        Err(stop) if project.has_chosen_files() => return Err(stop),
+        Err(stop) if !stop.is_question() => read_environment(context, &app).await.map_err(|_| stop)?,
+        _ => read_environment(context, &app).await?,
     };
 
     // Translate again, this time taking into account what the app has deployed.
     input.deployed = environment.deployed;
-    let (translation, loaded) = translate_with_port_consent(project, input, port_consent, target)?;
+    if let Some(names) = &mut input.deployed.variables {
+        names.extend(given_secrets.iter().cloned());
+    }
+    let (translation, loaded) = match translate_with_port_consent(project, input, port_consent, target) {
+        Err(Stop::Refused(mut errors)) => {
+            for error in errors.iter_mut().filter(|error| error.topic == Topic::MissingValues) {
+                error.text = context.advice_about(Some(&app), &error.text);
+            }
+            return Err(Stop::Refused(errors));
+        }
+        result => result?,
+    };
 
     let notes = Notes::new(&project.home, translation.notes);
     if environment.has_release {
@@ -254,8 +271,8 @@ fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option
 /// The routes and the release that an app has already, if a server tells.
 fn live_app(global: &Global, app: &Name) -> Option<Deployed> {
     let known = ask_server(global, async |context: &Context| read_environment(context, app).await.ok());
-    let Deployed { routes, udp_routes, release, variables, .. } = known?.deployed;
-    Some(Deployed { routes, udp_routes, release, variables, ..Deployed::default() })
+    let Deployed { routes, udp_routes, release, .. } = known?.deployed;
+    Some(Deployed { routes, udp_routes, release, ..Deployed::default() })
 }
 
 /// The names of the secrets and variables that an app has already, if a server tells.
@@ -385,12 +402,12 @@ fn write_manifest(
         write_new(&path, &translation.text)?;
     }
     Notes::new(&project.home, translation.notes.clone()).show_all(global.form());
-    print_written(global, &path, app, &translation, &next_step(selection, &loaded));
+    print_written(global, &path, app, &translation, &next_step(selection, &translation, &loaded));
     Ok(())
 }
 
 /// Says how a new manifest is deployed, or why it cannot be deployed yet.
-fn next_step(selection: &Selection, loaded: &Loaded) -> String {
+fn next_step(selection: &Selection, translation: &Translation, loaded: &Loaded) -> String {
     // The error is shown only if it cannot quote a file that has no consent. Otherwise `apply` asks for that first.
     if let Err(failure) = images::check_builds(loaded)
         && loaded.consent.missing().is_empty()
@@ -403,7 +420,10 @@ fn next_step(selection: &Selection, loaded: &Loaded) -> String {
         let home = loaded.home.strip_prefix(selection.directory()).unwrap_or(&loaded.home);
         manifest.files.push(home.join(manifest::HERE));
     }
-    format!("Deploy it with: holdfast apply{}", manifest.flags())
+
+    let lacks_values = translation.notes.iter().any(|note| note.topic == Topic::MissingValues);
+    let start = if lacks_values { "Give its variables their values, and then deploy" } else { "Deploy" };
+    format!("{start} it with: holdfast apply{}", manifest.flags())
 }
 
 /// Reports a new manifest, and says how to give its secrets their values.

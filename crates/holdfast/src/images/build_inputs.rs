@@ -82,6 +82,7 @@ impl Inputs {
         let mut dockerfile_ignore_rules = None;
         let mut notes = Vec::new();
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
+            refuse_settings(build, "`dockerfile_inline`")?;
             text.clone()
         } else {
             let name = build.dockerfile.as_deref().unwrap_or_else(|| default_dockerfile_name(&context));
@@ -105,7 +106,7 @@ impl Inputs {
                 notes.extend(generated.notes);
                 generated.dockerfile
             } else {
-                refuse_settings(build, &path)?;
+                refuse_settings(build, &path.display().to_string())?;
                 read(&path, consent)?
             }
         };
@@ -196,16 +197,15 @@ impl Inputs {
     }
 }
 
-/// Refuses the keys for a generated Dockerfile in a build that has the Dockerfile at `path`.
-fn refuse_settings(build: &Build, path: &Path) -> Result<(), Failure> {
+/// Refuses the keys for a generated Dockerfile in a build that has this Dockerfile of its own.
+fn refuse_settings(build: &Build, dockerfile: &str) -> Result<(), Failure> {
     let settings = build.settings();
     let Some(key) = SettingKey::ALL.into_iter().find(|key| settings.get(*key).is_some()) else {
         return Ok(());
     };
     let what = format!(
-        "`image.build.{}` is only for a generated Dockerfile, and this build has {}",
-        key.name(),
-        path.display()
+        "`image.build.{}` is only for a generated Dockerfile, and this build has {dockerfile}",
+        key.name()
     );
     Err(Failure::new(Code::BuildFailed, what, "remove the key, and make the change in the Dockerfile"))
 }

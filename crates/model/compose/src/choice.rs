@@ -6,10 +6,10 @@
 //! - The app has the same name whichever files are chosen.
 
 use crate::{
-    Answer, Choice, DeployedRelease, FILES_LABEL, File, FileKind, Input, Message, Question, Topic,
+    Answer, Choice, Deployed, DeployedRelease, FILES_LABEL, File, FileKind, Input, Message, Question, Topic,
     Translation, Translator, app_name,
     found_files::Listing,
-    laptop::{ImageUse, ServiceUse, Stack, development_command_of},
+    laptop::{ImageUse, ServiceUse, Stack},
     name_of,
     project::inside,
     translate,
@@ -70,6 +70,27 @@ enum Beside {
     Instructions,
 }
 
+/// The ways to deploy a folder without the Compose files that were found.
+struct Alternatives {
+    choices: Vec<Choice>,
+    /// What the folder's other files leave open.
+    conflict: Option<String>,
+}
+
+impl Alternatives {
+    const fn of(choices: Vec<Choice>) -> Self {
+        Self { choices, conflict: None }
+    }
+
+    /// The question that offers them, for a reason that the conflict adds to.
+    fn question(self, mut reason: String) -> Question {
+        if let Some(conflict) = self.conflict {
+            reason += &format!("; also, {conflict}");
+        }
+        Question { reason, choices: self.choices }
+    }
+}
+
 struct Finder<'a> {
     input: &'a Input<'a>,
     listing: Listing<'a>,
@@ -114,7 +135,9 @@ impl<'a> Finder<'a> {
             return Some(outcome);
         };
         let mut text = format!("still used, because the app is deployed already, although it {reason}");
-        if let Some(Choice { effect, answer: Answer::Files(paths) }) = self.other_choices(stack).first() {
+        if let Some(Choice { effect, answer: Answer::Files(paths) }) =
+            self.alternatives(stack).choices.first()
+        {
             text += &format!("; to {effect}: {}", self.how_to_name(paths));
         }
         Some(with_note(outcome, &stack.at, &text))
@@ -198,9 +221,10 @@ impl<'a> Finder<'a> {
         };
 
         let at = At::new(&paths[0], "");
-        choices.extend(self.default_app_choice());
+        let mut alternatives = self.app_alternatives();
+        alternatives.choices.splice(..0, choices);
         let reason = "this file may describe the app, but it is used only if you choose it".to_owned();
-        Err(vec![message_of(&at, Question { reason, choices })])
+        Err(vec![message_of(&at, alternatives.question(reason))])
     }
 
     fn judge(&self, stack: &Stack) -> Verdict {
@@ -251,19 +275,13 @@ impl<'a> Finder<'a> {
         }
         let reason = format!("is made for development: {} mounts the source and {sign}", service.name);
 
-        // The folder replaces the files only if nothing else is lost, and if its own image is meant for a server.
+        // The folder replaces the files only if nothing else is lost. Its own translation asks about a Dockerfile for
+        // development.
         let is_whole_app = stack.apps().len() == 1
             && !matches!(&service.image, ImageUse::Built(context) if *context != resolve(&self.input.directory, "."));
-        let is_replaceable = is_whole_app
-            && self.beside() >= Beside::Project
-            && !self.has_development_dockerfile()
-            && self.first_file_alone().is_none();
+        let is_replaceable =
+            is_whole_app && self.beside() >= Beside::Project && self.first_file_alone().is_none();
         Some(if is_replaceable { Verdict::ServesLaptop(reason) } else { Verdict::Doubtful(reason) })
-    }
-
-    fn has_development_dockerfile(&self) -> bool {
-        let text = self.listing.dockerfile().and_then(|name| self.listing.text(&name));
-        text.is_some_and(|text| development_command_of(&text).is_some())
     }
 
     /// The first file, if it describes the app and only its override file is made for development.
@@ -310,15 +328,15 @@ impl<'a> Finder<'a> {
     }
 
     fn question(&self, stack: &Stack, reason: &str) -> Message {
-        let mut choices = self.other_choices(stack);
+        let mut alternatives = self.alternatives(stack);
         let paths = self.listing.default_compose_files();
         let effect = format!("use {} all the same", paths.join(" with "));
-        choices.push(Choice { effect, answer: Answer::Files(paths) });
-        message_of(&stack.at, Question { reason: format!("this file {reason}"), choices })
+        alternatives.choices.push(Choice { effect, answer: Answer::Files(paths) });
+        message_of(&stack.at, alternatives.question(format!("this file {reason}")))
     }
 
     /// All that may be deployed instead of the Compose files that were found, with the likeliest first.
-    fn other_choices(&self, stack: &Stack) -> Vec<Choice> {
+    fn alternatives(&self, stack: &Stack) -> Alternatives {
         let mut compose_files = self.production_files();
         if stack.development_service().is_some() {
             compose_files.extend(self.first_file_alone());
@@ -327,11 +345,13 @@ impl<'a> Finder<'a> {
 
         let mut choices = self.compose_choices(compose_files);
         choices.extend(self.other_dockerfile_choices());
-        if self.has_development_dockerfile() {
-            choices.extend(self.listing.project_file().map(|name| self.app_choice(name)));
+        let Alternatives { choices: app_choices, conflict } = self.app_alternatives();
+        for choice in app_choices {
+            if choices.iter().all(|earlier| earlier.answer != choice.answer) {
+                choices.push(choice);
+            }
         }
-        choices.extend(self.default_app_choice());
-        choices
+        Alternatives { choices, conflict }
     }
 
     /// The ways to use the Compose file for production: alone if it is complete, and on top of the usual file.
@@ -364,30 +384,49 @@ impl<'a> Finder<'a> {
         choices
     }
 
+    /// The ways to build with a Dockerfile that is not the default one. Its command may differ from the Procfile's.
     fn other_dockerfile_choices(&self) -> Vec<Choice> {
-        self.listing.other_dockerfiles().into_iter().map(|path| self.app_choice(path)).collect()
-    }
-
-    /// The choice of the files that the folder would be translated from if it had no Compose file.
-    fn default_app_choice(&self) -> Option<Choice> {
-        let listing = &self.listing;
-        if let Some(name) = listing.build_description() {
-            return Some(Choice {
-                effect: format!("deploy what {name} describes"),
-                answer: Answer::Files(vec![name]),
-            });
+        let mut choices = Vec::new();
+        for path in self.listing.other_dockerfiles() {
+            choices.push(app_choice(vec![path.clone()]));
+            if self.listing.has("Procfile") {
+                choices.push(app_choice(vec![path, "Procfile".to_owned()]));
+            }
         }
-        Some(self.app_choice(listing.dockerfile().or_else(|| listing.project_file())?))
+        choices
     }
 
-    /// The choice of building the folder with a Dockerfile, or from a project's file.
-    fn app_choice(&self, path: String) -> Choice {
-        let effect = match FileKind::of(&path) {
-            Some(FileKind::Dockerfile) => format!("build the app with {path}"),
-            _ => format!("build the app from {path}, with a generated Dockerfile"),
+    /// The ways to deploy the folder as if it had no Compose file. Named files are not questioned again, so a conflict
+    /// among the other files adds its choices here.
+    fn app_alternatives(&self) -> Alternatives {
+        // Values that the app lacks are no reason against its files.
+        let deployed = Deployed { variables: None, ..self.input.deployed.clone() };
+        let errors = match translate(&Input { files: Vec::new(), deployed, ..self.input.clone() }) {
+            Ok(translation) if !translation.files.is_empty() => {
+                return Alternatives::of(vec![app_choice(translation.files)]);
+            }
+            outcome => outcome.err().unwrap_or_default(),
         };
-        let paths = std::iter::once(path).chain(self.listing.run_descriptions()).collect();
-        Choice { effect, answer: Answer::Files(paths) }
+
+        for error in errors {
+            if let Topic::Question(Question { reason, choices }) = error.topic
+                && choices.iter().all(|choice| matches!(choice.answer, Answer::Files(_)))
+            {
+                return Alternatives { choices, conflict: Some(reason) };
+            }
+        }
+
+        let listing = &self.listing;
+        let paths = match listing.build_description() {
+            Some(name) => vec![name],
+            None => {
+                let Some(name) = listing.dockerfile().or_else(|| listing.project_file()) else {
+                    return Alternatives::of(Vec::new());
+                };
+                std::iter::once(name).chain(listing.run_descriptions()).collect()
+            }
+        };
+        Alternatives::of(vec![app_choice(paths)])
     }
 
     /// Translates the folder without its Compose files, and says why these are left aside.
@@ -456,6 +495,14 @@ impl<'a> Finder<'a> {
 /// Whether a release has exactly the processes of a stack, and has a built image if and only if the stack builds one.
 fn fits(stack: &Stack, release: &DeployedRelease) -> bool {
     stack.workload_names().iter().eq(release.commands.keys()) && stack.builds() == release.image.is_some()
+}
+
+fn app_choice(paths: Vec<String>) -> Choice {
+    let mut effect = format!("deploy the app from {}", paths.join(" and "));
+    if paths.iter().any(|path| FileKind::of(path) == Some(FileKind::Project)) {
+        effect += " with a generated Dockerfile";
+    }
+    Choice { effect, answer: Answer::Files(paths) }
 }
 
 fn message_of(at: &At, question: Question) -> Message {

@@ -3,15 +3,14 @@
 //! The file is read without the variables of the shell, so that one which is left aside needs no consent for them.
 
 use crate::{
-    Entry, Folder, Input, ReadError, Translator,
-    dockerfile_reader::read_dockerfile,
-    name_of,
+    Entry, Folder, Input, ReadError, Translator, name_of,
     passwords::has_word,
+    plain::is_development_command,
     project::inside,
     yaml::{At, Node},
 };
 use holdfast_types::Name;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The images of databases, queues and developers' tools, by the last part of their names.
 const SUPPORT_IMAGES: &str = "adminer azurite cassandra clickhouse-server cockroach couchdb cp-kafka cp-zookeeper \
@@ -30,37 +29,8 @@ const LOCAL_WORDS: &str = "app dev local my";
 const DEVELOPMENT_WORDS: &str = "dev develop development local";
 /// The variables that choose the mode of a framework.
 const MODE_VARIABLES: [&str; 5] = ["NODE_ENV", "RAILS_ENV", "RACK_ENV", "FLASK_ENV", "MIX_ENV"];
-/// The words that start a development server or a watcher, or keep a container alive for an editor.
-const DEVELOPMENT_COMMANDS: &[&str] = &[
-    "--reload",
-    "--watch",
-    "air",
-    "artisan serve",
-    "bin/dev",
-    "bun dev",
-    "cargo watch",
-    "dotnet watch",
-    "fastapi dev",
-    "flask run",
-    "gatsby develop",
-    "hugo server",
-    "jekyll serve",
-    "next dev",
-    "ng serve",
-    "nodemon",
-    "nuxt dev",
-    "pnpm dev",
-    "run dev",
-    "runserver",
-    "runserver_plus",
-    "sleep infinity",
-    "start:dev",
-    "tail -f /dev/null",
-    "ts-node-dev",
-    "tsx watch",
-    "webpack-dev-server",
-    "yarn dev",
-];
+/// The commands that start all that a developer needs, or keep a container alive for an editor.
+const LAPTOP_COMMANDS: [&str; 3] = ["bin/dev", "sleep infinity", "tail -f /dev/null"];
 
 /// What the active services of Compose files do with the project.
 pub(crate) struct Stack {
@@ -75,7 +45,7 @@ pub(crate) struct ServiceUse {
     pub image: ImageUse,
     /// Whether it mounts the project's folder, or the source that its image is built from.
     pub mounts_source: bool,
-    /// What shows that it runs for development, as in ``runs `runserver` ``.
+    /// What shows that it runs for development, as in `runs a development server`.
     pub development_sign: Option<String>,
 }
 
@@ -159,13 +129,6 @@ impl ServiceUse {
     }
 }
 
-/// The words of a development server in the last `CMD` of a Dockerfile.
-pub(crate) fn development_command_of(dockerfile: &str) -> Option<&'static str> {
-    let command =
-        read_dockerfile(dockerfile).into_iter().rfind(|instruction| instruction.keyword == "CMD")?;
-    development_command(&command.arguments.join(" "))
-}
-
 fn image_use(service_name: &str, node: &Node) -> ImageUse {
     if let Some(build) = node.get("build") {
         let declared = build.text_of("context").unwrap_or(".");
@@ -218,7 +181,13 @@ fn mounts_source(node: &Node, image: &ImageUse) -> bool {
 fn development_sign(node: &Node) -> Option<String> {
     let items = node.items_of("entrypoint").iter().chain(node.items_of("command"));
     let words: Vec<&str> = items.filter_map(Node::text).collect();
-    if let Some(command) = development_command(&words.join(" ")) {
+    let script = words.join(" ");
+    // The command is not quoted, because it may hold a password.
+    let package_scripts = BTreeMap::new();
+    if is_development_command(&script, &package_scripts) {
+        return Some("runs a development server".to_owned());
+    }
+    if let Some(command) = LAPTOP_COMMANDS.into_iter().find(|command| script.ends_with(command)) {
         return Some(format!("runs `{command}`"));
     }
 
@@ -235,12 +204,4 @@ fn development_sign(node: &Node) -> Option<String> {
     let name =
         names.find(|name| variables.text_of(name).is_some_and(|mode| has_word("dev development", mode)))?;
     Some(format!("sets {name} for development"))
-}
-
-fn development_command(script: &str) -> Option<&'static str> {
-    let words = script.split(|letter: char| letter.is_whitespace() || "\"',;[]&".contains(letter));
-    let words: Vec<&str> =
-        words.map(|word| word.trim_start_matches("./")).filter(|word| !word.is_empty()).collect();
-    let padded = format!(" {} ", words.join(" "));
-    DEVELOPMENT_COMMANDS.iter().copied().find(|command| padded.contains(&format!(" {command} ")))
 }

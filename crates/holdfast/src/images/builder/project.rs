@@ -205,12 +205,12 @@ fn no_project(problem: &compose::ProjectError) -> Failure {
 
 /// The failure for the errors of a translation. All missing variables are named in its first line.
 fn refused(errors: &[Message], job: &BuildJob, checkout: &Checkout) -> Failure {
+    let is_own_preview = checkout.pull.is_some_and(|pull| !pull.is_fork);
+    let env = if is_own_preview { VALUES_OF_PREVIEWS } else { job.env.as_str() };
     let mut lines = Vec::new();
 
     let missing: BTreeSet<&str> = errors.iter().filter_map(Message::missing_variable).collect();
     if let Some(&first) = missing.first() {
-        let is_own_preview = checkout.pull.is_some_and(|pull| !pull.is_fork);
-        let env = if is_own_preview { VALUES_OF_PREVIEWS } else { job.env.as_str() };
         let names = Vec::from_iter(missing).join(", ");
         let text = format!(
             "the Compose file needs {names}; set each as in: holdfast secrets set {first} --env {env}"
@@ -220,7 +220,17 @@ fn refused(errors: &[Message], job: &BuildJob, checkout: &Checkout) -> Failure {
 
     let mut others = errors.to_vec();
     others.retain(|error| error.missing_variable().is_none());
-    refusal(lines, &others, |answer| connect_advice(answer, &checkout.source.dir))
+    for error in others.iter_mut().filter(|error| error.topic == Topic::MissingValues) {
+        error.text += &format!(" --env {env}");
+    }
+    let advice = |answer: &Answer| connect_advice(answer, &checkout.source.dir);
+    let whole_text = refusal(lines.clone(), &others, advice).text();
+
+    // A push keeps only the start of a long reason, and that must have the choices. The build's output has all errors.
+    if let Some(index) = others.iter().position(|error| matches!(error.topic, Topic::Question(_))) {
+        others.drain(index.min(1)..index);
+    }
+    refusal(lines, &others, advice).with_text(whole_text)
 }
 
 /// How the user answers a question about a commit whose app is in the folder `dir`.

@@ -104,7 +104,10 @@ fn compose_file_that_describes_the_app_needs_no_question() {
 #[test]
 fn development_server_and_local_image_are_left_aside() {
     let local = "services:\n  frontend: { image: my-shop }\n";
-    check(&output(&[("compose.yaml", DEVELOPMENT), DOCKERFILE]), &["runs `run dev`", "!processes.db"]);
+    check(
+        &output(&[("compose.yaml", DEVELOPMENT), DOCKERFILE]),
+        &["runs a development server", "!processes.db"],
+    );
     check(&output(&[("compose.yaml", local), DOCKERFILE]), &["local image my-shop", "[processes.web]"]);
 }
 
@@ -112,10 +115,14 @@ fn development_server_and_local_image_are_left_aside() {
 fn development_file_is_asked_about_if_the_folder_cannot_replace_it() {
     let with_worker = format!("{DEVELOPMENT}  worker: {{ build: ., command: work }}\n");
     assert_eq!(choices(&[("compose.yaml", &with_worker), DOCKERFILE]), ["Dockerfile", "compose.yaml"]);
+}
 
-    let dockerfile = ("Dockerfile", "FROM node:24\nCMD [\"npm\", \"run\", \"dev\"]\n");
-    let files = [("compose.yaml", DEVELOPMENT), dockerfile, ("package.json", "{}")];
-    assert_eq!(choices(&files), ["package.json", "Dockerfile", "compose.yaml"]);
+#[test]
+fn conflict_of_dockerfile_and_procfile_is_part_of_the_question() {
+    let compose = ("compose.yaml", "services:\n  app: { image: 'ghcr.io/acme/shop' }\n");
+    let files = [compose, DOCKERFILE, ("Procfile", "web: node other.js\n")];
+    assert_eq!(choices(&files), ["Dockerfile", "Dockerfile Procfile", "compose.yaml"]);
+    check(&output(&files), &["only ready images", "node other.js"]);
 }
 
 #[test]

@@ -31,6 +31,8 @@ mod port;
 mod values;
 mod version_1;
 
+pub(crate) use own_dockerfile::is_development_command;
+
 use crate::{FileKind, Input, Message, Translation, Translator, yaml::At};
 use app::{App, Build, Recipe};
 use selection::{Origin, Selection};

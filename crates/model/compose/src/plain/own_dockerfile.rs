@@ -162,7 +162,7 @@ fn plain_words(script: &str) -> Vec<String> {
 }
 
 /// Whether a command line starts a development server or a watcher. `scripts` are those of `package.json`.
-pub(super) fn is_development_command(script: &str, scripts: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_development_command(script: &str, scripts: &BTreeMap<String, String>) -> bool {
     if names_development_server(script) {
         return true;
     }
