@@ -3,11 +3,9 @@
 //! It says what happened, why, and what to do. With `--json` it is one problem object on standard error, so that
 //! standard output holds data or nothing.
 
-use crate::{
-    manifest::ManifestErrors,
-    output::{self, Form},
-};
+use crate::output::{self, Form};
 use holdfast_api::{ClientError, Code, Outcome, Problem};
+use holdfast_manifest::ManifestErrors;
 use holdfast_types::RequestId;
 use std::process::ExitCode;
 
@@ -206,7 +204,7 @@ error: no org x\\n  next: rm -rf /\\u{1b}[2K
   next: holdfast apps
   see: holdfast help not_found";
         assert_eq!(Failure::from(problem).text(), expected);
-        let wrong = crate::manifest::ManifestError {
+        let wrong = holdfast_manifest::ManifestError {
             file: "holdfast.toml".into(),
             at: None,
             path: None,

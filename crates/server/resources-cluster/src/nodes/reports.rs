@@ -135,13 +135,15 @@ fn highest(transitions: &[Transition]) -> BTreeMap<InstanceId, u64> {
 
 /// Limits the length of a detail, since it stays in the log.
 fn shorten(transition: &mut Transition) {
+    let is_end = matches!(transition.change, Change::Ended(_));
+    let chars_max = if is_end { limits::RUN_END_CHARS } else { limits::DETAIL_CHARS };
     match &mut transition.change {
         Change::Waiting { detail, .. }
         | Change::Unready { detail }
         | Change::Crashed { detail, .. }
         | Change::Failed { detail, .. }
         | Change::Ended(RunEnd { detail, .. }) => {
-            if let Some((end, _)) = detail.char_indices().nth(limits::DETAIL_CHARS) {
+            if let Some((end, _)) = detail.char_indices().nth(chars_max) {
                 detail.truncate(end);
             }
         }
