@@ -25,7 +25,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{Code, SecretText, operation::PathParams, routes};
 use holdfast_compose::{Deployed, Input, Message, SettingKey, Topic, Translation};
-use holdfast_dockerfile::{DEFAULT_IGNORE, GenerateError, Generated, generate_dockerfile, resolve};
+use holdfast_dockerfile::{GenerateError, Generated, default_ignore, generate_dockerfile, resolve};
 use holdfast_manifest::{SettingsFile, at_origins, deployed, deployed_release};
 use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
 use std::{
@@ -43,6 +43,10 @@ pub struct ComposeArgs {
     /// Make this published port of a Compose file public. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "PORT")]
     publish: Vec<u16>,
+    /// The port that the app listens on, if it has no manifest and no Compose file. Later deploys keep it [default:
+    /// from EXPOSE, else 8080]
+    #[arg(long, value_name = "PORT")]
+    port: Option<std::num::NonZeroU16>,
     /// Also run the Compose services of this profile. Can be repeated
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
@@ -232,6 +236,10 @@ pub fn is_named_by_folder(
 /// Refuses the flags that a manifest has no use for. Without `-f`, says which file is read if the user may expect
 /// another one.
 fn check_manifest_flags(selection: &Selection, args: &ComposeArgs, global: &Global) -> Result<(), Failure> {
+    if let Some(port) = args.port {
+        let next = format!("write ports = [{port}] for the process in the manifest, and leave --port out");
+        return Err(Failure::usage("--port is only for a project without a manifest", next));
+    }
     if selection.files.len() > 1 || *args != ComposeArgs::default() {
         let what = "several -f, --publish, --profile, --env-file and --folder are only for Compose files";
         return Err(Failure::usage(what, "leave them out, or: holdfast apply -f compose.yaml"));
@@ -271,8 +279,9 @@ fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option
 /// The routes and the release that an app has already, if a server tells.
 fn live_app(global: &Global, app: &Name) -> Option<Deployed> {
     let known = ask_server(global, async |context: &Context| read_environment(context, app).await.ok());
-    let Deployed { routes, udp_routes, release, .. } = known?.deployed;
-    Some(Deployed { routes, udp_routes, release, ..Deployed::default() })
+    // The names of variables are left out, so that a missing value is a note and does not prevent the manifest.
+    let Deployed { routes, udp_routes, web_port, release, .. } = known?.deployed;
+    Some(Deployed { routes, udp_routes, web_port, release, ..Deployed::default() })
 }
 
 /// The names of the secrets and variables that an app has already, if a server tells.
@@ -485,7 +494,7 @@ fn write_dockerfile(selection: &Selection, grants: &Grants, global: &Global) -> 
     let mut paths = vec![dockerfile.display().to_string()];
     if !has_rules {
         let ignore_file = selection.path(ignore_name);
-        write_new(&ignore_file, DEFAULT_IGNORE)?;
+        write_new(&ignore_file, &default_ignore(&generated.dockerfile))?;
         paths.push(ignore_file.display().to_string());
     }
 
@@ -547,6 +556,7 @@ fn input_of<'a>(project: &'a Project, args: &ComposeArgs, global: &Global) -> In
     input.app = global.app.clone().or(input.app);
     input.profiles = args.profile.clone();
     input.publish.extend(&args.publish);
+    input.port = args.port.map(u16::from);
     input
 }
 
@@ -556,6 +566,12 @@ fn translate(
     target: Target<'_>,
 ) -> Result<(Translation, Loaded), Stop> {
     let translation = project.translate(input).map_err(Stop::Refused)?;
+    let is_of_compose_files = !input.files.is_empty() && translation.files.is_empty();
+    if is_of_compose_files && let Some(port) = input.port {
+        let next = format!("write ports: [\"{port}:{port}\"] for the service, and leave --port out");
+        return Err(Failure::usage("--port is only for a project without a Compose file", next).into());
+    }
+
     let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target, &project.consent)
         .map_err(|errors| Stop::Refused(at_origins(&translation, &errors)))?;
     Ok((translation, loaded))

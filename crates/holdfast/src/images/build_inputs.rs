@@ -12,13 +12,11 @@ use crate::{
 };
 use holdfast_api::{Code, built_release::BuiltRelease};
 use holdfast_dockerfile::{
-    DEFAULT_IGNORE, DeployedImage, GENERATED_HEADER, SettingKey, Settings, declare_build_args,
-    generate_dockerfile,
+    DeployedImage, GENERATED_HEADER, SettingKey, Settings, default_ignore, generate_dockerfile,
 };
 use holdfast_manifest::deployed_image;
-use holdfast_types::{SecretKey, manifest::Manifest};
+use holdfast_types::manifest::Manifest;
 use std::{
-    collections::BTreeMap,
     fmt::Display,
     io,
     path::{Path, PathBuf},
@@ -26,9 +24,6 @@ use std::{
 
 /// The largest Dockerfile or ignore file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
-
-/// The prefixes of the variables that frameworks write into the files for browsers while they build.
-const PUBLIC_PREFIXES: [&str; 4] = ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"];
 
 /// A build with its files.
 #[derive(Clone, Debug)]
@@ -125,7 +120,7 @@ impl Inputs {
         // A generated Dockerfile gets default ignore rules, unless the project has rules of its own.
         let has_ignore_file = dockerfile_ignore_rules.is_some() || !ignore_files.is_empty();
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
-            dockerfile_ignore_rules = Some(DEFAULT_IGNORE.to_owned());
+            dockerfile_ignore_rules = Some(default_ignore(&dockerfile));
         }
         Ok(Self {
             build: build.clone(),
@@ -145,27 +140,6 @@ impl Inputs {
             values.push(format!("id={id},{source}"));
         }
         Ok(values)
-    }
-
-    /// Whether [`Self::with_variables`] can make a difference.
-    pub(super) fn takes_variables(&self) -> bool {
-        self.dockerfile.starts_with(GENERATED_HEADER)
-            || PUBLIC_PREFIXES.iter().any(|prefix| self.dockerfile.contains(prefix))
-    }
-
-    /// Adds the environment's plain variables for browsers to the arguments. A secret has no value in `variables`.
-    pub(super) fn with_variables(mut self, variables: &BTreeMap<SecretKey, Option<String>>) -> Self {
-        for (name, value) in variables {
-            let is_public = PUBLIC_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
-            if is_public
-                && self.takes_variables()
-                && let Some(value) = value
-            {
-                self.build.args.entry(name.to_string()).or_insert_with(|| value.clone());
-            }
-        }
-        self.dockerfile = declare_build_args(&self.dockerfile, self.build.args.keys().map(String::as_str));
-        self
     }
 
     /// The name of its folder.

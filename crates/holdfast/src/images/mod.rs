@@ -11,16 +11,21 @@
 
 mod agent_link;
 mod base_images;
+mod build_args;
 mod build_context;
 mod build_engine;
 mod build_inputs;
 mod build_output;
+mod build_secrets;
+mod buildah_syntax;
 #[cfg(feature = "roles")]
 pub mod builder;
 pub mod built_release;
+mod built_stages;
 mod file_sync;
 mod folder_layers;
 mod layers;
+mod mount_flag;
 mod push;
 mod remote;
 
@@ -30,9 +35,10 @@ use crate::{
     failure::Failure,
     manifest::{LOCAL, Loaded, absolute_reference},
 };
+use build_args::BuildValues;
 use build_engine::Engine;
 use build_inputs::{Inputs, deployed_image_of};
-use holdfast_api::{Code, builds::BuildRequest, routes};
+use holdfast_api::{ApplyRequest, ClientError, Code, builds::BuildRequest, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
     Digest, Name,
@@ -71,30 +77,60 @@ enum Source {
 }
 
 /// What builds an image.
+#[derive(Clone)]
 enum Builder {
     /// This engine if one was found, with these values of `--secret`.
     Local(Result<Engine, Failure>, Vec<String>),
     Cluster,
 }
 
-/// The engine that builds on this machine, or why there is none. None if the cluster builds: because the user
-/// wants that, or because this machine has no engine or another architecture than the hosts.
-async fn local_engine(context: &Context, app: &Name) -> Option<Result<Engine, Failure>> {
+/// Chooses what builds an image. The cluster does if the user wants that, or if it can and this machine cannot: because
+/// it has no engine, another architecture than the hosts, too old an engine, or no value for a secret.
+async fn choose_builder(
+    context: &Context,
+    app: &Name,
+    inputs: &Inputs,
+    consent: &Consent,
+) -> Result<Builder, Failure> {
+    for note in build_secrets::check_mounts(&inputs.dockerfile, &inputs.build)? {
+        context.form.note(&format!("note: {note}"));
+    }
     if context.builds_remotely {
-        return None;
+        return Ok(Builder::Cluster);
     }
 
     let engine = Engine::for_builds();
-    if Engine::is_chosen() {
-        return Some(engine);
+    let mut local_check = build_secrets::check_local(&inputs.build);
+    if let Ok(engine) = &engine {
+        local_check = local_check.and_then(|()| engine.check_dockerfile(inputs));
     }
 
     // If this read fails, so does sending the image, which reports the error.
-    let Ok(cluster) = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await else {
-        return Some(engine);
-    };
-    let can_build_here = engine.is_ok() && cluster.architecture == Platform::host().architecture;
-    if cluster.can_build && !can_build_here { None } else { Some(engine) }
+    if !Engine::is_chosen()
+        && let Ok(cluster) = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await
+        && cluster.can_build
+    {
+        if engine.is_err() || cluster.architecture != Platform::host().architecture {
+            return Ok(Builder::Cluster);
+        }
+
+        // The cluster cannot read a secret from a file of this machine.
+        let has_secret_file = inputs.build.variables().count() < inputs.build.secrets.len();
+        if !has_secret_file && let Err(obstacle) = &local_check {
+            let why = obstacle.problem.detail.lines().next().unwrap_or_default();
+            context
+                .form
+                .note(&format!("note: the cluster builds {}, because on this machine: {why}", inputs.name()));
+            return Ok(Builder::Cluster);
+        }
+    }
+
+    // If no engine is installed, `Builder::Local` keeps the error, and `send` reports it.
+    local_check?;
+    if let Ok(engine) = &engine {
+        engine.register_base_images(inputs, consent);
+    }
+    Ok(Builder::Local(engine, inputs.local_secrets(consent)?))
 }
 
 /// Checks, without a server, that each build of a manifest has a Dockerfile or can get a generated one.
@@ -138,17 +174,7 @@ impl Sources {
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let deployed = deployed_image_of(release.as_ref(), &loaded.manifest, reference);
                 let inputs = Inputs::find(build, deployed, consent)?;
-                let builder = match local_engine(context, &loaded.manifest.app).await {
-                    // The image is built on this machine. If no engine is installed, `Builder::Local` keeps the error,
-                    // and `send` reports it.
-                    Some(engine_or_error) => {
-                        if let Ok(engine) = &engine_or_error {
-                            engine.register_base_images(&inputs, consent);
-                        }
-                        Builder::Local(engine_or_error, inputs.local_secrets(consent)?)
-                    }
-                    None => Builder::Cluster,
-                };
+                let builder = choose_builder(context, &loaded.manifest.app, &inputs, consent).await?;
                 Source::Build(Box::new(inputs), builder)
             } else {
                 let source = Source::of_reference(context, reference, &loaded.home);
@@ -216,6 +242,8 @@ impl Sources {
 
         let mut references_in_cluster = BTreeMap::new();
         for (reference, source) in &self.images {
+            let with_values = source.with_values(context, &manifest, reference).await?;
+            let source = with_values.as_ref().unwrap_or(source);
             let in_cluster = source.send(context, &manifest.app, &consent, request).await?;
             references_in_cluster.insert(reference.clone(), in_cluster);
         }
@@ -270,6 +298,31 @@ impl Source {
         }
     }
 
+    /// This build with the URL and the variables of its app; none if it is no build, or has no use for them.
+    async fn with_values(
+        &self,
+        context: &Context,
+        manifest: &Manifest,
+        reference: &str,
+    ) -> Result<Option<Self>, Failure> {
+        let Self::Build(inputs, builder) = self else { return Ok(None) };
+        if !build_args::takes_values(inputs) {
+            return Ok(None);
+        }
+
+        let secrets =
+            context.client.read(routes::SECRETS, &[&context.org, &manifest.app, &context.env]).await;
+        let rows = or_empty(secrets.map(|status| status.variables))?;
+        let variables = rows.into_iter().map(|row| (row.name, row.value)).collect();
+
+        let request = ApplyRequest::new(context.env.clone(), manifest.clone());
+        let urls = or_empty(context.client.post(routes::ROUTE_URLS, &[&context.org], &request).await)?;
+
+        let values = BuildValues { manifest, reference, variables: &variables, urls: &urls };
+        let inputs = values.give_to(Inputs::clone(inputs))?;
+        Ok(Some(Self::Build(Box::new(inputs), builder.clone())))
+    }
+
     /// Makes this image available to the cluster, and returns the reference by which the cluster can pull it. Depending
     /// on its source, the image is built or uploaded first.
     async fn send(
@@ -293,13 +346,12 @@ impl Source {
             Self::Build(inputs, builder) => {
                 let env =
                     EnvironmentName { org: context.org.clone(), app: app.clone(), env: context.env.clone() };
-                let inputs = with_variables(context, &env, Inputs::clone(inputs)).await?;
                 match builder {
-                    Builder::Cluster => remote::build(context, &env, request, &inputs, consent).await?,
+                    Builder::Cluster => remote::build(context, &env, request, inputs, consent).await?,
                     Builder::Local(engine_or_error, secrets) => {
                         let target = target_of(context, &repository).await?;
                         let engine = engine_or_error.clone()?;
-                        let name = engine.build(&target, &inputs, secrets, consent)?;
+                        let name = engine.build(&target, inputs, secrets, consent)?;
                         layers::send(&target, engine, &name).await?
                     }
                 }
@@ -309,17 +361,12 @@ impl Source {
     }
 }
 
-/// Gives a build the variables of its environment that are meant for it.
-async fn with_variables(context: &Context, env: &EnvironmentName, inputs: Inputs) -> Result<Inputs, Failure> {
-    if !inputs.takes_variables() {
-        return Ok(inputs);
+/// Treats an answer that is missing or forbidden as empty. The apply creates the environment, or says which role is missing.
+fn or_empty<T: Default>(response: Result<T, ClientError>) -> Result<T, Failure> {
+    match response {
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(T::default()),
+        response => response.map_err(Failure::of_read),
     }
-    let rows = match context.client.read(routes::SECRETS, &env.names()).await {
-        // The apply creates it, or says which role is missing.
-        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Vec::new(),
-        status => status.map_err(Failure::of_read)?.variables,
-    };
-    Ok(inputs.with_variables(&rows.into_iter().map(|row| (row.name, row.value)).collect()))
 }
 
 /// Asks the server for the architecture of its hosts.

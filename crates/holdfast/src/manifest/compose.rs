@@ -477,6 +477,7 @@ impl Project {
             directory_name: self.directory_name.clone(),
             app: self.settings.app.clone(),
             env_files: self.env_files.clone(),
+            port: None,
             profiles: Vec::new(),
             publish: Default::default(),
             deployed: Default::default(),

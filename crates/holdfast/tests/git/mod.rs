@@ -1,7 +1,10 @@
 //! Builds on the cluster and deploys from Git, with a real Buildah and a real Gitea.
 
+mod dockerfiles;
 mod faults;
 mod files;
+mod ports_and_urls;
+mod private_bases;
 mod pushes;
 mod remote_builds;
 

@@ -93,6 +93,7 @@ fn main() -> ExitCode {
         directory: String::new(),
         app: None,
         env_files: Vec::new(),
+        port: None,
         profiles: Vec::new(),
         publish: Default::default(),
         deployed: Default::default(),

@@ -13,6 +13,7 @@
 //! - A published port gets a route only if [`Input::publish`] has it, or the environment has that route already.
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
+mod bound_volumes;
 mod build_keys;
 mod choice;
 mod dockerfile_reader;
@@ -22,6 +23,7 @@ mod file_kind;
 mod found_files;
 mod laptop;
 mod manifest_text;
+mod missing_values;
 mod mounts;
 mod passwords;
 mod pasted;
@@ -32,17 +34,20 @@ mod service;
 mod untranslated_keys;
 mod value_syntax;
 mod variables;
+mod volume_names;
 mod volumes;
+mod web_port;
 mod yaml;
 
 pub use choice::translate_found;
-pub use dockerfile_reader::{Instruction, possible_readings};
+pub use dockerfile_reader::{Instruction, possible_readings, read_dockerfile};
 pub use error::LoadError;
 pub use file_kind::FileKind;
 pub use found_files::describes_app;
 pub use holdfast_dockerfile::{
     Answer, Choice, DeployedImage, Entry, FILE_BYTES, Folder, Question, ReadError, SettingKey, Settings,
 };
+pub use missing_values::join_missing_values;
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -93,6 +98,8 @@ pub struct Input<'a> {
     pub profiles: Vec<String>,
     /// The published ports that the user agreed to make public.
     pub publish: BTreeSet<u16>,
+    /// The port that the user has chosen for a project without Compose files.
+    pub port: Option<u16>,
     /// What the environment has from earlier applies.
     pub deployed: Deployed,
     /// The files other than Compose files that the user has named, as in `Dockerfile`, relative to the directory.
@@ -109,6 +116,8 @@ pub struct Deployed {
     pub routes: Vec<(Name, u16, Option<u16>)>,
     /// The same of each UDP route.
     pub udp_routes: Vec<(Name, u16, Option<u16>)>,
+    /// The port of `web` in the release that serves.
+    pub web_port: Option<holdfast_types::web_port::WebPort>,
     /// Of each mount: the volume, the process and the path.
     pub mounts: Vec<(Name, Name, String)>,
     /// The secrets that each variable refers to, by its process and its name.
@@ -147,6 +156,12 @@ pub struct Translation {
 }
 
 impl Translation {
+    /// The note on the variables without which the app cannot be deployed. Its text ends with the command that sets
+    /// them all, so a caller can add flags to it.
+    pub fn missing_values(&self) -> Option<&Message> {
+        self.notes.iter().find(|note| note.topic == Topic::MissingValues)
+    }
+
     /// A message about a line of the text, counted from 1, at the line that it was translated from.
     pub fn message_at(&self, line: usize, text: &str) -> Message {
         self.origins.get(line.saturating_sub(1)).unwrap_or(&self.origins[0]).message(text)
@@ -183,11 +198,11 @@ pub struct Message {
 pub enum Topic {
     /// The variable with this name has no value.
     MissingVariable(String),
-    /// Variables have no value. The text ends with the command that sets them all, so a caller can add flags to it.
+    /// Several variables may have no value, and the message names them all.
     MissingValues,
     /// A port stays private unless the user publishes it.
     PrivatePort,
-    /// A commit lacks a file of variables.
+    /// The project lacks a file of variables.
     MissingEnvFile,
     /// Other files than the translated ones could describe the app.
     ChosenFiles,
@@ -235,6 +250,7 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
 fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
     let Some(root) = translator.load_compose_files() else { return Err(translator.errors) };
     let project = translator.select(root);
+    translator.refuse_missing_env_files(&project);
     // Values that are missing would cause further errors.
     if !translator.errors.is_empty() {
         return Err(translator.errors);

@@ -1,6 +1,6 @@
 //! Builds on the cluster: their start by a user, and what their agents ask and report.
 
-use crate::{environments::status, git, manifest_diff, previews, secrets};
+use crate::{base_images, environments::status, git, manifest_diff, previews, secrets};
 use axum::{
     Json, extract,
     response::{IntoResponse as _, Response},
@@ -104,6 +104,9 @@ pub(crate) async fn of_node(
             let values = secrets::of_build(&http, &state, &build.env, names).await?;
             Ok(Json(values).into_response())
         }
+        BuildCall::BaseImage { reference, digest } => {
+            Ok(Json(base_images::access(&http, &build, &reference, digest).await?).into_response())
+        }
         BuildCall::Credentials => {
             let source = source.ok_or_else(missing_push)?;
             let remote = git::keys::remote(&http, org, &source.connection.settings).await?;
@@ -117,6 +120,11 @@ pub(crate) async fn of_node(
             // The answer tells the agent whether to go on with the build.
             let should_continue = source.is_still_building(&http);
             Ok(Json(should_continue).into_response())
+        }
+        BuildCall::Urls(mut manifest) => {
+            manifest.app = build.repository.app.clone();
+            let urls = crate::deploy_command::route_urls(&http, org, &build.env.record.name, &manifest)?;
+            Ok(Json(urls).into_response())
         }
         BuildCall::Built { request: reported, images } => {
             let source = source.ok_or_else(missing_push)?;
@@ -156,6 +164,7 @@ async fn describe_job(
         variables: secrets::plain_values(http, &state, &build.env).await,
         checkout: None,
         status: None,
+        has_urls: true,
         release: None,
     };
 

@@ -1,13 +1,15 @@
 //! The port of a process that gets a route.
 
+use super::app::WEB;
 use crate::{
     Translator,
     dockerfile_reader::read_dockerfile,
     passwords::has_word,
     toml_tree::{Key, Toml},
     translated_service::Service,
+    web_port::StatedPort,
 };
-use holdfast_dockerfile::PORT;
+use holdfast_types::manifest::port_reference;
 use std::collections::BTreeMap;
 
 /// What tells the port of a process.
@@ -22,24 +24,29 @@ pub(super) struct PortEvidence<'a> {
 
 /// Gives a process its port, and tells it that port in `PORT` unless its Dockerfile has both the port and the command.
 pub(super) fn add_port(translator: &mut Translator<'_>, service: &mut Service, evidence: &PortEvidence<'_>) {
+    // A file's own value of `PORT` is written again, so that it cannot differ from the port.
+    let had_variable = service.env.iter().any(|key| key.name == "PORT");
+    service.env.retain(|key| key.name != "PORT");
+
     let at = service.at.clone();
-    let name = service.name.clone();
-    let known = evidence.named.or_else(|| exposed_port(evidence.dockerfile));
-    let port = known.unwrap_or(PORT);
-    service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
+    let stated = match evidence.named.or_else(|| exposed_port(evidence.dockerfile)) {
+        Some(port) if evidence.runs_own_command && !had_variable => StatedPort::WithCommand(port),
+        Some(port) => StatedPort::InVariable(port),
+        None => StatedPort::Unknown,
+    };
 
-    let knows_its_port = known.is_some() && evidence.runs_own_command;
-    if !knows_its_port && service.env.iter().all(|key| key.name != "PORT") {
-        service.env.push(Key::new("PORT", Toml::text(port), &at));
+    // `--port` and the deployed port are only those of `web`.
+    match stated {
+        _ if service.name.as_str() == WEB => return translator.set_web_port(service, stated, &at),
+        StatedPort::WithCommand(port) | StatedPort::InVariable(port) => {
+            service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
+            service.env.push(Key::new("PORT", Toml::text(port), &at));
+        }
+        StatedPort::Unknown => {
+            service.env.push(Key::new("PORT", Toml::text(port_reference(service.name.as_str())), &at));
+        }
     }
-
-    if known.is_none() {
-        let text = format!(
-            "no port is exposed: {name} must listen on {port}, which it gets in PORT; EXPOSE names another"
-        );
-        translator.note(&at, text);
-    }
-    translator.note(&at, format!("port {port} of {name} becomes public"));
+    translator.note(&at, format!("the website of {} becomes public", service.name));
 }
 
 /// Returns the first TCP port that the last stage of the Dockerfile in `text` exposes.

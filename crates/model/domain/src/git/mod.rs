@@ -127,7 +127,7 @@ impl GitChange {
     /// Whether version 1.0 cannot read it.
     pub(crate) const fn is_new_in_1_1(&self) -> bool {
         if let Self::Connected(settings) = self {
-            return !settings.source.files.is_empty();
+            return settings.source.port.is_some() || !settings.source.files.is_empty();
         }
         matches!(
             self,
