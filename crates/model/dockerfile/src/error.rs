@@ -133,9 +133,6 @@ pub enum GenerateError {
     /// No version of the package manager is in the declared range.
     #[error("{range:?} is not a version of {program}; correct `packageManager` in package.json")]
     UnknownPackageManagerVersion { range: String, program: &'static str },
-    /// `pyproject.toml` or `Pipfile` cannot be parsed.
-    #[error("{path} is not valid TOML: {reason}")]
-    InvalidToml { path: String, reason: String },
     /// `manage.py` does not name the settings of a Django project.
     #[error("manage.py names no module in DJANGO_SETTINGS_MODULE; name one there, or add a Dockerfile")]
     NoDjangoSettings,

@@ -454,8 +454,6 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
 }
 
 fn read_toml(source: &Source<'_>, path: &str) -> Result<Value, GenerateError> {
-    toml::from_str(&source.text(path)?).map_err(|error| GenerateError::InvalidToml {
-        path: path.to_owned(),
-        reason: error.message().to_owned(),
-    })
+    toml::from_str(&source.text(path)?)
+        .map_err(|error| GenerateError::InvalidToml { path: path.to_owned(), error })
 }
