@@ -160,21 +160,25 @@ async fn translate_for_server(
     if let Some(names) = &mut input.deployed.variables {
         names.extend(given_secrets.iter().cloned());
     }
-    let (translation, loaded) = match translate_with_port_consent(project, input, port_consent, target) {
-        Err(Stop::Refused(mut errors)) => {
-            for error in errors.iter_mut().filter(|error| error.topic == Topic::MissingValues) {
-                error.text = context.advice_about(Some(&app), &error.text);
-            }
-            return Err(Stop::Refused(errors));
-        }
-        result => result?,
-    };
+    let knows_values = input.deployed.variables.is_some();
+    let (mut translation, loaded) = translate_with_port_consent(project, input, port_consent, target)?;
 
+    // Missing values stop the apply before anything is built, but after the notes have said what was recognised.
+    let missing = if knows_values { translation.take_missing_values() } else { None };
     let notes = Notes::new(&project.home, translation.notes);
     if environment.has_release {
         notes.show_new(context.form);
     } else {
         notes.show_all(context.form);
+    }
+
+    if let Some(mut message) = missing {
+        message.text = context.advice_about(Some(&app), &message.text);
+        // Setting a value would create an ordinary environment, which cannot become a preview.
+        if matches!(target, Target::Preview(_)) {
+            message.text += "; for a new preview, export each value instead, and pass --secret NAME";
+        }
+        return Err(Stop::Refused(vec![message]));
     }
 
     let secrets = translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value)));
@@ -279,9 +283,8 @@ fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option
 /// The routes and the release that an app has already, if a server tells.
 fn live_app(global: &Global, app: &Name) -> Option<Deployed> {
     let known = ask_server(global, async |context: &Context| read_environment(context, app).await.ok());
-    // The names of variables are left out, so that a missing value is a note and does not prevent the manifest.
-    let Deployed { routes, udp_routes, web_port, release, .. } = known?.deployed;
-    Some(Deployed { routes, udp_routes, web_port, release, ..Deployed::default() })
+    let Deployed { routes, udp_routes, web_port, release, variables, .. } = known?.deployed;
+    Some(Deployed { routes, udp_routes, web_port, release, variables, ..Deployed::default() })
 }
 
 /// The names of the secrets and variables that an app has already, if a server tells.

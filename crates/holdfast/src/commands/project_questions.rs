@@ -11,7 +11,7 @@ use crate::{
     output::{self, Form},
     prompt::{ask, has_terminal},
 };
-use holdfast_compose::{Answer, FileKind, Message, Question, SettingKey, Topic};
+use holdfast_compose::{Answer, FileKind, Message, Question, SettingKey, Topic, join_missing_values};
 use holdfast_manifest::SettingsFile;
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ impl Dialogue {
             Stop::Refused(errors) => errors,
             Stop::Failed(failure) => return Err(failure),
         };
-        let refused = refusal(Vec::new(), &errors, |answer| advice(answer, selection));
+        let refused = refusal(Vec::new(), &join_missing_values(&errors), |answer| advice(answer, selection));
         let can_ask = self.form.is_text() && has_terminal() && self.asked < QUESTIONS_MAX;
         let Some(question) = first_question(&errors) else { return Err(refused) };
         if !can_ask {

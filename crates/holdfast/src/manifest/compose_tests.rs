@@ -342,3 +342,64 @@ fn shell_chooses_the_files_of_variables() {
     assert_eq!(texts(&[], "COMPOSE_DISABLE_ENV_FILE", "true"), [""]);
     assert!(texts(&[], "COMPOSE_DISABLE_ENV_FILE", "false").is_empty());
 }
+
+/// The manifest of a folder that has a Dockerfile and this file of another platform.
+fn platform_manifest(name: &str, text: &str) -> Manifest {
+    let (_dir, path) = folder("");
+    fs::write(path.with_file_name("Dockerfile"), "FROM shop\nEXPOSE 3000\nCMD serve").expect("written");
+    fs::write(path.with_file_name(name), text).expect("written");
+
+    let project = Project::open(&[path], None, &Grants::default()).expect("a folder");
+    let input = holdfast_compose::Input { files: Vec::new(), named_paths: Vec::new(), ..project.input() };
+    let translation = holdfast_compose::translate(&input).expect("it is translated");
+    match super::load(name, &translation.text, &project.home, "prod".into(), &project.consent) {
+        Ok(loaded) => loaded.manifest,
+        Err(errors) => panic!("{:?}\n{}", at_origins(&translation, &errors), translation.text),
+    }
+}
+
+#[test]
+fn render_blueprint_becomes_a_valid_manifest() {
+    let blueprint = "
+databases: [{ name: orders }]
+services:
+  - type: web
+    name: shop
+    runtime: docker
+    preDeployCommand: migrate
+    healthCheckPath: /up
+    disk: { name: uploads, mountPath: /uploads }
+    envVars:
+      - { key: PG, fromDatabase: { name: orders, property: connectionString } }
+      - { key: QUEUE, fromService: { type: redis, name: queue, property: connectionString } }
+      - { key: SIGNING, generateValue: true }
+      - { key: TOKEN, sync: false }
+  - { type: cron, name: report, runtime: docker, schedule: '@daily', dockerCommand: report }
+  - type: pserv
+    name: search
+    runtime: image
+    image: { url: 'search:1' }
+    envVars: [{ key: SOURCE, fromDatabase: { name: orders, property: connectionString } }]
+  - { type: redis, name: queue }
+";
+    let manifest = platform_manifest("render.yaml", blueprint);
+    let url = &manifest.processes["web"].env["PG"];
+    assert!(url.ends_with("@orders:5432/app"), "{url}");
+    assert_eq!(&manifest.processes["search"].env["SOURCE"], url);
+    assert_eq!(manifest.tasks["release"].process.env, manifest.processes["web"].env);
+    assert_eq!((manifest.volumes.len(), manifest.routes.len()), (3, 1));
+}
+
+#[test]
+fn app_json_and_fly_toml_become_valid_manifests() {
+    let app = r#"{ "addons": ["heroku-postgresql"], "scripts": { "postdeploy": "seed" },
+        "formation": { "web": { "quantity": 2 } }, "cron": [{ "command": "report", "schedule": "0 3 * * *" }] }"#;
+    let manifest = platform_manifest("app.json", app);
+    assert!(manifest.tasks["cron-1"].process.env.contains_key("DATABASE_URL"));
+
+    let fly = "kill_signal = 'SIGINT'\nkill_timeout = 5\nprocesses = { app = 'serve', jobs = 'work' }\n\
+               http_service = { internal_port = 4000 }\nmounts = { source = 'data', destination = '/data' }\n\
+               deploy = { release_command = 'migrate' }\nvm = [{ memory_mb = 1024 }]";
+    let manifest = platform_manifest("fly.toml", fly);
+    assert_eq!((manifest.processes.len(), manifest.volumes.len()), (2, 2));
+}

@@ -6,7 +6,7 @@
 //! - The app has the same name whichever files are chosen.
 
 use crate::{
-    Answer, Choice, Deployed, DeployedRelease, FILES_LABEL, File, FileKind, Input, Message, Question, Topic,
+    Answer, Choice, DeployedRelease, FILES_LABEL, File, FileKind, Input, Message, Question, Topic,
     Translation, Translator, app_name,
     found_files::Listing,
     laptop::{ImageUse, ServiceUse, Stack},
@@ -399,9 +399,7 @@ impl<'a> Finder<'a> {
     /// The ways to deploy the folder as if it had no Compose file. Named files are not questioned again, so a conflict
     /// among the other files adds its choices here.
     fn app_alternatives(&self) -> Alternatives {
-        // Values that the app lacks are no reason against its files.
-        let deployed = Deployed { variables: None, ..self.input.deployed.clone() };
-        let errors = match translate(&Input { files: Vec::new(), deployed, ..self.input.clone() }) {
+        let errors = match translate(&Input { files: Vec::new(), ..self.input.clone() }) {
             Ok(translation) if !translation.files.is_empty() => {
                 return Alternatives::of(vec![app_choice(translation.files)]);
             }

@@ -156,10 +156,11 @@ pub struct Translation {
 }
 
 impl Translation {
-    /// The note on the variables without which the app cannot be deployed. Its text ends with the command that sets
-    /// them all, so a caller can add flags to it.
-    pub fn missing_values(&self) -> Option<&Message> {
-        self.notes.iter().find(|note| note.topic == Topic::MissingValues)
+    /// Takes out the note on the variables without which the app cannot be deployed, for a caller that refuses then.
+    /// Its text ends with the command that sets them all, so the caller can add flags to it.
+    pub fn take_missing_values(&mut self) -> Option<Message> {
+        let index = self.notes.iter().position(|note| note.topic == Topic::MissingValues)?;
+        Some(self.notes.remove(index))
     }
 
     /// A message about a line of the text, counted from 1, at the line that it was translated from.

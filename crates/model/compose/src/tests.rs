@@ -1,5 +1,4 @@
 use super::*;
-use holdfast_dockerfile::GENERATED_HEADER;
 
 /// Files by their paths. One whose name begins with `$` is a variable of the shell.
 pub(crate) struct Files<'a>(pub(crate) &'a [(&'a str, &'a str)]);
@@ -401,11 +400,11 @@ fn dockerfile_and_procfile_give_a_routed_web_process() {
         (&[("Dockerfile", "FROM a\nEXPOSE \\\n# not 81\n 82")], &["ports = [82]"]),
         (&[("Dockerfile", "FROM a\nENV P=82 NOTE=\"not P=81\"\nEXPOSE $P")], &["ports = [82]"]),
         (&[("Dockerfile", stages)], &["ports = [3000]", "!PORT", "\n[[routes]]\nprocess = \"web\""]),
-        (&[("Dockerfile", "FROM nginx:1")], &["ports = [80]", "image.build = \".\""]),
+        (&[("Dockerfile", "FROM nginx:1")], &["ports = [80]", "[image.build]"]),
         (&[("Dockerfile", "FROM a")], &["env.PORT = \"${routes.web.port}\"", "!ports ="]),
         (
-            &[procfile],
-            &["\"serve $PORT\"", "[tasks.release]", "when = \"deploy\"", "a Procfile names no image"],
+            &[("Dockerfile", "FROM a"), procfile],
+            &["\"exec serve $PORT\"", "[tasks.release]", "when = \"deploy\""],
         ),
     ];
     for (files, wanted) in cases {
@@ -414,14 +413,13 @@ fn dockerfile_and_procfile_give_a_routed_web_process() {
 }
 
 #[test]
-fn recognised_project_gets_one_inline_dockerfile() {
+fn recognised_project_gets_a_build_and_a_web_process() {
     let files = [("package.json", "{}"), ("server.js", ""), ("Procfile", "release: migrate")];
     let text = output(&files, &[]);
     check(
         &text,
         &["[processes.web]", "env.PORT", "[[routes]]", "\"exec migrate\"", "recognised a Node.js app"],
     );
-    assert_eq!(text.matches(GENERATED_HEADER).count(), 1);
     check(&output(&files[..1], &[]), &["error: package.json"]);
 }
 

@@ -192,6 +192,7 @@ fn translate(
     };
     let mut translation = project.translate(&input).map_err(|errors| refused(&errors, job, checkout))?;
     refer_to_secrets(&mut translation, job);
+    let missing = translation.take_missing_values();
 
     for note in &translation.notes {
         let text = with_connect_advice(note, &checkout.source.publish);
@@ -200,6 +201,10 @@ fn translate(
         if needs_action {
             notes.push(text);
         }
+    }
+
+    if let Some(message) = missing {
+        return Err(refused(&[message], job, checkout));
     }
 
     let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, env, &project.consent)

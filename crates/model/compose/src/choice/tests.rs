@@ -28,6 +28,7 @@ fn input<'a>(folder: &'a dyn Folder) -> Input<'a> {
         app: None,
         env_files: Vec::new(),
         profiles: Vec::new(),
+        port: None,
         publish: BTreeSet::new(),
         deployed: Deployed::default(),
         named_paths: Vec::new(),

@@ -1,7 +1,7 @@
 //! Reads a platform's file in YAML, JSON or TOML into one kind of tree, and lists the keys that were not used.
 
 use crate::{
-    Translator,
+    Message, Translator,
     passwords::{MARK, has_word},
     toml_tree::{Key, Toml},
     value_syntax,
@@ -21,23 +21,23 @@ pub(super) enum Syntax {
 }
 
 /// Parses the text of the file at `path`. Only the nodes of a YAML file know their lines.
-pub(super) fn parse(text: &str, path: &str, syntax: Syntax) -> Result<Node, crate::Message> {
+fn parse(text: &str, path: &str, syntax: Syntax) -> Result<Node, Box<Message>> {
     let start = At::new(path, "");
     let json = match syntax {
         Syntax::Yaml => {
-            return yaml::parse(text, &start).map_err(|(at, error)| at.message(&error.to_string()));
+            return yaml::parse(text, &start).map_err(|(at, error)| Box::new(at.message(&error.to_string())));
         }
         Syntax::Json => serde_json::from_str(text)
             .map_err(|error| start.on(error.line()).message(&format!("invalid JSON: {error}")))?,
         Syntax::Toml => toml::from_str(text).map_err(|error| toml_error(text, &start, &error))?,
     };
-    node_of(json, &start).map_err(|error| start.message(&error.to_string()))
+    node_of(json, &start).map_err(|error| Box::new(start.message(&error.to_string())))
 }
 
 /// Reads and parses a file. An error is recorded if that fails.
 pub(super) fn read(translator: &mut Translator<'_>, path: &str, syntax: Syntax) -> Option<Node> {
     let text = translator.required_text(path)?;
-    parse(&text, path, syntax).map_err(|error| translator.errors.push(error)).ok()
+    parse(&text, path, syntax).map_err(|error| translator.errors.push(*error)).ok()
 }
 
 /// Reads a file that may be missing or of another kind, to see what it has. The tree of such a file is empty.
@@ -45,7 +45,7 @@ pub(super) fn peek(translator: &mut Translator<'_>, path: &str, syntax: Syntax) 
     parse(&translator.optional_text(path), path, syntax).unwrap_or_default()
 }
 
-fn toml_error(text: &str, start: &At, error: &toml::de::Error) -> crate::Message {
+fn toml_error(text: &str, start: &At, error: &toml::de::Error) -> Message {
     let offset = error.span().map_or(0, |span| span.start);
     let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
     start.on(line).message(&format!("invalid TOML: {}", error.message()))

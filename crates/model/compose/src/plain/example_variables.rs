@@ -130,9 +130,10 @@ fn is_blank_to_fill(example: &Example<'_>) -> bool {
 
 /// Whether a build can get a variable as a secret. One on this machine takes it from the shell, and not from the server.
 fn can_reach_build(translator: &Translator<'_>, name: &str) -> bool {
-    !is_for_browsers(name)
-        && !name.starts_with("HOLDFAST_")
-        && translator.input.folder.variable(name).is_some()
+    if is_for_browsers(name) || name.starts_with("HOLDFAST_") {
+        return false;
+    }
+    translator.input.folder.variable(name).is_some_and(|value| !value.is_empty())
 }
 
 /// The example file of a build. An app in a workspace may have it at the workspace's root.

@@ -6,7 +6,13 @@ use holdfast_dockerfile::resolve;
 /// The names of a Dockerfile that a build finds by itself, in their order.
 const DOCKERFILE_NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
 
-impl Translator<'_> {
+impl<'a> Translator<'a> {
+    /// The value of a label of the deployed image.
+    pub(super) fn deployed_label(&self, name: &str) -> Option<&'a str> {
+        let image = self.input.deployed.release.as_ref()?.image.as_ref()?;
+        image.labels.get(name).map(String::as_str)
+    }
+
     /// A path of the project as one relative to the folder, which is how a manifest has it.
     pub(super) fn in_folder(&self, path: &str) -> String {
         resolve(&self.input.directory, path)

@@ -295,7 +295,7 @@ pub(super) fn read_heroku_yml(translator: &mut Translator<'_>, path: &str) -> Op
                 users.push(process.as_str());
             }
         }
-        if users.is_empty() {
+        if processes.iter().all(|(process, _)| process != name) {
             users.push(name);
         }
         use_build(&mut app, &users, docker_build(&root, entry));

@@ -105,8 +105,7 @@ fn disconnect(app: &mut App, server: &Name, hint: &str, basis: Basis) {
 
 /// Keeps a deployed database that no file asks for now, with the variable that it had.
 fn keep_database(translator: &mut Translator<'_>, app: &mut App, name: Name) {
-    let image = translator.input.deployed.release.as_ref().and_then(|release| release.image.as_ref());
-    let label = image.and_then(|image| image.labels.get(DATABASES_LABEL)).map_or("", String::as_str);
+    let label = translator.deployed_label(DATABASES_LABEL).unwrap_or_default();
     let prefix = format!("{name}=");
     let variable = label.split(',').find_map(|entry| entry.strip_prefix(&prefix)).unwrap_or(DATABASE_URL);
 

@@ -10,6 +10,7 @@ use super::{
     kept_data::DATABASES_LABEL,
     own_dockerfile::Stage,
     port::{PortEvidence, add_port},
+    selection::{UNUSED_LABEL, unused_procfile},
 };
 use crate::{
     FILES_LABEL, Message, SettingKey, Translation, Translator,
@@ -37,7 +38,7 @@ pub(super) fn write(
 ) -> Result<Translation, Vec<Message>> {
     let at = app.workloads[0].at.clone();
     let database_variables = database_variables(app);
-    let labels = labels(&files, &database_variables);
+    let labels = labels(&files, unused_procfile(&mut translator, &files), &database_variables);
     let mut writer = Writer { translator: &mut translator, app, database_variables, labels };
 
     let mut services = Vec::new();
@@ -102,8 +103,9 @@ fn database_variables(app: &App) -> BTreeMap<Name, String> {
 }
 
 /// The labels from which a later translation learns what this one has chosen.
-fn labels(files: &[String], database_variables: &BTreeMap<Name, String>) -> Toml {
+fn labels(files: &[String], unused: Option<&str>, database_variables: &BTreeMap<Name, String>) -> Toml {
     let mut labels = vec![(FILES_LABEL, Toml::Text(files.join(",")))];
+    labels.extend(unused.map(|path| (UNUSED_LABEL, Toml::text(path))));
     if !database_variables.is_empty() {
         let entries: Vec<String> =
             database_variables.iter().map(|(name, variable)| format!("{name}={variable}")).collect();

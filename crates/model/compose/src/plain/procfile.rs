@@ -1,7 +1,7 @@
 //! The lines of a Procfile, and the processes and tasks that they become.
 
 use super::{
-    app::{App, Command, RELEASE, Recipe, Role, WEB},
+    app::{App, Build, Command, RELEASE, Recipe, Role, WEB},
     document::listed,
     folder::file_name,
     own_dockerfile::{Stage, is_same_command},
@@ -108,8 +108,19 @@ pub(super) fn add(translator: &mut Translator<'_>, app: &mut App, lines: &[Line]
 /// Whether the main process stays although the Procfile may have no line for it.
 fn has_website(translator: &mut Translator<'_>, app: &App, lines: &[Line]) -> bool {
     let main = &app.workloads[0];
-    let is_declared = app.workloads.len() > 1 || main.command.is_some() || main.port.is_some();
-    if is_declared || lines.iter().any(Line::is_web) {
+    let has_command = main.command.is_some() || translator.input.settings.start_command.is_some();
+    if has_command || app.workloads.len() > 1 || main.port.is_some() || lines.iter().any(Line::is_web) {
+        return true;
+    }
+
+    let release = translator.input.deployed.release.as_ref();
+    if release.is_some_and(|release| release.commands.contains_key(&main.name)) {
+        // A generated Dockerfile would start the first worker in the place of the website.
+        if app.build_of(main).is_some_and(Build::is_generated) {
+            let text =
+                "the app has a website, and this file has no line for it; add one, as in `web: COMMAND`";
+            translator.refuse(&lines[0].command.at, text);
+        }
         return true;
     }
 

@@ -22,7 +22,7 @@ use crate::{
 use holdfast_dockerfile::{PORT, Settings, resolve};
 use holdfast_types::Name;
 use std::collections::BTreeMap;
-use variables::Blueprint;
+use variables::{Blueprint, VALUE_BYTES_MAX, VARIABLES_MAX};
 
 /// The services of one file.
 const SERVICES_MAX: usize = 64;
@@ -98,6 +98,13 @@ pub(super) fn read(translator: &mut Translator<'_>, path: &str) -> Option<App> {
 
     let mut blueprint = Blueprint::new(&sections);
     for service in services.iter().filter(|service| service.kind != Kind::KeyValue) {
+        if blueprint.has_too_much(service.node) {
+            let text = format!(
+                "too many variables (maximum {VARIABLES_MAX}, with {VALUE_BYTES_MAX} bytes); set some with `holdfast vars set`"
+            );
+            reader.translator.refuse(&service.node.at, text);
+            return None;
+        }
         reader.add_workload(service, &blueprint);
         blueprint.add_process(service.title, service.name.clone(), service.node);
     }

@@ -6,6 +6,7 @@ use super::{
     document::{self, Syntax, listed},
     folder::{file_name, parent},
     generation, heroku, netlify,
+    own_dockerfile::Stage,
     procfile::{self, Line},
 };
 use crate::{FILES_LABEL, FileKind, Translator, passwords::has_word, yaml::At};
@@ -21,6 +22,10 @@ const LANGUAGE_FILES: [(&str, &str); 7] = [
     ("hugo", "hugo.toml hugo.yaml config.toml"),
     ("static", "index.html"),
 ];
+
+/// The label of a built image that names the Procfile if the project had one that was left aside.
+pub(super) const UNUSED_LABEL: &str = "holdfast.unused";
+const PROCFILE: &str = "Procfile";
 
 /// The kinds of files that each declare all processes and builds of an app.
 const PLATFORM_KINDS: [FileKind; 4] = [FileKind::Render, FileKind::Fly, FileKind::Heroku, FileKind::Netlify];
@@ -48,16 +53,10 @@ pub(super) fn select(translator: &mut Translator<'_>) -> Selection {
     if !translator.input.named_paths.is_empty() {
         return named(translator);
     }
-    match deployed_files(translator) {
+    match translator.deployed_label(FILES_LABEL) {
         Some(label) => deployed(translator, label),
         None => Selection { origin: Origin::Default, paths: present_files(translator) },
     }
-}
-
-/// The value of the label that lists the files of the deployed image.
-pub(super) fn deployed_files<'a>(translator: &Translator<'a>) -> Option<&'a str> {
-    let image = translator.input.deployed.release.as_ref()?.image.as_ref()?;
-    image.labels.get(FILES_LABEL).map(String::as_str)
 }
 
 /// The files of the project that Holdfast reads without being told.
@@ -147,6 +146,11 @@ fn deployed(translator: &mut Translator<'_>, label: &str) -> Selection {
         // The project's file only says where to generate, and the template keeps the language.
         if kind == FileKind::Project || translator.exists(path) {
             selection.paths.push(path.to_owned());
+        } else if kind == FileKind::Procfile {
+            translator.note(
+                &At::new(path, ""),
+                "this file is gone, so the app loses the commands that it had from it",
+            );
         } else {
             let text = "the app was deployed from this file, which is gone; restore it, or name the files to use with -f";
             translator.refuse(&At::new(path, ""), text);
@@ -160,7 +164,39 @@ fn deployed(translator: &mut Translator<'_>, label: &str) -> Selection {
     {
         selection.paths[index] = "Dockerfile".to_owned();
     }
+
+    if takes_new_procfile(translator, &selection) {
+        selection.paths.push(PROCFILE.to_owned());
+    }
     selection
+}
+
+/// Whether the project has got a Procfile since it was deployed, and no selected file contradicts it. Adding one is the
+/// usual way to give an app a worker or a migration.
+fn takes_new_procfile(translator: &mut Translator<'_>, selection: &Selection) -> bool {
+    let was_left_aside = translator.deployed_label(UNUSED_LABEL).is_some();
+    if was_left_aside || selection.path_of(FileKind::Procfile).is_some() || !translator.exists(PROCFILE) {
+        return false;
+    }
+
+    let lines = procfile::peek(translator, PROCFILE);
+    if lines.iter().any(Line::runs_data_server) {
+        return false;
+    }
+    let Some(web) = lines.iter().find(|line| line.is_web()) else { return true };
+    if selection.rival_of(FileKind::Render).is_some() {
+        return false;
+    }
+
+    let dockerfile = selection.path_of(FileKind::Dockerfile).map(|path| translator.optional_text(path));
+    let stage = Stage::read(&dockerfile.unwrap_or_default(), None);
+    stage.command().is_none() || stage.runs(&web.command.script)
+}
+
+/// The value of [`UNUSED_LABEL`] for an app that is made from these files.
+pub(super) fn unused_procfile(translator: &mut Translator<'_>, used: &[String]) -> Option<&'static str> {
+    let is_unused = translator.exists(PROCFILE) && used.iter().all(|path| path != PROCFILE);
+    if is_unused { Some(PROCFILE) } else { None }
 }
 
 impl Selection {

@@ -239,15 +239,15 @@ fn one_note_names_the_missing_values_of_all_files() {
     let app =
         ("app.json", r#"{ "env": { "TOKEN": { "description": "From the bank. Ask there." }, "SET": {} } }"#);
     let project = [DOCKERFILE, app, (".env.example", "MONGO_URI=")];
-    let translation =
+    let mut translation =
         run(&project, |input| input.deployed = with_values(&["SET"])).expect("it is translated");
 
-    let text = &translation.missing_values().expect("values are missing").text;
+    let text = &translation.take_missing_values().expect("values are missing").text;
     check(text, &["TOKEN (From the bank)", "MongoDB server"]);
     assert!(text.ends_with("holdfast secrets set MONGO_URI TOKEN"), "{text}");
 
     let complete = run(&project, |input| input.deployed = with_values(&["SET", "TOKEN", "MONGO_URI"]));
-    assert_eq!(complete.expect("it is translated").missing_values(), None);
+    assert_eq!(complete.expect("it is translated").take_missing_values(), None);
 }
 
 #[test]

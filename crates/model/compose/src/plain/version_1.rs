@@ -9,10 +9,10 @@ use super::{
     own_dockerfile::Stage,
     port::{PortEvidence, add_port},
     procfile, render,
-    selection::{deployed_files, present_files, project_file},
+    selection::{present_files, project_file},
 };
 use crate::{
-    FileKind, Message, SettingKey, Settings, Translation, Translator, name_of,
+    FILES_LABEL, FileKind, Message, SettingKey, Settings, Translation, Translator, name_of,
     toml_tree::{Table, Toml},
     translated_service::Service,
     yaml::At,
@@ -24,7 +24,7 @@ use holdfast_types::Name;
 pub(super) fn has_deployed(translator: &mut Translator<'_>) -> bool {
     let input = translator.input;
     let Some(release) = &input.deployed.release else { return false };
-    if !input.named_paths.is_empty() || deployed_files(translator).is_some() {
+    if !input.named_paths.is_empty() || translator.deployed_label(FILES_LABEL).is_some() {
         return false;
     }
 

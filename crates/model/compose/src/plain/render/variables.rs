@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 /// The variables that refer to each other in a row.
 const REFERENCES_MAX: usize = 8;
 /// The variables of one service, with those of its groups.
-const VARIABLES_MAX: usize = 512;
+pub(super) const VARIABLES_MAX: usize = 256;
+/// The bytes of their values together.
+pub(super) const VALUE_BYTES_MAX: usize = 32 << 10;
 /// The variables that name a version, which the build has taken.
 const VERSION_VARIABLES: [&str; 5] =
     ["NODE_VERSION", "PYTHON_VERSION", "GO_VERSION", "RUSTUP_TOOLCHAIN", "HUGO_VERSION"];
@@ -61,8 +63,16 @@ impl<'a> Blueprint<'a> {
     {
         let own = service.items_of("envVars");
         let groups = own.iter().filter_map(|entry| self.groups.get(entry.text_of("fromGroup")?));
-        let inherited = groups.flat_map(|group| group.items_of("envVars")).take(VARIABLES_MAX);
+        let inherited = groups.flat_map(|group| group.items_of("envVars")).take(VARIABLES_MAX + 1);
         inherited.chain(own).filter(|entry| entry.get("key").is_some()).collect()
+    }
+
+    /// Whether a service has more variables than are read, or larger ones than a manifest can hold.
+    pub fn has_too_much(&self, service: &Node) -> bool {
+        let entries = self.entries(service);
+        let value_bytes: usize =
+            entries.iter().filter_map(|entry| entry.text_of("value")).map(str::len).sum();
+        entries.len() > VARIABLES_MAX || value_bytes > VALUE_BYTES_MAX
     }
 
     /// The variables of a service that have their value in the file.

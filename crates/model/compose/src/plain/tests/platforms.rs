@@ -89,10 +89,7 @@ fn render_static_site_gets_its_variables_in_the_build() {
                      staticPublishPath: ./out, envVars: [{ key: THEME, value: dark }] }]";
     let text =
         output(&[("render.yaml", blueprint), ("site/package.json", r#"{ "scripts": { "make": "a" } }"#)]);
-    check(
-        &text,
-        &["context = \"site\"", "\noutput_dir = \"out\"", "args = { THEME = \"dark\"", "!env.THEME"],
-    );
+    check(&text, &["context = \"site\"", "\noutput_dir = \"out\"", "args.THEME = \"dark\"", "!env.THEME"]);
 }
 
 #[test]
