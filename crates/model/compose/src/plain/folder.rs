@@ -1,7 +1,7 @@
 //! Reads the files and the variables of the project. All paths are relative to the project's directory.
 
 use crate::{Entry, Translator, yaml::At};
-use holdfast_dockerfile::resolve;
+use holdfast_dockerfile::{Generated, resolve};
 
 /// The names of a Dockerfile that a build finds by itself, in their order.
 const DOCKERFILE_NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
@@ -48,6 +48,16 @@ impl<'a> Translator<'a> {
     /// Whether the environment is known to have a variable or a secret of this name.
     pub(super) fn has_value(&self, name: &str) -> bool {
         self.input.deployed.variables.iter().flatten().any(|key| key.as_str() == name)
+    }
+
+    /// Says that `.env` is not used, unless the generated image has that file, as for Symfony.
+    pub(super) fn note_dot_env(&mut self, generated: Option<&Generated>) {
+        let is_in_image =
+            generated.is_some_and(|generated| generated.evidence.iter().any(|path| path == ".env"));
+        if !is_in_image && !self.variables.from_files.is_empty() {
+            let text = "not used without a Compose file; set variables with `holdfast vars set` or `holdfast secrets set`";
+            self.note(&At::new(".env", ""), text);
+        }
     }
 
     /// The path of the Dockerfile that a build of this directory finds by itself.

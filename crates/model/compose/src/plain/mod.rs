@@ -46,10 +46,6 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let compose_root = None;
     let name = translator.app_name(compose_root);
 
-    if !translator.variables.from_files.is_empty() {
-        let text = "not used without a Compose file; set variables with `holdfast vars set` or `holdfast secrets set`";
-        translator.note(&At::new(".env", ""), text);
-    }
     if version_1::has_deployed(&mut translator) {
         return version_1::translate(translator, &name);
     }
@@ -64,6 +60,8 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     kept_data::settle_volumes(&mut translator, &mut app);
     companions::allow_plain_connections(&mut translator, &mut app);
     values::settle(&mut translator, &mut app);
+
+    translator.note_dot_env(app.builds.iter().find_map(|build| build.generated.as_ref()));
 
     let files = selection.used_files(&app);
     selection.note_unused_files(&mut translator, &app, &files);

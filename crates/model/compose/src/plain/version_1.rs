@@ -114,6 +114,7 @@ pub(super) fn translate(mut translator: Translator<'_>, app: &Name) -> Result<Tr
         files.push("Procfile".to_owned());
     }
 
+    translator.note_dot_env(generated.as_ref());
     note_new_abilities(&mut translator, &at, &files, generated.as_ref());
     let mut translation = translator.write(app, &at, &services, &tables)?;
     translation.files = files;
