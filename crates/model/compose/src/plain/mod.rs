@@ -19,6 +19,7 @@ mod netlify;
 mod procfile;
 mod render;
 
+mod companions;
 mod example_variables;
 mod frameworks;
 mod generation;
@@ -30,6 +31,8 @@ mod manifest;
 mod port;
 mod values;
 mod version_1;
+
+pub(crate) use own_dockerfile::is_development_command;
 
 use crate::{FileKind, Input, Message, Translation, Translator, yaml::At};
 use app::{App, Build, Recipe};
@@ -43,10 +46,6 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let compose_root = None;
     let name = translator.app_name(compose_root);
 
-    if !translator.variables.from_files.is_empty() {
-        let text = "not used without a Compose file; set variables with `holdfast vars set` or `holdfast secrets set`";
-        translator.note(&At::new(".env", ""), text);
-    }
     if version_1::has_deployed(&mut translator) {
         return version_1::translate(translator, &name);
     }
@@ -54,11 +53,15 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let mut selection = selection::select(&mut translator);
     let Some(mut app) = describe(&mut translator, &mut selection) else { return Err(translator.errors) };
 
+    companions::add_queues(&mut app);
     frameworks::add_needs(&mut translator, &mut app);
     example_variables::add(&mut translator, &mut app);
     kept_data::settle_servers(&mut translator, &mut app);
     kept_data::settle_volumes(&mut translator, &mut app);
+    companions::allow_plain_connections(&mut translator, &mut app);
     values::settle(&mut translator, &mut app);
+
+    translator.note_dot_env(app.builds.iter().find_map(|build| build.generated.as_ref()));
 
     let files = selection.used_files(&app);
     selection.note_unused_files(&mut translator, &app, &files);
