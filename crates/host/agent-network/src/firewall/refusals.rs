@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(fixed, Refusals::split(&listing("", "")).0);
         assert!(!fixed.contains("set edges") && fixed.contains("chain closed"));
         let [closed, limited, none] = ["hf1", "hf2", "hf3"].map(|name| refusals.notes(name));
-        let InstanceNote { kind, text: closed } = &closed[0];
+        let InstanceNote { kind, text: closed, .. } = &closed[0];
         assert_eq!(*kind, NoteKind::ConnectionsRefused);
         assert!(closed.contains("to [2001:db8::1]:22, [fd00:42::42]:80: "), "{closed}");
         assert!(closed.ends_with("--allow-service [2001:db8::1]:22"), "{closed}");
