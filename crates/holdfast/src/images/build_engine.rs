@@ -269,9 +269,9 @@ impl Engine {
         let mut stage = build.target.clone();
         if self.shares_storage() {
             let adapted = buildah_syntax::adapt(&dockerfile, build, context, Isolation::Container);
-            if adapted.mounts_context
+            if let Some(since) = adapted.cache_since
                 && let Some(version) = self.buildah_version()
-                && version < Version::OF_CLUSTER
+                && version < since
             {
                 command.arg("--no-cache");
                 target.form.note(&format!(

@@ -21,6 +21,8 @@ pub(super) struct BuiltStages {
     /// The images after `FROM`, `--from=` and a mount's `from=`, with their variables expanded. Those for another
     /// platform are left out.
     pub(super) images: BTreeMap<Mention, String>,
+    /// The named stages whose files a step mounts.
+    pub(super) mounted_stages: BTreeMap<Mention, String>,
     pub(super) secrets: Vec<SecretMount>,
     /// The names of all stages as they are declared, by their form in lower case. Docker ignores the case.
     pub(super) names: BTreeMap<String, String>,
@@ -55,6 +57,7 @@ pub(super) struct SecretMount {
 struct Stage {
     instructions: Vec<Instruction>,
     images: BTreeMap<Mention, String>,
+    mounted_stages: BTreeMap<Mention, String>,
     secrets: Vec<SecretMount>,
     /// The indices of the earlier stages that it reads.
     needs: BTreeSet<usize>,
@@ -105,6 +108,7 @@ impl BuiltStages {
             if needed.contains(&index) {
                 built.instructions.extend(stage.instructions);
                 built.images.extend(stage.images);
+                built.mounted_stages.extend(stage.mounted_stages);
                 built.secrets.extend(stage.secrets);
             }
         }
@@ -185,7 +189,14 @@ impl Reader<'_> {
 
             let Some(mount) = Mount::parse(flag) else { continue };
             if let Some(source) = mount.get("from") {
-                self.add_source(Mention::new(instruction, source), expand(source, &self.variables));
+                let name = expand(source, &self.variables);
+                if mount.kind() == MountType::Bind
+                    && let Some(declared) = self.built.names.get(&name.to_ascii_lowercase())
+                    && let Some(stage) = self.stages.last_mut()
+                {
+                    stage.mounted_stages.insert(Mention::new(instruction, source), declared.clone());
+                }
+                self.add_source(Mention::new(instruction, source), name);
             }
             if mount.kind() == MountType::Secret
                 && let Some(id) = mount.secret_id()

@@ -34,3 +34,26 @@ fn dockerfile_for_docker_is_rewritten_or_refused_before_the_build() {
         refused.fails(1, &["Dockerfile:6: Buildah 1.43 does not support --chmod=+x", "--chmod=755"]);
     assert!(!refused.stderr.contains("STEP"), "{refused:#?}");
 }
+
+#[test]
+fn step_runs_again_when_the_files_that_it_mounts_have_changed() {
+    const DOCKERFILE: &str = r#"FROM scratch AS pages
+COPY www /www
+FROM scratch
+COPY busybox /bin/sh
+RUN --mount=type=bind,from=pages,target=/stage cat /stage/www/page >/seen
+RUN --mount=source=start,target=/start cat /start >>/seen
+ARG ROUND
+RUN echo round $ROUND has $(cat /seen)
+"#;
+    let project = Project::new(&[]);
+
+    // The third round reverts the stage, and the fourth changes only the file of the context.
+    for (round, [page, start]) in [["a", "x"], ["b", "x"], ["a", "x"], ["a", "y"]].into_iter().enumerate() {
+        project.write("www/page", page);
+        project.write("start", start);
+        project.write("holdfast.toml", &format!("{MANIFEST}image.build.args.ROUND = '{round}'"));
+        let expected = format!("round {round} has {page}{start}");
+        project.apply_dockerfile(DOCKERFILE, "--plan").success().stderr_has(&[&expected]);
+    }
+}

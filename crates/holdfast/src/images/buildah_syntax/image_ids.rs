@@ -11,7 +11,8 @@ use crate::{
 use holdfast_types::Digest;
 use std::collections::BTreeMap;
 
-/// Replaces the names of images by their `ids`, which are listed under the names with their variables expanded.
+/// Replaces the names of images and of mounted stages by their `ids`, which are listed under the names with their
+/// variables expanded.
 pub(in crate::images) fn with_image_ids(
     dockerfile: &str,
     build: &Build,
@@ -21,7 +22,7 @@ pub(in crate::images) fn with_image_ids(
     let lines: Vec<&str> = dockerfile.split_inclusive('\n').collect();
 
     let mut replacements = BTreeMap::new();
-    for (mention, name) in &stages.images {
+    for (mention, name) in stages.images.iter().chain(&stages.mounted_stages) {
         if let Some(id) = ids.get(name.as_str()) {
             replacements.insert(mention, id.as_str());
         }

@@ -72,8 +72,8 @@ pub(super) struct Adapted {
     pub(super) unsupported: Vec<Unsupported>,
     /// Where a step gets something else than it asks for.
     pub(super) notes: Vec<String>,
-    /// Whether a step mounts files of the context. Older versions take it from their cache although these have changed.
-    pub(super) mounts_context: bool,
+    /// The first version whose cache notices each change of the files that the steps mount, if they mount any.
+    pub(super) cache_since: Option<Version>,
 }
 
 /// Adapts the stages of a Dockerfile that are built. `context` is the folder with the files of the build.
@@ -92,9 +92,12 @@ pub(super) fn adapt(dockerfile: &str, build: &Build, context: &Path, isolation: 
         }
         adapt_arguments(&mut step, &stages);
 
-        let mut mounts = instruction.flags.iter().filter_map(|flag| Mount::parse(flag));
-        adapted.mounts_context |=
-            mounts.any(|mount| mount.kind() == MountType::Bind && mount.get("from").is_none());
+        for mount in instruction.flags.iter().filter_map(|flag| Mount::parse(flag)) {
+            if mount.kind() == MountType::Bind {
+                let since = if mount.get("from").is_some() { Version::minor(44) } else { Version::minor(43) };
+                adapted.cache_since = adapted.cache_since.max(Some(since));
+            }
+        }
         adapted.unsupported.append(&mut step.unsupported);
         adapted.notes.append(&mut step.notes);
         steps.push(step);

@@ -7,13 +7,15 @@ use crate::{
     failure::Failure,
     images::{
         agent_link::AgentLink,
-        build_engine::Engine,
+        build_engine::{Engine, failure},
         build_secrets,
-        buildah_syntax::{self, Isolation},
+        buildah_syntax::{self, Isolation, with_image_ids},
+        built_stages::BuiltStages,
         file_sync::Recipe,
         layers,
         push::Target,
     },
+    manifest::Build,
     output,
 };
 use holdfast_api::builds::{AgentCall, BuildJob, CommitApply, HostSettings};
@@ -22,6 +24,7 @@ use holdfast_types::{
     build::{CACHE_DIR, MEMORY_DIR},
 };
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -234,13 +237,45 @@ impl Buildah {
         target: &Target<'_>,
         recipe: &Recipe,
         context: &Path,
+        mut show: impl AsyncFnMut(String),
+    ) -> Result<Digest, Failure> {
+        let secrets: io::Result<Vec<_>> =
+            recipe.build.variables().map(|name| fs::read(secret_file(name))).collect();
+        let mut dockerfile =
+            build_secrets::with_stamp(&self.base_images.dockerfile_of(recipe), &secrets.map_err(io_failure)?);
+
+        // If a mounted stage comes from the cache, Buildah takes the step from there too, even if that step last ran
+        // with other files, as after a revert. So each such stage is built first, and is then mounted by its id.
+        let mut built_stages = BTreeSet::new();
+        for stage in BuiltStages::read(&dockerfile, &recipe.build).mounted_stages.into_values() {
+            if built_stages.insert(stage.clone()) {
+                let build =
+                    Build { target: Some(stage.clone()), labels: BTreeMap::new(), ..recipe.build.clone() };
+                let part = Recipe { build, dockerfile, ignore_file: recipe.ignore_file.clone() };
+                let id = self.build_image(&part, context, &mut show).await?;
+                dockerfile = with_image_ids(&part.dockerfile, &recipe.build, &[(stage.as_str(), &id)].into());
+            }
+        }
+
+        let whole =
+            Recipe { build: recipe.build.clone(), dockerfile, ignore_file: recipe.ignore_file.clone() };
+        let id = self.build_image(&whole, context, &mut show).await?;
+        self.base_images.mark_public().map_err(io_failure)?;
+        layers::send(target, Engine::BUILDAH, id.hex()).await
+    }
+
+    /// Builds an image, and returns its id in Buildah's store.
+    async fn build_image(
+        &self,
+        recipe: &Recipe,
+        context: &Path,
         show: impl AsyncFnMut(String),
     ) -> Result<Digest, Failure> {
         let scratch = layers::scratch()?;
         let built = self.run(recipe, scratch.path(), context, show).await;
         let id = built.map_err(|error| self.base_images.explain(&error))?;
-        self.base_images.mark_public().map_err(io_failure)?;
-        layers::send(target, Engine::BUILDAH, id.trim_start_matches("sha256:")).await
+        let id = format!("sha256:{}", id.trim().trim_start_matches("sha256:"));
+        id.parse().map_err(|_| failure(format!("Buildah reports the invalid id {id}")))
     }
 
     /// Runs `buildah build` on `context`, and returns the id of the image. Each line of Buildah's output is passed to
@@ -252,10 +287,7 @@ impl Buildah {
         context: &Path,
         mut show: impl AsyncFnMut(String),
     ) -> io::Result<String> {
-        let dockerfile = self.base_images.dockerfile_of(recipe);
-        let secrets: io::Result<Vec<_>> =
-            recipe.build.variables().map(|name| fs::read(secret_file(name))).collect();
-        fs::write(scratch.join("Dockerfile"), build_secrets::with_stamp(&dockerfile, &secrets?))?;
+        fs::write(scratch.join("Dockerfile"), &recipe.dockerfile)?;
         if let Some(text) = &recipe.ignore_file {
             fs::write(scratch.join("Dockerfile.dockerignore"), text)?;
         }
