@@ -265,7 +265,7 @@ impl Engine {
         command.arg(format!("--platform={}", target.platform)).arg(format!("--tag={name}"));
 
         let mut dockerfile =
-            build_secrets::with_stamp(&inputs.dockerfile, &build_secrets::local_values(build));
+            build_secrets::with_stamp(&inputs.dockerfile, &build_secrets::local_values(build, consent));
         let mut stage = build.target.clone();
         if self.shares_storage() {
             let adapted = buildah_syntax::adapt(&dockerfile, build, context, Isolation::Container);

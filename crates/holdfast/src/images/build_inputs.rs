@@ -187,6 +187,13 @@ fn secret_source(id: &str, secret: &BuildSecret, consent: &Consent) -> Result<St
                     "use a path without commas and quotes",
                 ));
             }
+            if real.metadata().is_ok_and(|file| file.is_file() && file.len() == 0) {
+                return Err(unusable_secret(
+                    id,
+                    &format!("is in {text}, which is empty"),
+                    "write its value there",
+                ));
+            }
             Ok(format!("src={text}"))
         }
         BuildSecret::Env(name) if name.starts_with(OWN_VARIABLES) => {

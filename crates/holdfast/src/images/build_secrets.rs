@@ -5,14 +5,14 @@ use super::{
     mount_flag::{Mount, MountType},
 };
 use crate::{
-    consent::OWN_VARIABLES,
+    consent::{Consent, OWN_VARIABLES},
     failure::Failure,
     manifest::{Build, BuildSecret},
 };
 use holdfast_api::Code;
 use holdfast_dockerfile::{GENERATED_HEADER, declare_build_args};
 use holdfast_os::Random as _;
-use std::{collections::BTreeSet, ffi::OsString, fs, io, path::Path};
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 /// The secret from which a generated Dockerfile makes a `.env` file, if the build has one.
 const GENERATED_ID: &str = "env";
@@ -88,24 +88,13 @@ fn missing_secrets(file: &str, missing: &[&SecretMount]) -> Failure {
     Failure::new(Code::BuildFailed, lines.join("\n"), "nothing was built")
 }
 
-/// Checks that this machine has a value for each secret of a build. It reads none of them, and so needs no consent.
-pub(super) fn check_local(build: &Build) -> Result<(), Failure> {
+/// Checks that this shell has a value for each variable among a build's secrets. The user is not asked for consent yet.
+pub(super) fn check_shell(build: &Build) -> Result<(), Failure> {
     let mut variables = Vec::new();
-    for (id, secret) in &build.secrets {
-        match secret {
-            // Such a variable is refused later, whether it is set or not.
-            BuildSecret::Env(name) if name.starts_with(OWN_VARIABLES) => {}
-            BuildSecret::Env(name) => {
-                if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
-                    variables.push(name.as_str());
-                }
-            }
-            BuildSecret::File(path) => {
-                if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() == 0) {
-                    let what = format!("the build secret {id} is in {path}, which is empty");
-                    return Err(Failure::new(Code::BuildFailed, what, "write its value into that file"));
-                }
-            }
+    // Holdfast's own variables are refused later, whether they are set or not.
+    for name in build.variables().filter(|name| !name.starts_with(OWN_VARIABLES)) {
+        if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
+            variables.push(name.as_str());
         }
     }
 
@@ -119,14 +108,16 @@ pub(super) fn check_local(build: &Build) -> Result<(), Failure> {
 }
 
 /// The values of a build's secrets on this machine, which the user has allowed it to read.
-pub(super) fn local_values(build: &Build) -> Vec<Vec<u8>> {
+pub(super) fn local_values(build: &Build, consent: &Consent) -> Vec<Vec<u8>> {
     let mut values = Vec::new();
     for secret in build.secrets.values() {
         // The builder reports a value that cannot be read. A pipe can be read only once, so it is left to the builder.
         let value = match secret {
-            BuildSecret::Env(name) => std::env::var_os(name).map(OsString::into_encoded_bytes),
-            BuildSecret::File(path) if Path::new(path).is_file() => fs::read(path).ok(),
-            BuildSecret::File(_) => None,
+            BuildSecret::Env(name) => consent.variable(name).map(String::into_bytes),
+            BuildSecret::File(path) => match consent.register_path(Path::new(path)) {
+                Ok(real) if real.is_file() => fs::read(real).ok(),
+                _ => None,
+            },
         };
         values.extend(value);
     }

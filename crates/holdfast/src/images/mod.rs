@@ -96,7 +96,7 @@ async fn choose_builder(
     }
 
     let engine = Engine::for_builds();
-    let mut local_check = build_secrets::check_local(&inputs.build);
+    let mut local_check = build_secrets::check_shell(&inputs.build);
     if let Ok(engine) = &engine {
         local_check = local_check.and_then(|()| engine.check_dockerfile(inputs));
     }

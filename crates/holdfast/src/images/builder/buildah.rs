@@ -105,7 +105,7 @@ pub(super) fn prepare(host: &HostSettings) -> io::Result<Option<String>> {
     // Start with an empty cache if it is damaged, or if its disk is still too full.
     let mut why_empty = host.discarded_cache.clone();
     if !is_cache_intact || free_percent() < FREE_PERCENT_MIN {
-        let is_new_disk = fs::read_dir(CACHE_DIR)?.next().is_none();
+        let is_new_disk = cache_folders.iter().all(|folder| fs::symlink_metadata(folder).is_err());
         if is_cache_intact {
             let limit = 100 - FREE_PERCENT_MIN;
             why_empty = Some(format!(

@@ -10,7 +10,7 @@ use super::{
 };
 use futures_util::future::join_all;
 use holdfast_api::{
-    NodeClient,
+    Code, NodeClient,
     builds::{BASE_IMAGES_MAX, BaseImage, BaseImageAccess, BuildCall, PullLogin},
 };
 use holdfast_oci::{Descriptor, Login, Registries, Source, Trust};
@@ -130,7 +130,15 @@ async fn ask_server(
     digest: Option<Digest>,
 ) -> Result<Option<BaseImageAccess>, String> {
     let call = BuildCall::BaseImage { reference, digest };
-    let answer = with_retries(|| client.build_call(id, &call)).await?;
+    let answer = with_retries(|| async {
+        match client.build_call(id, &call).await {
+            // An older server does not know the call.
+            Err(error) if error.code() == Some(Code::InvalidRequest) => Ok(None),
+            answer => answer.map(Some),
+        }
+    });
+    let answer = answer.await?.ok_or("builds get private images only when the servers run version 1.1")?;
+
     // The text of an error could quote the login.
     serde_json::from_value(answer).map_err(|_| "the server's answer cannot be read".to_owned())
 }
