@@ -265,13 +265,13 @@ impl Engine {
         command.arg(format!("--platform={}", target.platform)).arg(format!("--tag={name}"));
 
         let mut dockerfile =
-            build_secrets::with_stamp(&inputs.dockerfile, &build_secrets::local_values(build));
+            build_secrets::with_stamp(&inputs.dockerfile, &build_secrets::local_values(build, consent));
         let mut stage = build.target.clone();
         if self.shares_storage() {
             let adapted = buildah_syntax::adapt(&dockerfile, build, context, Isolation::Container);
-            if adapted.mounts_context
+            if let Some(since) = adapted.cache_since
                 && let Some(version) = self.buildah_version()
-                && version < Version::OF_CLUSTER
+                && version < since
             {
                 command.arg("--no-cache");
                 target.form.note(&format!(
