@@ -44,6 +44,9 @@ pub(super) fn detect(
         for name in MIGRATION_VARIABLES {
             if code.has_literal(name) {
                 needs.required_variables.insert(name.into());
+                notes.push(format!(
+                    "the program reads {name}; set it to `true` if the program is to create its tables"
+                ));
             }
         }
     } else if libraries.has_sqlite && !keep_sqlite(source, code, &mut needs) {
