@@ -176,8 +176,9 @@ impl<'a> Dependencies<'a> {
                 continue;
             }
 
-            // A path such as `vendor/…` may be written by another installer.
-            if self.project.root.has(&path) {
+            // Composer installs `vendor` in the image, and the one in the user's folder is no part of the build.
+            let is_from_composer = path.starts_with("vendor/") && self.project.root.has("composer.json");
+            if !is_from_composer && self.project.root.has(&path) {
                 instructions += &format!("COPY --chown=node:node {path} {path}\n");
             }
         }

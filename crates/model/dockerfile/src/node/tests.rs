@@ -212,6 +212,16 @@ fn apps_in_subfolders_are_offered() {
 }
 
 #[test]
+fn local_dependencies_are_copied_before_the_install() {
+    let app = package("vite a=file:libs/a b=file:vendor/b c=file:../c", json!({ "build": "b" }));
+    let files = [("libs/a/a.js", ""), ("vendor/b/b.js", ""), ("composer.json", "{}"), ("package.json", &app)];
+    let folder = Files(&files);
+    let settings = Settings::default();
+    let assets = Assets::detect(&Source::open(&folder, "", &settings).unwrap()).unwrap().unwrap();
+    check(&assets.stage(), &["libs/a libs/a\nRUN npm install", "!vendor", "!../c"]);
+}
+
+#[test]
 fn prisma_migrates_in_the_release() {
     let schema = "datasource db {\n provider = \"postgresql\"\n url = env(\"SHOP_URL\")\n}";
     let files = [("prisma/schema.prisma", schema), ("prisma/migrations/1/migration.sql", "")];
