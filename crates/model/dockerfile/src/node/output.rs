@@ -119,5 +119,5 @@ fn advice(key: SettingKey, example: &str) -> String {
 }
 
 fn fail(message: &str) -> String {
-    format!("echo \"error: {message}\" >&2\nexit 1\n")
+    format!("echo \"Holdfast: {message}\" >&2\nexit 1\n")
 }
