@@ -120,7 +120,7 @@ impl Database {
 
         let has_migrations = source.has(&resolve(&file, "../migrations"))
             || source.has(&resolve(directory, "prisma/migrations"));
-        let migrate = has_migrations.then_some("prisma migrate deploy");
+        let migrate = if has_migrations { Some("prisma migrate deploy") } else { None };
         self.prisma_directory = Some(directory.to_owned());
         self.schema = Some(Schema { directory: directory.to_owned(), file, migrate, push: "prisma db push" });
         Ok(())
@@ -136,7 +136,7 @@ impl Database {
 
         let folder = quoted_after(&config, "out:").unwrap_or("drizzle");
         let has_migrations = is_below(folder) && source.has(&resolve(directory, folder));
-        let migrate = has_migrations.then_some("drizzle-kit migrate");
+        let migrate = if has_migrations { Some("drizzle-kit migrate") } else { None };
         self.schema =
             Some(Schema { directory: directory.to_owned(), file, migrate, push: "drizzle-kit push" });
         Ok(())

@@ -322,7 +322,7 @@ fn undeclared_script(project: &Project<'_>) -> Option<String> {
     // `main` may name a file that the build writes.
     let main = package.0["main"].as_str()?;
     let is_built = has_library && package.script("build").is_some() && is_word(main) && main.contains('/');
-    is_built.then(|| format!("node {main}"))
+    if is_built { Some(format!("node {main}")) } else { None }
 }
 
 fn only_serves_files(project: &Project<'_>, script: &str) -> bool {

@@ -55,7 +55,7 @@ impl<'a> Project<'a> {
     pub fn path_from_root(&self, path: &str) -> Option<String> {
         let path = resolve(&self.path, path);
         let is_inside = is_word(&path) && !path.starts_with('/') && !path.starts_with("..");
-        is_inside.then_some(path)
+        if is_inside { Some(path) } else { None }
     }
 
     /// The package in a directory, if that has a valid `package.json`.

@@ -118,7 +118,8 @@ impl Command {
                 }
                 "run" => {}
                 _ if word.starts_with('-') => {}
-                _ => return is_word(word).then(|| resolve(&self.directory, word)),
+                _ if is_word(word) => return Some(resolve(&self.directory, word)),
+                _ => return None,
             }
         }
         None
@@ -252,7 +253,7 @@ pub(super) fn without_watcher(script: &str) -> Option<String> {
     let (file, options) = plain_words[1..].split_last()?;
     let is_simple =
         is_word(file) && options.iter().all(|word| *word == "run" || word.starts_with("--experimental"));
-    is_simple.then(|| plain_words.join(" "))
+    if is_simple { Some(plain_words.join(" ")) } else { None }
 }
 
 struct Walk<'a> {

@@ -213,8 +213,10 @@ fn split<'a>(text: &'a str, separators: &[&str]) -> Vec<&'a str> {
             is_escaped = false;
         } else if char == '\\' && open_quote != Some('\'') {
             is_escaped = true;
-        } else if open_quote.is_some() {
-            open_quote.take_if(|quote| *quote == char);
+        } else if let Some(quote) = open_quote {
+            if char == quote {
+                open_quote = None;
+            }
         } else if char == '"' || char == '\'' {
             open_quote = Some(char);
         } else if char == '(' {
