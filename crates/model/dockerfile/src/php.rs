@@ -178,7 +178,7 @@ impl Plan<'_> {
         text += &self.run(self.steps.whole_script());
         if let Served::Site(folder) = &self.launch.served {
             let site = Site { directory: folder.clone(), hashed_prefix: None, fallback: MANY_PAGES };
-            text += &format!("\n{}{}", site.stage("--from=build /app/"), self.labels());
+            text += &format!("\n{}", site.labelled_stage("--from=build /app/", &self.labels()));
         }
         Ok(text)
     }
