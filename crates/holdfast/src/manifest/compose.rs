@@ -14,7 +14,7 @@ use holdfast_compose::{
     Entry, FILE_BYTES, FILE_NAMES, File, FileKind, Folder, Input, LoadError, Message, ReadError, Translation,
     describes_app,
 };
-use holdfast_dockerfile::{PROJECT_FILES, Parent, resolve};
+use holdfast_dockerfile::{LARGE_FILE_BYTES, PROJECT_FILES, Parent, resolve};
 use holdfast_manifest::SettingsFile;
 use holdfast_types::Name;
 use std::{
@@ -487,28 +487,35 @@ impl Project {
     }
 }
 
+/// What is at a path of a project. A file may have up to `max_bytes`.
+fn read_entry(consent: &Consent, path: &str, max_bytes: usize) -> Result<Entry, ReadError> {
+    let entry = consent.open(Path::new(path)).and_then(|entry| match entry {
+        directory::Entry::Directory(_, names) => {
+            Ok(Entry::Directory(names.iter().map(|name| name.to_string_lossy().into_owned()).collect()))
+        }
+        directory::Entry::File(file) => {
+            let is_executable = file.metadata()?.permissions().mode() & 0o100 != 0;
+            Ok(Entry::File { bytes: files::read_to_limit(file, max_bytes as u64)?, is_executable })
+        }
+    });
+
+    match entry {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entry::Missing),
+        // A database that ran under Docker owns its directory.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && consent.folder().join(path).is_dir() => {
+            Err(ReadError::ForbiddenDirectory(error))
+        }
+        entry => entry.map_err(ReadError::Io),
+    }
+}
+
 impl Folder for Consent {
     fn read(&self, path: &str) -> Result<Entry, ReadError> {
-        let entry = self.open(Path::new(path)).and_then(|entry| match entry {
-            directory::Entry::Directory(_, names) => {
-                Ok(Entry::Directory(names.iter().map(|name| name.to_string_lossy().into_owned()).collect()))
-            }
-            directory::Entry::File(file) => {
-                let is_executable = file.metadata()?.permissions().mode() & 0o100 != 0;
-                Ok(Entry::File { bytes: files::read_to_limit(file, FILE_BYTES as u64)?, is_executable })
-            }
-        });
+        read_entry(self, path, FILE_BYTES)
+    }
 
-        match entry {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entry::Missing),
-            // A database that ran under Docker owns its directory.
-            Err(error)
-                if error.kind() == ErrorKind::PermissionDenied && self.folder().join(path).is_dir() =>
-            {
-                Err(ReadError::ForbiddenDirectory(error))
-            }
-            entry => entry.map_err(ReadError::Io),
-        }
+    fn read_large(&self, path: &str) -> Result<Entry, ReadError> {
+        read_entry(self, path, LARGE_FILE_BYTES)
     }
 
     fn variable(&self, name: &str) -> Option<String> {

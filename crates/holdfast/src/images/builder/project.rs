@@ -291,6 +291,10 @@ impl Folder for WithVariables<'_> {
         Some(value.clone().unwrap_or_else(|| placeholder(name)))
     }
 
+    fn read_large(&self, path: &str) -> Result<Entry, ReadError> {
+        self.project.consent.read_large(path)
+    }
+
     fn parents(&self) -> Vec<Parent> {
         self.project.consent.parents()
     }
