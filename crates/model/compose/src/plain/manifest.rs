@@ -451,11 +451,15 @@ fn add_private_port(workload: &Workload, build: Option<&Build>, service: &mut Se
 
 fn redis_service(server: &Server, eviction_policy: &str) -> Service {
     let at = &server.at;
-    let args = ["--appendonly", "yes", "--maxmemory", REDIS_DATA_MAX, "--maxmemory-policy", eviction_policy];
+    // Only the app's own environment can reach the server, so it accepts clients without a password.
+    let line = format!(
+        "redis-server --protected-mode no --appendonly yes --maxmemory {REDIS_DATA_MAX} --maxmemory-policy"
+    );
+    let args = line.split(' ').chain([eviction_policy]);
 
     let mut service = Service::new(server.name.clone(), at);
     service.set("image", Toml::text(REDIS_IMAGE), at);
-    service.set("args", Toml::List(["redis-server"].iter().chain(&args).map(Toml::text).collect()), at);
+    service.set("args", Toml::List(args.map(Toml::text).collect()), at);
     service.set("ports", Toml::List(vec![Toml::raw(REDIS_PORT)]), at);
     service.set("memory", Toml::text(REDIS_MEMORY), at);
     service
