@@ -50,6 +50,15 @@ impl<'a> Translator<'a> {
         self.input.deployed.variables.iter().flatten().any(|key| key.as_str() == name)
     }
 
+    /// How the user names these files, as in `pass -f Dockerfile`.
+    pub(super) fn naming_advice(&self, paths: &[String]) -> String {
+        if self.input.folder.is_commit() {
+            format!("run holdfast git connect --file {}", paths.join(" --file "))
+        } else {
+            format!("pass -f {}", paths.join(" -f "))
+        }
+    }
+
     /// Says that `.env` is not used, unless the generated image has that file, as for Symfony.
     pub(super) fn note_dot_env(&mut self, generated: Option<&Generated>) {
         let is_in_image =

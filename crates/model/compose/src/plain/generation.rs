@@ -1,7 +1,7 @@
 //! Gives each build its Dockerfile, and gives the app what a recognised framework needs.
 
 use super::{
-    app::{App, Basis, Build, Command, Image, Part, RELEASE, Recipe, Role, Value, Variable},
+    app::{App, Basis, Command, Image, Part, RELEASE, Recipe, Role, Value, Variable},
     own_dockerfile::Stage,
     procfile,
 };
@@ -62,7 +62,7 @@ pub(super) fn complete_builds(translator: &mut Translator<'_>, app: &mut App) {
     for index in 0..app.builds.len() {
         match app.builds[index].recipe.clone() {
             Recipe::Generated(settings) => generate_build(translator, app, index, *settings),
-            Recipe::Dockerfile { path, .. } => read_build(translator, &mut app.builds[index], &path),
+            Recipe::Dockerfile { path, .. } => read_build(translator, app, index, &path),
         }
 
         if let Some(generated) = &app.builds[index].generated {
@@ -72,15 +72,36 @@ pub(super) fn complete_builds(translator: &mut Translator<'_>, app: &mut App) {
     }
 }
 
-fn read_build(translator: &mut Translator<'_>, build: &mut Build, path: &str) {
+fn read_build(translator: &mut Translator<'_>, app: &mut App, index: usize, path: &str) {
+    let build = &mut app.builds[index];
     build.dockerfile = translator.required_text(path).unwrap_or_default();
 
     // An app has the same needs after its generated Dockerfile was saved.
-    if build.dockerfile.starts_with(GENERATED_HEADER) {
-        let language = language_of(&build.dockerfile);
-        build.generated =
-            generate(translator, &build.context, &Settings { language, ..Settings::default() }).ok();
+    build.generated = generate_again(translator, &build.context, &build.dockerfile);
+    let is_unchanged = build.generated.as_ref().is_some_and(|it| has_same_command(it, &build.dockerfile));
+
+    // The template has made its command of the Procfile's `web`, which may not run as it is written.
+    let procfile = resolve(&build.context, "Procfile");
+    if is_unchanged && let Some(web) = app.users_of(index).find(|workload| workload.role == Role::Website) {
+        web.command.take_if(|command| *command.at.file == procfile);
     }
+}
+
+/// What is generated now for a project whose Dockerfile is a generated one that the user has saved.
+pub(super) fn generate_again(
+    translator: &Translator<'_>,
+    context: &str,
+    dockerfile: &str,
+) -> Option<Generated> {
+    if !dockerfile.starts_with(GENERATED_HEADER) {
+        return None;
+    }
+    generate(translator, context, &Settings { language: language_of(dockerfile), ..Settings::default() }).ok()
+}
+
+/// Whether a saved Dockerfile starts what a generated one starts.
+pub(super) fn has_same_command(generated: &Generated, dockerfile: &str) -> bool {
+    Stage::read(&generated.dockerfile, None).command() == Stage::read(dockerfile, None).command()
 }
 
 fn generate_build(translator: &mut Translator<'_>, app: &mut App, index: usize, mut settings: Settings) {

@@ -13,7 +13,7 @@ use crate::{
     Answer, Choice, FileKind, Message, Question, SettingKey, Settings, Topic, Translator, add_message,
     yaml::At,
 };
-use holdfast_dockerfile::{GENERATED_HEADER, resolve};
+use holdfast_dockerfile::resolve;
 use std::collections::BTreeMap;
 
 /// The further Dockerfiles that a question offers.
@@ -139,7 +139,8 @@ fn procfile_choices(translator: &mut Translator<'_>, selection: &Selection, line
     }
 
     let Some(web) = lines.iter().find(|line| line.is_web()) else { return unopposed };
-    let is_saved = text.starts_with(GENERATED_HEADER);
+    let generated = generation::generate_again(translator, ".", &text);
+    let is_saved = generated.is_some_and(|generated| generation::has_same_command(&generated, &text));
     if is_saved || stage.runs(&web.command.script) || translator.input.settings.start_command.is_some() {
         return unopposed;
     }

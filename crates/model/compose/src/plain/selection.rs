@@ -288,7 +288,7 @@ impl Selection {
         };
         let mut text = format!("left aside: {}, because {reason} {}", listed(&unused), listed(used));
         if !procfile::peek(translator, first).iter().any(Line::runs_data_server) {
-            text += &format!("; to use {first}, pass -f {}", self.with_file(used, first).join(" -f "));
+            text += &format!("; to use {first}, {}", translator.naming_advice(&self.with_file(used, first)));
         }
         translator.note(&At::new(first, ""), text);
 

@@ -4,6 +4,7 @@ use crate::{
     tests::{Files, check},
     translate,
 };
+use holdfast_dockerfile::generate_dockerfile;
 use std::collections::BTreeMap;
 
 mod deployed;
@@ -162,6 +163,15 @@ fn equal_commands_are_no_question() {
         let text = output(&[("Dockerfile", dockerfile), ("Procfile", "web: serve --port $PORT")]);
         check(&text, &["[processes.web]", "!\ncommand = "]);
     }
+}
+
+#[test]
+fn saved_dockerfile_keeps_the_command_that_was_made_of_the_procfile() {
+    let php = [("composer.json", "{}"), ("web/index.php", ""), ("Procfile", "web: heroku-php-apache2 web/")];
+    let generated = generate_dockerfile(&Files(&php), "", &Default::default()).expect("it is recognised");
+
+    let saved = [&php[..], &[("Dockerfile", generated.dockerfile.as_str())]].concat();
+    check(&output(&saved), &["built with Dockerfile", "!heroku-php-apache2"]);
 }
 
 #[test]

@@ -160,9 +160,9 @@ fn note_new_abilities(
     if !missed.is_empty() && !flags.is_empty() {
         let text = format!(
             "the app keeps the manifest that it was first deployed with, which lacks {}; to see the plan for a new \
-             manifest, pass -f {}",
+             manifest, {}",
             missed.join(", "),
-            flags.join(" -f ")
+            translator.naming_advice(&flags)
         );
         translator.note(at, text);
     }
