@@ -201,6 +201,16 @@ fn add_formation(app: &mut App, root: &Node, unused: &mut Unused) {
         .extend(root.items_of("formation").iter().filter_map(|item| Some((item.text_of("process")?, item))));
 
     for (name, entry) in entries {
+        // A manifest has no process without instances. Others may be like the main process, so that one stays.
+        let mut others = app.workloads.iter().skip(1);
+        if entry.text_of("quantity") == Some("0")
+            && let Some(index) = others.position(|workload| workload.name == name_of(name))
+        {
+            app.workloads.remove(index + 1);
+            unused.add(format!("the process {name}, whose quantity is 0"));
+            continue;
+        }
+
         let Some(process) = app.workload_mut(name_of(name).as_str()).filter(|workload| !workload.is_task())
         else {
             unused.add(format!("formation.{name}"));
@@ -208,7 +218,7 @@ fn add_formation(app: &mut App, root: &Node, unused: &mut Unused) {
         };
 
         let mut used = "process".to_owned();
-        if let Some(quantity) = entry.text_of("quantity").and_then(|text| text.parse::<u32>().ok()) {
+        if let Some(Ok(quantity @ 1..)) = entry.text_of("quantity").map(str::parse::<u32>) {
             used += " quantity";
             if quantity != 1 {
                 process.set_key(Key::new("replicas", Toml::raw(quantity), &entry.at));

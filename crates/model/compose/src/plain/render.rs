@@ -476,7 +476,7 @@ fn add_limits(workload: &mut Workload, node: &Node, used: &mut String) {
     }
 
     let count = node.text_of("numInstances").or(text_at(node, "scaling.minInstances"));
-    if let Some(Ok(count)) = count.map(str::parse::<u32>) {
+    if let Some(Ok(count @ 1..)) = count.map(str::parse::<u32>) {
         *used += " numInstances";
         if count != 1 {
             workload.set_key(Key::new("replicas", Toml::raw(count), &node.at));

@@ -115,6 +115,13 @@ fn app_json_gives_variables_servers_and_jobs() {
 }
 
 #[test]
+fn process_without_dynos_is_left_out() {
+    let app = ("app.json", r#"{ "formation": { "worker": { "quantity": 0 }, "web": { "quantity": 0 } } }"#);
+    let text = output(&[DOCKERFILE, ("Procfile", "worker: work"), app]);
+    check(&text, &["![processes.worker]", "!replicas", "the process worker, whose quantity is 0"]);
+}
+
+#[test]
 fn postdeploy_runs_in_each_deploy_only_if_it_migrates() {
     for (script, wanted) in [
         ("rake db:migrate", "[tasks.release]"),
