@@ -126,6 +126,13 @@ fn misspelt_setting_is_refused_before_any_request() {
 }
 
 #[test]
+fn apps_in_subfolders_are_offered() {
+    let fixture = Fixture::new(&[("frontend/index.html", "<p>Shop"), ("backend/package.json", PACKAGE)]);
+    let refused = fixture.run("init");
+    refused.has_code(Code::InvalidManifest).stderr_has(&["pass --dir backend", "pass --dir frontend"]);
+}
+
+#[test]
 fn dir_chooses_a_folder_inside_the_current_directory() {
     let fixture = Fixture::new(&[("apps/web/package.json", PACKAGE), ("../other/package.json", PACKAGE)]);
     std::os::unix::fs::symlink("../../other", fixture.0.path().join("shop/apps/link")).expect("linked");

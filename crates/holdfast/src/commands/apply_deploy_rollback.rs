@@ -53,7 +53,7 @@ pub struct ApplyArgs {
     /// The app's folder below this directory, as in apps/web. The paths of -f begin there
     #[arg(long, value_name = "FOLDER", conflicts_with = "folder")]
     pub dir: Option<PathBuf>,
-    /// Only show what would change
+    /// Build the images, show what would change, and deploy nothing
     #[arg(long)]
     #[arg(add = Mode(Uses::READ | Uses::ENV))]
     pub plan: bool,

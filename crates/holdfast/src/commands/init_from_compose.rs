@@ -16,7 +16,7 @@ use crate::{
     },
     manifest::{
         self, Loaded, Target,
-        compose::{self, Project},
+        compose::{self, Project, ProjectError},
         selection::{Selection, settings_text},
     },
     output,
@@ -534,14 +534,19 @@ fn context_note(generated: &Generated, consent: &Consent) -> Option<String> {
     ))
 }
 
+fn not_opened(error: ProjectError) -> Failure {
+    let next = match &error {
+        ProjectError::ProjectBelow { directory, .. } => {
+            format!("the same command with --dir {} instead of -f", output::quoted(directory))
+        }
+        _ => "name the app's file with -f, and check the paths of --env-file".to_owned(),
+    };
+    Failure::usage(error.to_string(), next)
+}
+
 fn open(selection: &Selection, args: &ComposeArgs, grants: &Grants) -> Result<Project, Failure> {
     let project =
-        Project::open_with(selection, args.folder.as_deref(), &args.env_file, grants).map_err(|error| {
-            Failure::usage(
-                error.to_string(),
-                "name the app's file with -f, and check the paths of --env-file",
-            )
-        })?;
+        Project::open_with(selection, args.folder.as_deref(), &args.env_file, grants).map_err(not_opened)?;
     if let Some(problem) = &project.deferred_error {
         require_consent(&project.consent)?;
         return Err(Failure::usage(problem.to_string(), "correct COMPOSE_FILE, or name the files with -f"));

@@ -13,6 +13,7 @@ use crate::{
 use holdfast_api::{Code, built_release::BuiltRelease};
 use holdfast_dockerfile::{
     DeployedImage, GENERATED_HEADER, SettingKey, Settings, default_ignore, generate_dockerfile,
+    secrets_ignore,
 };
 use holdfast_manifest::deployed_image;
 use holdfast_types::manifest::Manifest;
@@ -75,6 +76,7 @@ impl Inputs {
 
         // A Dockerfile may have an ignore file of its own, such as `Dockerfile.dockerignore`.
         let mut dockerfile_ignore_rules = None;
+        let mut is_generated = false;
         let mut notes = Vec::new();
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
             refuse_settings(build, "`dockerfile_inline`")?;
@@ -85,7 +87,7 @@ impl Inputs {
 
             let path = context.join(name);
             // A build that names its language is generated although the context has a Dockerfile.
-            let is_generated =
+            is_generated =
                 build.dockerfile.is_none() && (build.language.is_some() || path.symlink_metadata().is_err());
             if is_generated {
                 let settings = Settings { deployed, ..build.settings() };
@@ -117,10 +119,13 @@ impl Inputs {
             _ => String::new(),
         };
 
-        // A generated Dockerfile gets default ignore rules, unless the project has rules of its own.
+        // A generated Dockerfile gets default ignore rules, unless the project has rules of its own. Those may be
+        // written for another Dockerfile, so they come after the rules that keep a laptop's secrets out.
         let has_ignore_file = dockerfile_ignore_rules.is_some() || !ignore_files.is_empty();
         if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
             dockerfile_ignore_rules = Some(default_ignore(&dockerfile));
+        } else if is_generated && dockerfile_ignore_rules.is_none() {
+            dockerfile_ignore_rules = Some(secrets_ignore(&dockerfile) + &ignore_files.join("\n"));
         }
         Ok(Self {
             build: build.clone(),
@@ -243,4 +248,28 @@ fn secret_source(id: &str, secret: &BuildSecret, consent: &Consent) -> Result<St
 
 fn unusable_secret(id: &str, why: &str, next: &str) -> Failure {
     Failure::new(Code::BuildFailed, format!("the build secret {id} {why}"), next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Inputs;
+    use crate::{
+        consent::{Consent, Grants},
+        manifest::Build,
+    };
+    use std::fs;
+
+    #[test]
+    fn own_ignore_file_does_not_let_variables_into_a_generated_image() {
+        let folder = tempfile::tempdir().expect("a folder");
+        fs::write(folder.path().join("index.html"), "<p>Shop").expect("written");
+        fs::write(folder.path().join(".dockerignore"), "drafts\n").expect("written");
+
+        let build = Build { context: ".".to_owned(), ..Build::default() };
+        let consent = Consent::new(folder.path(), &Grants::default());
+        let inputs = Inputs::find(&build, None, &consent).expect("the site is recognised");
+
+        let rules = inputs.dockerfile_ignore_rules.expect("rules for this Dockerfile");
+        assert_eq!(rules, "**/.env\n**/.env.*\n!**/.env.production\ndrafts\n");
+    }
 }

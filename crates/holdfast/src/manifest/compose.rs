@@ -14,7 +14,9 @@ use holdfast_compose::{
     Entry, FILE_BYTES, FILE_NAMES, File, FileKind, Folder, Input, LoadError, Message, ReadError, Translation,
     describes_app,
 };
-use holdfast_dockerfile::{LARGE_FILE_BYTES, PROJECT_FILES, Parent, resolve};
+use holdfast_dockerfile::{
+    GenerateError, LARGE_FILE_BYTES, PROJECT_FILES, Parent, Settings, generate_dockerfile, resolve,
+};
 use holdfast_manifest::SettingsFile;
 use holdfast_types::Name;
 use std::{
@@ -102,6 +104,18 @@ pub enum ProjectError {
 
 /// Whether `apply` translates what the user has chosen, instead of reading a manifest.
 pub fn is_wanted(selection: &Selection) -> bool {
+    let has_no_manifest = selection.files.is_empty() && selection.settings_path().symlink_metadata().is_err();
+    has_files_to_translate(selection) || (has_no_manifest && has_project(selection.directory()))
+}
+
+/// Whether the templates find a project in a folder or in its subfolders, even one that they refuse.
+fn has_project(folder: &Path) -> bool {
+    let consent = Consent::new(folder, &Grants::default());
+    !matches!(generate_dockerfile(&consent, "", &Settings::default()), Err(GenerateError::NoProject))
+}
+
+/// Whether the names of the chosen files, or of those in the folder, show an app without a manifest.
+fn has_files_to_translate(selection: &Selection) -> bool {
     let kinds: Vec<FileKind> = selection.files.iter().filter_map(|path| kind_of(path)).collect();
     if kinds.iter().any(|kind| *kind != FileKind::Manifest) {
         return true;
@@ -154,7 +168,7 @@ fn modified(path: &Path) -> Option<SystemTime> {
 /// The app of the current directory, if that has no manifest. Every command sends this name, so there is none if it
 /// depends on something that the project has no consent for.
 pub fn app_here(grants: &Grants) -> Option<Name> {
-    if !is_wanted(&Selection::default()) {
+    if !has_files_to_translate(&Selection::default()) {
         return None;
     }
     Project::open(&[], None, grants).ok()?.allowed_app()
@@ -309,7 +323,9 @@ impl Project {
         }
         if project.files.is_empty() && project.deferred_error.is_none() {
             project.find_files()?;
-            if !names_files && project.settings_path.is_none() && !can_name_app(first_directory) {
+            let is_described =
+                names_files || project.settings_path.is_some() || can_name_app(first_directory);
+            if !is_described && !has_project(first_directory) {
                 return Err(ProjectError::NoProject);
             }
         }

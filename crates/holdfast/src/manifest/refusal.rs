@@ -14,7 +14,8 @@ pub fn refusal(mut details: Vec<String>, errors: &[Message], advice: impl Fn(&An
         details.iter().map(|detail| format!("error: {}", output::plain(detail))).collect();
     for error in errors {
         let mut detail = without_choices(error).to_string();
-        lines.push(format!("error: {}", output::plain(&detail)));
+        let kind = if error.topic == Topic::ChosenFiles { "note" } else { "error" };
+        lines.push(format!("{kind}: {}", output::plain(&detail)));
 
         if let Topic::Question(question) = &error.topic {
             for choice in &question.choices {

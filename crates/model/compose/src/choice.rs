@@ -442,7 +442,10 @@ impl<'a> Finder<'a> {
         text += &format!("; to deploy this file instead: {}", self.how_to_name(&paths));
 
         match self.translate_app() {
-            Err(errors) => Err(std::iter::once(stack.at.message(&text)).chain(errors).collect()),
+            Err(mut errors) => {
+                errors.insert(0, Message { topic: Topic::ChosenFiles, ..stack.at.message(&text) });
+                Err(errors)
+            }
             outcome => with_note(outcome, &stack.at, &text),
         }
     }

@@ -28,7 +28,10 @@ const LOCAL_WORDS: &str = "app dev local my";
 /// The words for development in the name of a stage or a Dockerfile.
 const DEVELOPMENT_WORDS: &str = "dev develop development local";
 /// The variables that choose the mode of a framework.
-const MODE_VARIABLES: [&str; 5] = ["NODE_ENV", "RAILS_ENV", "RACK_ENV", "FLASK_ENV", "MIX_ENV"];
+const MODE_VARIABLES: &str =
+    "APP_ENV ASPNETCORE_ENVIRONMENT DJANGO_SETTINGS_MODULE FLASK_ENV MIX_ENV NODE_ENV RACK_ENV RAILS_ENV";
+/// The variables that make a framework show debug pages.
+const DEBUG_VARIABLES: &str = "APP_DEBUG DJANGO_DEBUG FLASK_DEBUG";
 /// The commands that start all that a developer needs, or keep a container alive for an editor.
 const LAPTOP_COMMANDS: [&str; 3] = ["bin/dev", "sleep infinity", "tail -f /dev/null"];
 
@@ -199,9 +202,14 @@ fn development_sign(node: &Node) -> Option<String> {
         }
     }
 
-    let variables = node.get("environment")?;
-    let mut names = MODE_VARIABLES.into_iter();
-    let name =
-        names.find(|name| variables.text_of(name).is_some_and(|mode| has_word("dev development", mode)))?;
-    Some(format!("sets {name} for development"))
+    for (name, value) in node.entries_of("environment") {
+        // Django's mode is the last part of a module's name, as in `shop.settings.dev`.
+        let mode = value.text().unwrap_or_default().rsplit('.').next().unwrap_or_default().to_lowercase();
+        let is_development = has_word(MODE_VARIABLES, name) && has_word(DEVELOPMENT_WORDS, &mode);
+        let is_debugging = has_word(DEBUG_VARIABLES, name) && has_word("1 true", &mode);
+        if is_development || is_debugging {
+            return Some(format!("sets {name} for development"));
+        }
+    }
+    None
 }

@@ -88,6 +88,16 @@ pub fn default_ignore(dockerfile: &str) -> String {
     DEFAULT_IGNORE.to_owned() + &ignore::added_rules(dockerfile)
 }
 
+/// The part of [`default_ignore`] that also applies to a project with its own ignore file: the rules for files of
+/// variables, and those that the template adds.
+pub fn secrets_ignore(dockerfile: &str) -> String {
+    let mut rules = String::new();
+    for rule in DEFAULT_IGNORE.lines().filter(|rule| rule.contains("/.env")) {
+        rules += &format!("{rule}\n");
+    }
+    rules + &ignore::added_rules(dockerfile)
+}
+
 /// Generates a Dockerfile for the project in `directory`. That path is relative to `folder`, and is empty if the
 /// project is the folder itself.
 ///

@@ -119,6 +119,17 @@ fn development_file_is_asked_about_if_the_folder_cannot_replace_it() {
 }
 
 #[test]
+fn built_service_with_the_settings_of_a_laptop_is_a_question() {
+    for variable in ["DJANGO_SETTINGS_MODULE=shop.settings.dev", "APP_ENV=local", "FLASK_DEBUG=1"] {
+        let compose = format!("services:\n  app: {{ build: ., environment: ['{variable}'] }}\n");
+        assert_eq!(choices(&[("compose.yaml", &compose), DOCKERFILE]), ["Dockerfile", "compose.yaml"]);
+    }
+
+    let production = "services:\n  app: { build: ., environment: [DJANGO_SETTINGS_MODULE=dev.settings] }\n";
+    check(&output(&[("compose.yaml", production), DOCKERFILE]), &["[processes.app]"]);
+}
+
+#[test]
 fn conflict_of_dockerfile_and_procfile_is_part_of_the_question() {
     let compose = ("compose.yaml", "services:\n  app: { image: 'ghcr.io/acme/shop' }\n");
     let files = [compose, DOCKERFILE, ("Procfile", "web: node other.js\n")];

@@ -114,8 +114,8 @@ fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: 
 
     if !others.is_empty() {
         let text = format!(
-            "the app may also read {}; they get no value from this file, so set those that you need with \
-             `holdfast secrets set` or `holdfast vars set`",
+            "the app may also read {}; this file gives no values, so set what you need with `holdfast vars set`, or with \
+             `holdfast secrets set` if it is secret",
             listed(&others)
         );
         translator.note(&At::new(path, ""), text);

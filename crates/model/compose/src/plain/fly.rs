@@ -94,7 +94,9 @@ impl Reader<'_> {
         let image = if let Some(reference) = text_at(root, "build.image") {
             Image::Reference(reference.to_owned())
         } else {
-            let named = text_at(root, "build.dockerfile").map(|path| resolve(directory, path));
+            // Fly joins the path to the file's directory, even if it begins with a slash.
+            let named = text_at(root, "build.dockerfile")
+                .map(|path| resolve(directory, path.trim_start_matches('/')));
             let target = text_at(root, "build.build-target").map(str::to_owned);
             let recipe = match named.or_else(|| translator.default_dockerfile(directory)) {
                 Some(path) if text_at(root, "build.builder").is_none() => Recipe::Dockerfile { path, target },

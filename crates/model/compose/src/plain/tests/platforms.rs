@@ -181,6 +181,12 @@ fn fly_toml_gives_processes_port_and_volume() {
 }
 
 #[test]
+fn fly_toml_names_its_dockerfile_from_the_top_of_the_project() {
+    let fly = ("fly.toml", "build.dockerfile = \"/other/Dockerfile\"");
+    check(&output(&[("other/Dockerfile", DOCKERFILE.1), fly]), &["dockerfile = \"other/Dockerfile\""]);
+}
+
+#[test]
 fn fly_toml_without_a_service_makes_nothing_public() {
     check(&output(&[DOCKERFILE, ("fly.toml", "app = \"bot\"")]), &["[processes.app]", "![[routes]]"]);
 }
