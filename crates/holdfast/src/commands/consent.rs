@@ -31,7 +31,7 @@ pub struct AllowArgs {
 impl AllowArgs {
     /// The consent of these flags, and the consent that is remembered.
     pub fn grants(&self) -> Grants {
-        Grants { typed: self.allow.clone(), store: store() }
+        Grants { typed: self.allow.clone(), store: store(), is_final: false }
     }
 }
 

@@ -32,6 +32,8 @@ pub struct Grants {
     pub typed: Vec<String>,
     /// The consent that was given earlier; none if the user has no place for settings.
     pub store: Option<ConsentFile>,
+    /// Whether no user can be asked for more, as in a build of a commit. What is not allowed is then not even read.
+    pub is_final: bool,
 }
 
 /// One project's access to this machine during one command.
@@ -45,6 +47,8 @@ pub struct Consent {
     /// The real path of the user's home directory.
     user_home: Option<PathBuf>,
     store: Option<ConsentFile>,
+    /// See [`Grants::is_final`].
+    is_final: bool,
     allowed: RefCell<BTreeSet<Thing>>,
     /// What the project has asked for without having consent.
     wanted: RefCell<BTreeSet<Thing>>,
@@ -80,6 +84,7 @@ impl Consent {
             checkout,
             user_home: std::env::home_dir().map(|home| real_or_absolute(&home)),
             store: grants.store.clone(),
+            is_final: grants.is_final,
             allowed: RefCell::new(allowed),
             wanted: RefCell::new(wanted),
         }
@@ -157,10 +162,17 @@ impl Consent {
     /// Resolves a path with [`Self::resolve`], and notes that the project needs it.
     ///
     /// # Errors
-    /// As for [`Self::resolve`].
+    /// As for [`Self::resolve`], or the path has no consent and cannot get it.
     pub fn register_path(&self, path: &Path) -> io::Result<PathBuf> {
         let real = self.resolve(path)?;
-        self.want(Thing::Path(real.clone()));
+        let thing = Thing::Path(real.clone());
+        self.want(thing.clone());
+
+        if self.is_final && !self.allows(&thing) {
+            return Err(io::Error::other(format!(
+                "the project reads {thing}, which is not in its repository"
+            )));
+        }
         Ok(real)
     }
 

@@ -25,7 +25,11 @@ impl Fixture {
         let typed = typed.iter().map(|path| path.display().to_string()).collect();
         Consent::new(
             &self.shop,
-            &Grants { typed, store: Some(ConsentFile::beside(&self.root.join("context.toml"))) },
+            &Grants {
+                typed,
+                store: Some(ConsentFile::beside(&self.root.join("context.toml"))),
+                is_final: false,
+            },
         )
     }
 }
@@ -120,8 +124,11 @@ fn link_to_another_project_gives_neither_its_files_nor_its_consent() {
     fixture.consent(&[]).give(std::slice::from_ref(&variable)).expect("remembered");
     let stranger = fixture.root.join("private");
     symlink(&fixture.shop, stranger.join("deploy")).expect("a link");
-    let grants =
-        Grants { typed: Vec::new(), store: Some(ConsentFile::beside(&fixture.root.join("context.toml"))) };
+    let grants = Grants {
+        typed: Vec::new(),
+        store: Some(ConsentFile::beside(&fixture.root.join("context.toml"))),
+        is_final: false,
+    };
     let by_link = Consent::from_directory(&stranger, &stranger.join("deploy"), &grants);
     assert_eq!(by_link.missing(), [Thing::Path(fixture.shop.clone())]);
     assert!(!by_link.allows(&variable));
@@ -130,4 +137,19 @@ fn link_to_another_project_gives_neither_its_files_nor_its_consent() {
     assert!(!from_above.allows(&variable));
     let by_name = Consent::from_directory(&stranger, &fixture.shop, &grants);
     assert!(by_name.missing().is_empty() && by_name.allows(&variable));
+}
+
+#[test]
+fn file_without_consent_is_not_read_if_no_user_can_be_asked() {
+    let root = tempfile::tempdir().expect("a directory");
+    let shop = root.path().join("shop");
+    fs::create_dir(&shop).expect("created");
+    fs::write(root.path().join("outside"), "web: serve").expect("written");
+    symlink("../outside", shop.join("Procfile")).expect("a link");
+
+    let asking = Consent::new(&shop, &Grants::default());
+    assert!(asking.open(Path::new("Procfile")).is_ok());
+
+    let closed = Consent::new(&shop, &Grants { is_final: true, ..Grants::default() });
+    assert!(closed.open(Path::new("Procfile")).is_err());
 }

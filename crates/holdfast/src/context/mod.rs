@@ -124,7 +124,7 @@ impl Context {
         let path = saved_path();
         let saved = SavedContexts::load(path.as_deref())?;
 
-        let grants = Grants { typed: Vec::new(), store: path.as_deref().map(ConsentFile::beside) };
+        let grants = Grants { store: path.as_deref().map(ConsentFile::beside), ..Grants::default() };
         let app_of_manifest = manifest::here().ok().and_then(|text| app_of(&text));
         let app_here = app_of_manifest.or_else(|| manifest::compose::app_here(&grants));
 

@@ -152,7 +152,7 @@ mod tests {
             fs::write(shop.join(name), "text").expect("written");
         }
         let copied = |to: &str, typed: Vec<String>| {
-            let consent = Consent::new(&shop, &Grants { typed, store: None });
+            let consent = Consent::new(&shop, &Grants { typed, ..Grants::default() });
             let to = dir.path().join(to);
             copy(&shop, &to, "/target\n!.git", &consent).expect("copied");
             names.map(|name| to.join(name).exists())

@@ -8,6 +8,11 @@ pub enum GenerateError {
     /// The evidence is weak or conflicts, so the user has to choose.
     #[error("{0}")]
     Undecided(Question),
+    /// A command is too long to be taken apart.
+    #[error(
+        "the build command has more than {max} bytes; put it into a shell script, and name that script instead"
+    )]
+    LongCommand { max: usize },
     /// The project's directory cannot be listed.
     #[error(transparent)]
     Folder(#[from] ReadError),

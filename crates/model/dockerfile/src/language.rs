@@ -13,7 +13,7 @@ use super::{
     folder::{Folder, resolve},
     generated::{Generated, Start},
     settings::{Answer, Choice, Question, SettingKey, Settings},
-    source::Source,
+    source::{SCRIPT_BYTES_MAX, Source},
     syntax::is_word,
 };
 use evidence::{Evidence, Strength};
@@ -52,6 +52,10 @@ pub(super) fn generate(
     directory: &str,
     settings: &Settings,
 ) -> Result<Generated, GenerateError> {
+    if settings.build_command.as_ref().is_some_and(|command| command.len() > SCRIPT_BYTES_MAX) {
+        return Err(GenerateError::LongCommand { max: SCRIPT_BYTES_MAX });
+    }
+
     let source = Source::open(folder, directory, settings)?;
     if let Some(name) = &settings.language {
         let language = language_named(name)?;

@@ -10,6 +10,9 @@ use super::{
 /// The entries of one directory that are searched for a program.
 const SEARCHED_MAX: usize = 64;
 
+/// The longest command or script that is taken apart, in bytes. Scripts that call each other would multiply longer ones.
+pub(super) const SCRIPT_BYTES_MAX: usize = 4096;
+
 pub(super) struct Source<'a> {
     pub folder: &'a dyn Folder,
     pub directory: &'a str,

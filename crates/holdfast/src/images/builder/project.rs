@@ -57,13 +57,17 @@ pub(super) async fn read(
     enter_folder(&checkout.source.dir)?;
 
     // Allow the project to read its whole repository, including paths outside its own folder.
-    let grants = Grants { typed: vec![FOLDER.to_owned()], store: None };
+    let grants = Grants { typed: vec![FOLDER.to_owned()], store: None, is_final: true };
     let env = match checkout.pull {
         Some(_) => manifest::Target::Preview(job.env.as_str()),
         None => manifest::Target::Env(job.env.as_str()),
     };
     let selection = select_files(&checkout.source.files)?;
     let manifest_path = &selection.manifest_path();
+    if selection.settings_path().canonicalize().is_ok_and(|real| !real.starts_with(FOLDER)) {
+        return Err(failure("holdfast.toml is a link to a file that is not in its repository"));
+    }
+
     let mut notes = Vec::new();
     if job.release.as_ref().is_some_and(|release| release.lacks_image) {
         output::note(LACKS_IMAGE);

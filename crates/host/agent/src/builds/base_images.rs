@@ -14,7 +14,7 @@ use holdfast_api::{
     builds::{BASE_IMAGES_MAX, BaseImage, BaseImageAccess, BuildCall, PullLogin},
 };
 use holdfast_oci::{Descriptor, Login, Registries, Source, Trust};
-use holdfast_types::{ByteSize, Digest, InstanceId};
+use holdfast_types::{ByteSize, Digest, InstanceId, plan::PinnedImage};
 use std::{collections::BTreeMap, io, sync::Arc};
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -151,7 +151,7 @@ pub(super) async fn check_cache(client: &NodeClient, id: InstanceId, record: Rec
         return Some(Discard::TooManyImages);
     }
 
-    let checks = record.private_images.into_iter().map(|(reference, digest)| async move {
+    let checks = record.private_images.into_iter().map(|PinnedImage { reference, digest }| async move {
         let why = ask_server(client, id, reference.clone(), Some(digest)).await.err()?;
         Some(Discard::ImageRefused { reference, why })
     });

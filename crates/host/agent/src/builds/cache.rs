@@ -95,8 +95,8 @@ impl Cache {
         let env = self.env;
         blocking(move || {
             let mut record = caches.records.read(env);
-            let earlier = record.private_images.insert(image.reference, image.digest.clone());
-            if earlier == Some(image.digest) { Ok(()) } else { caches.records.write(env, &record) }
+            let is_new = record.private_images.insert(image);
+            if is_new { caches.records.write(env, &record) } else { Ok(()) }
         })
         .await
     }

@@ -1,9 +1,9 @@
 //! What an agent remembers about each cache. It is kept outside the cache, so that no build can change it.
 
 use holdfast_os::{DiskError, RealDisk, replace_file};
-use holdfast_types::{Digest, EnvId};
+use holdfast_types::{EnvId, plan::PinnedImage};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, fs, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fmt, fs, io, path::PathBuf, time::Duration};
 
 /// How long the record of a deleted cache is kept.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(180 * 86_400);
@@ -63,8 +63,8 @@ impl fmt::Display for Discard {
 pub(super) struct Record {
     /// Why the cache was deleted, until the next build has been told.
     pub(super) discarded: Option<Discard>,
-    /// The private images that its builds have got, by their references.
-    pub(super) private_images: BTreeMap<String, Digest>,
+    /// The private images that its builds have got. A tag that has moved is there once for each digest.
+    pub(super) private_images: BTreeSet<PinnedImage>,
 }
 
 /// The records of a host, each in a file with the name of its cache.

@@ -1,6 +1,7 @@
 use crate::{
     DeployedImage, Settings,
     compiled::testing::output_with,
+    source::SCRIPT_BYTES_MAX,
     tests::{Project, check, output},
 };
 
@@ -105,4 +106,16 @@ fn refusals_name_the_way_of_the_language() {
     for (files, wanted) in cases {
         check(&output(files), &["error: ", wanted]);
     }
+}
+
+#[test]
+fn long_commands_and_scripts_are_not_taken_apart() {
+    let long = "echo a && ".repeat(SCRIPT_BYTES_MAX / 8) + "true";
+    let settings = Settings { build_command: Some(long.clone()), ..Settings::default() };
+    check(&output_with(&[EXPRESS], &settings), &["put it into a shell script"]);
+
+    let settings = Settings { build_command: Some("./build.sh".into()), ..Settings::default() };
+    let script = ("build.sh", long.as_str());
+    check(&output_with(&[EXPRESS, script], &settings), &["bash build.sh", "!echo a"]);
+    check(&output_with(&[FLASK, FLASK_APP, script], &settings), &["bash build.sh", "!echo a"]);
 }

@@ -10,7 +10,11 @@ use super::{
     scripts::{self, CALL_DEPTH_MAX},
     shell::{self, Action, Call, Manager, Target},
 };
-use crate::{error::GenerateError, folder::resolve, source::lines};
+use crate::{
+    error::GenerateError,
+    folder::resolve,
+    source::{SCRIPT_BYTES_MAX, lines},
+};
 
 /// The scripts that a package manager runs during an installation, in their order.
 pub(super) const INSTALL_SCRIPTS: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
@@ -124,7 +128,7 @@ pub(super) fn with_shell_scripts(project: &Project<'_>, command: &str) -> Result
             !line.contains(['$', '[', '{', '#', ';', '<', '\\', '`', '(', '|'])
                 && !line.starts_with("source ")
         });
-        if is_plain && !commands.is_empty() {
+        if is_plain && !commands.is_empty() && commands.concat().len() <= SCRIPT_BYTES_MAX {
             steps.push(in_directory(".", &commands.join(" && ")));
         } else {
             steps.push(format!("bash {file}"));
@@ -204,6 +208,10 @@ impl Planner<'_> {
     }
 
     fn clean(&mut self, directory: &str, script: &str, depth: usize) -> Remainder {
+        if depth > 0 && script.len() > SCRIPT_BYTES_MAX {
+            return Remainder::Unchanged;
+        }
+
         let mut directory = directory.to_owned();
         let mut kept = Vec::new();
         let mut is_changed = false;

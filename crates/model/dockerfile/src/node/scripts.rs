@@ -6,7 +6,7 @@ use super::{
     shell::{self, Action, Call, Target},
     workspace::fits,
 };
-use crate::{folder::resolve, syntax::is_word};
+use crate::{folder::resolve, source::SCRIPT_BYTES_MAX, syntax::is_word};
 
 /// The commands that are followed from one script. Scripts can call each other in a circle.
 const COMMANDS_MAX: usize = 512;
@@ -263,6 +263,10 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn script(&mut self, directory: &str, script: &str, depth: usize) {
+        if depth > 0 && script.len() > SCRIPT_BYTES_MAX {
+            return;
+        }
+
         let mut directory = directory.to_owned();
         for command in shell::commands(script) {
             if depth > CALL_DEPTH_MAX || self.commands.len() >= COMMANDS_MAX {

@@ -23,8 +23,9 @@ const BUILD_STEPS: [BuildStep; 3] = [
     BuildStep { package: "symfony/asset-mapper", command: "asset-map:compile" },
 ];
 
-/// The rules of a `.gitignore` that match `.env` in its own directory, without a leading `/` or `**/`.
+/// The rules of a `.gitignore` that match a file in its own directory, without a leading `/` or `**/`.
 const RULES_FOR_ENV: [&str; 5] = [".env", ".env*", "*.env", "*.env*", ".*"];
+const RULES_FOR_PROD: [&str; 6] = [".env.prod", ".env.prod*", ".env.*", ".env*", "*.env*", "*.prod"];
 
 const URL_VARIABLE: &str = "DATABASE_URL";
 
@@ -66,7 +67,8 @@ pub(super) fn read_config(
 /// Symfony commits `.env`, and keeps a developer's secrets in `.env.local`. A project whose `.gitignore` lists `.env`
 /// uses that file for secrets, so it stays out, and Symfony reads `.env.dist` instead.
 fn admit_committed_variables(source: &Source<'_>, setup: &mut Setup) -> Result<String, GenerateError> {
-    let is_private = ignores_env(&source.text(".gitignore")?);
+    let gitignore = source.text(".gitignore")?;
+    let is_private = ignores(&gitignore, &RULES_FOR_ENV);
     let candidates = if is_private { ".env.dist" } else { ".env .env.dist" };
     let Some(&defaults) = source.existing_paths(candidates).first() else {
         // Symfony does not start without the file.
@@ -75,7 +77,7 @@ fn admit_committed_variables(source: &Source<'_>, setup: &mut Setup) -> Result<S
     };
 
     let mut files = vec![defaults];
-    if !is_private {
+    if !is_private && !ignores(&gitignore, &RULES_FOR_PROD) {
         files.extend(source.existing_paths(".env.prod"));
     }
 
@@ -93,11 +95,11 @@ fn admit_committed_variables(source: &Source<'_>, setup: &mut Setup) -> Result<S
 }
 
 /// The last rule that matches decides, as in Git.
-fn ignores_env(gitignore: &str) -> bool {
+fn ignores(gitignore: &str, matching_rules: &[&str]) -> bool {
     let mut is_ignored = false;
     for line in lines(gitignore) {
         let rule = line.trim_start_matches('!').trim_start_matches("**").trim_start_matches('/');
-        if RULES_FOR_ENV.contains(&rule) {
+        if matching_rules.contains(&rule) {
             is_ignored = !line.starts_with('!');
         }
     }

@@ -220,6 +220,9 @@ fn symfony_gets_its_env_file_only_if_git_has_it() {
     assert_eq!(generated.needs.postgres_variable.as_deref(), Some("DATABASE_URL"));
     check(&generated.needs.release_command.unwrap_or_default(), &["doctrine:migrations:migrate"]);
 
+    let generated = generate(SYMFONY, &[env, (".env.prod", ""), (".gitignore", ".env.prod")]);
+    check(&default_ignore(&generated.dockerfile), &["\n!.env\n", "!\n!.env.prod"]);
+
     let generated = generate(SYMFONY, &[env, (".gitignore", "/.env")]);
     check(&default_ignore(&generated.dockerfile), &["!\n!.env\n"]);
     check(&generated.dockerfile, &["touch .env"]);

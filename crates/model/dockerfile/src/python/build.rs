@@ -6,7 +6,7 @@
 use crate::{
     error::GenerateError,
     settings::{Answer, Choice, Question, SettingKey},
-    source::{Source, lines},
+    source::{SCRIPT_BYTES_MAX, Source, lines},
     syntax::is_word,
 };
 
@@ -61,7 +61,9 @@ impl Steps {
             };
 
             let script = source.text(path)?;
-            if let Some(inner_steps) = split_steps(&script) {
+            if script.len() <= SCRIPT_BYTES_MAX
+                && let Some(inner_steps) = split_steps(&script)
+            {
                 for inner_step in inner_steps {
                     steps.add(inner_step);
                 }
