@@ -133,6 +133,21 @@ fn apps_in_subfolders_are_offered() {
 }
 
 #[test]
+fn member_of_a_workspace_is_installed_from_the_root() {
+    let root = ("package.json", r#"{"packageManager": "pnpm@10.18.0"}"#);
+    let members = ("pnpm-workspace.yaml", "packages: [apps/*]");
+    let lock = ("pnpm-lock.yaml", "lockfileVersion: '9.0'");
+    let fixture = Fixture::new(&[root, members, lock, (".git/HEAD", ""), ("apps/web/package.json", PACKAGE)]);
+
+    let mut in_member = fixture.command("init --dockerfile");
+    let refused = run(in_member.current_dir(fixture.0.path().join("shop/apps/web")));
+    refused.has_code(Code::ConfirmationRequired).stderr_has(&["where the workspace has its package.json"]);
+
+    fixture.run("init --dockerfile --dir apps/web").success();
+    assert!(fixture.text("apps/web/Dockerfile").expect("written").contains("pnpm install --frozen-lockfile"));
+}
+
+#[test]
 fn dir_chooses_a_folder_inside_the_current_directory() {
     let fixture = Fixture::new(&[("apps/web/package.json", PACKAGE), ("../other/package.json", PACKAGE)]);
     std::os::unix::fs::symlink("../../other", fixture.0.path().join("shop/apps/link")).expect("linked");

@@ -14,6 +14,7 @@ use crate::{
     prompt::{ask, has_terminal, not_confirmed},
 };
 use clap::{Args, Subcommand};
+use holdfast_dockerfile::Folder as _;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -146,6 +147,17 @@ pub async fn require_consent_for_manifest(
     result
 }
 
+/// Describes what a project wants. For a folder above it, this adds why the project may need that.
+fn describe(consent: &Consent, thing: &Thing) -> String {
+    for parent in consent.parents() {
+        let real = consent.resolve(Path::new(&parent.path));
+        if real.is_ok_and(|real| *thing == Thing::Path(real)) {
+            return format!("{}, where the workspace has its package.json", thing.description());
+        }
+    }
+    thing.description()
+}
+
 /// Asks the user to allow everything that the project has tried to read without consent.
 ///
 /// # Errors
@@ -160,7 +172,7 @@ pub fn require_consent(consent: &Consent) -> Result<(), Failure> {
 
         let folder = consent.checkout().display();
         if !has_terminal() {
-            let things: Vec<String> = missing.iter().map(Thing::description).collect();
+            let things: Vec<String> = missing.iter().map(|thing| describe(consent, thing)).collect();
             let what = format!(
                 "the project in {folder} needs your consent to read {}; nothing was built or sent",
                 things.join(", ")
@@ -172,7 +184,7 @@ pub fn require_consent(consent: &Consent) -> Result<(), Failure> {
         let shown = &missing[..missing.len().min(QUESTION_THINGS_MAX)];
         output::note(&output::plain(&format!("The project in {folder} wants to read:")));
         for thing in shown {
-            output::note(&output::plain(&format!("  {}", thing.description())));
+            output::note(&output::plain(&format!("  {}", describe(consent, thing))));
         }
         output::note("Its builds and its app can send what they read anywhere.");
 

@@ -112,7 +112,7 @@ http {{
     add_header Cache-Control $cache_control;
     error_page 404 /404.html;
     location ~ /\.(?!well-known/) {{ return 404; }}
-    location ~ ^/(Dockerfile|holdfast\.toml)$ {{ return 404; }}
+    location ~ ^/(Dockerfile|holdfast\.toml)$|\.env$|/id_(rsa|ecdsa|ed25519)$ {{ return 404; }}
     location ~ \.(html|css|m?js|json|map|wasm|ico|png|jpe?g|svg|webp|woff2|txt|xml)$ {{ try_files $uri =404; }}
     location / {{ try_files $uri $uri.html $uri/ {fallback}; }}
   }}

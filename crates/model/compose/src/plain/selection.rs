@@ -9,7 +9,7 @@ use super::{
     own_dockerfile::Stage,
     procfile::{self, Line},
 };
-use crate::{FILES_LABEL, FileKind, Translator, passwords::has_word, yaml::At};
+use crate::{FILES_LABEL, FileKind, Translator, passwords::has_word, project::inside, yaml::At};
 use holdfast_dockerfile::{GENERATED_HEADER, PROJECT_FILES, resolve};
 
 /// The files of each language by which the user can ask for a generated Dockerfile.
@@ -139,7 +139,8 @@ fn deployed(translator: &mut Translator<'_>, label: &str) -> Selection {
     let mut selection = Selection { origin: Origin::Deployed, paths: Vec::new() };
     for path in label.split(',') {
         let Some(kind) = FileKind::of(path).filter(|kind| is_translated(*kind)) else { continue };
-        if selection.rival_of(kind).is_some() {
+        // Any Dockerfile can write this label, so it must not lead out of the folder.
+        if selection.rival_of(kind).is_some() || inside("", path).is_none() {
             continue;
         }
 

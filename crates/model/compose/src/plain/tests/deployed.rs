@@ -174,3 +174,9 @@ fn deployed_volume_stays_and_gets_no_empty_successor() {
     // A new preview has the release of another environment, and no volumes yet.
     check(&output_for(&project, deployed_from("Dockerfile")), &["name = \"storage\""]);
 }
+
+#[test]
+fn label_cannot_name_a_file_outside_the_folder() {
+    let deployed = with_image(&[(FILES_LABEL, "../other/Dockerfile")]);
+    check(&output_for(&[DOCKERFILE], deployed), &["[processes.web]", "!../other"]);
+}
