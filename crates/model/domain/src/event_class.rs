@@ -336,6 +336,7 @@ const fn class_of_git(GitEvent { env, change }: &GitEvent) -> Class<'static> {
         | GitChange::Ended { .. }
         | GitChange::Identified { .. } => STEP,
         GitChange::Connected(_)
+        | GitChange::ConnectedWithOptions(_)
         | GitChange::Disconnected
         | GitChange::Paused
         | GitChange::Resumed { .. }

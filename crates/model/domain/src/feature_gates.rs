@@ -18,7 +18,6 @@
 //! - `NewRun.skips_entrypoint`: [`Event::feature`]. Version 1.0 would give the command to the entry point.
 //! - `DeployFailure::Answers`: [`Event::feature`]. Until then edges are not asked for answers, and no deploy is judged by them.
 //! - `DeployFailure::WrongPort`: [`Event::feature`]. Until then `plan/wrong_ports.rs` lets such a deploy wait for its deadline.
-//! - `GitSource.port`: [`Event::feature`] asks for it in the settings of a connection.
 //! - `DeployPolicy.check_answers`: [`Event::feature`] asks for it in a new release that turns it off.
 //! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
 //! - `Event::Incident`: [`Event::feature`]. Until then `alert_routing.rs` sends the alerts that version 1.0 sends.
@@ -27,7 +26,9 @@
 //! - `GitChange::Granted`: [`Event::feature`].
 //! - `GitChange::GrantRevoked`: [`Event::feature`].
 //! - `GitChange::SubmodulesSet`: [`Event::feature`]. Until then all submodules on the same host get the credentials.
-//! - `GitSource.files`: [`Event::feature`] asks for it in a connection. A builder of version 1.0 would take other files.
+//! - `GitChange::ConnectedWithOptions`: [`Event::feature`]. A builder of version 1.0 would take other files.
+//! - `GitSource.files`: only `GitChange::ConnectedWithOptions` stores it.
+//! - `GitSource.port`: only `GitChange::ConnectedWithOptions` stores it.
 //! - `Recipients::Builds`: [`Event::feature`] asks for it in a new version of secrets.
 //! - `VersionDetails::Copied`: [`Event::feature`]. Until then a copy counts as a value of the connection's maker.
 //! - `ChannelKind::Email`: [`Event::feature`] asks for it in a new channel.

@@ -21,14 +21,14 @@ pub struct GitSource {
     /// The project's folder in the repository; empty for the top folder.
     pub dir: String,
     /// The files in that folder that describe the app, in their order; empty for those that a build finds.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub files: Vec<String>,
     /// Git's pathspecs for the files that a push must change to be deployed; empty for all files.
     pub paths: Vec<String>,
     /// The published ports of a Compose file that become public.
     pub publish: BTreeSet<u16>,
     /// The port of an app that has neither a manifest nor a Compose file, if the user has chosen one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub port: Option<NonZeroU16>,
     /// Whether each pull request for the branch gets a preview.
     pub previews: bool,

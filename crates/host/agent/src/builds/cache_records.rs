@@ -51,8 +51,8 @@ impl fmt::Display for Discard {
             Self::TooManyImages => write!(f, "the last one had too many different private images"),
             Self::OtherOwners => write!(
                 f,
-                "earlier builds were started by another user, token or Git connection, or other people had set the \
-                 variables and secrets"
+                "its host has none for it; a build gets the cache of earlier ones only if the same user, token or Git \
+                 connection has started it, and the same people have set the variables and secrets"
             ),
         }
     }

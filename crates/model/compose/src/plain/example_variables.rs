@@ -114,8 +114,8 @@ fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: 
 
     if !others.is_empty() {
         let text = format!(
-            "the app may also read {}; this file gives no values, so set what you need with `holdfast vars set`, or with \
-             `holdfast secrets set` if it is secret",
+            "the app may also read {}; this file gives no values, so set what you need with `holdfast vars set NAME=VALUE`, or with \
+             `holdfast secrets set NAME` if it is secret",
             listed(&others)
         );
         translator.note(&At::new(path, ""), text);

@@ -189,11 +189,13 @@ pub(super) fn check_production(translator: &mut Translator<'_>, selection: &Sele
         let scripts = package_scripts(translator, &build.context);
 
         let mut choices = Vec::new();
-        let reason = if is_development_command(&script, &scripts) && !is_chosen {
+        let reason = if let Some(why) = why_unfit(&script, &scripts)
+            && !is_chosen
+        {
             let answer = Answer::OwnSetting { key: SettingKey::StartCommand, example: "COMMAND".to_owned() };
             choices
                 .push(Choice { effect: "start the image with a command of your choice".to_owned(), answer });
-            format!("{} starts `{script}`, which is a server for development", workload.name)
+            format!("{} starts `{script}`, which {why}", workload.name)
         } else if let Some(file) = django_debug_file(translator, &build.context, &stage) {
             if selection.origin == Origin::Default {
                 let paths: Vec<&str> = selection.paths.iter().map(String::as_str).collect();
@@ -213,6 +215,17 @@ pub(super) fn check_production(translator: &mut Translator<'_>, selection: &Sele
             ask(translator, &at, Question { reason, choices });
         }
     }
+}
+
+/// Why a command cannot serve visitors here, if that is known. The text goes on from "which".
+fn why_unfit(script: &str, package_scripts: &BTreeMap<String, String>) -> Option<&'static str> {
+    if is_development_command(script, package_scripts) {
+        return Some("is a server for development");
+    }
+    if script.starts_with("litefs mount") {
+        return Some("needs FUSE, and apps may mount no file systems");
+    }
+    None
 }
 
 /// The choices to build the app in another way than with this Dockerfile.

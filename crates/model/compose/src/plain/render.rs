@@ -100,7 +100,7 @@ pub(super) fn read(translator: &mut Translator<'_>, path: &str) -> Option<App> {
     for service in services.iter().filter(|service| service.kind != Kind::KeyValue) {
         if blueprint.has_too_much(service.node) {
             let text = format!(
-                "too many variables (maximum {VARIABLES_MAX}, with {VALUE_BYTES_MAX} bytes); set some with `holdfast vars set`"
+                "too many variables (maximum {VARIABLES_MAX}, with {VALUE_BYTES_MAX} bytes); set some with `holdfast vars set NAME=VALUE`"
             );
             reader.translator.refuse(&service.node.at, text);
             return None;

@@ -39,7 +39,7 @@ if (($_SERVER["HTTP_X_FORWARDED_PROTO"] ?? "") === "https") {
 /// The instructions that configure PHP, for the server and for the command line alike.
 pub(super) fn php_instructions(release: &Release) -> String {
     let ini = write_file(&format!("/etc/php/{}/mods-available/holdfast.ini", release.php), PHP_INI);
-    format!("{ini}RUN phpenmod holdfast && a2enmod -q rewrite headers expires remoteip\n")
+    format!("{ini}RUN a2enmod -q rewrite headers expires remoteip && phpenmod holdfast\n")
 }
 
 /// The instructions that make Apache serve the folder `root` of the project.

@@ -14,6 +14,7 @@ use crate::{
     folder::resolve,
     settings::{Answer, Choice, Question, SettingKey},
     source::Source,
+    syntax::is_word,
 };
 
 /// The modules in which an app usually reads its variables, in the project's folder or beside the app.
@@ -138,7 +139,8 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
     }
     if app.needs.postgres_variable.is_some() {
         app.database = Some(DatabaseKind::Postgres);
-        app.needs.release_command = migration_command(source, dependencies, &module);
+        let module = served_module(source, &app.start.server).unwrap_or(&module);
+        app.needs.release_command = migration_command(source, dependencies, module);
     } else if code.contains("sqlite") {
         app.notes.push("an SQLite database is lost with each deploy unless it is in a volume".into());
     }
@@ -162,9 +164,23 @@ fn append_settings(source: &Source<'_>, app_path: &str, code: &mut Code) {
     }
 }
 
+/// The module that a server imports, as `shop` in `gunicorn shop:app`. It may only call the factory of another module.
+fn served_module<'a>(source: &Source<'_>, server: &'a str) -> Option<&'a str> {
+    for word in server.split([' ', '\'', '"']) {
+        if let Some((module, _)) = word.split_once(':')
+            && is_word(module)
+            && source.has(&format!("{}.py", module.replace('.', "/")))
+        {
+            return Some(module);
+        }
+    }
+    None
+}
+
 fn migration_command(source: &Source<'_>, dependencies: &Dependencies, module: &str) -> Option<String> {
     if dependencies.has("flask-migrate") && source.has("migrations/env.py") {
-        return Some(format!("flask --app {module} db upgrade"));
+        // Flask has the option `--app` only since version 2.2.
+        return Some(format!("env FLASK_APP={module} flask db upgrade"));
     }
     if dependencies.has("alembic") && source.has("alembic.ini") {
         return Some("alembic upgrade head".into());

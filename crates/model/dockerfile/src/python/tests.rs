@@ -319,3 +319,17 @@ fn python_values_cannot_add_instructions() {
     let settings = Settings { output_dir: Some("a\nRUN b".into()), ..Settings::default() };
     check(&plan_with(&[FLASK], &settings), &["error: "]);
 }
+
+#[test]
+fn migrations_of_flask_load_the_module_that_is_served() {
+    let factory =
+        "def create_app():\n    app = Flask(__name__)\n    url = os.environ['DATABASE_URL']\n    return app";
+    let files = [
+        ("requirements.txt", "flask\nflask-migrate\npsycopg2-binary"),
+        ("app/__init__.py", factory),
+        ("shop.py", "from app import create_app"),
+        ("migrations/env.py", ""),
+        ("Procfile", "web: gunicorn shop:app"),
+    ];
+    check(&plan(&files), &["env FLASK_APP=shop flask db upgrade"]);
+}

@@ -114,7 +114,7 @@ fn connect(
         }
     }
 
-    let change = GitChange::Connected(Box::new(settings.clone()));
+    let change = GitChange::connected(settings.clone());
     target.events.push(Event::Git(GitEvent { env, change }));
 
     let has_other_submodules = match state.git.get(&env) {

@@ -16,6 +16,7 @@
 pub(crate) mod decide;
 mod grants;
 mod identity;
+mod settings_of_1_0;
 mod state;
 
 pub use grants::{GitRefusal, PushGrant};
@@ -42,8 +43,9 @@ pub struct GitEvent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GitChange {
-    /// The environment follows this source for as long as the event's actor may deploy there.
-    Connected(Box<Settings>),
+    /// The environment follows this source for as long as the event's actor may deploy there. This stores no
+    /// `files` and no `port`; [`Self::connected`] chooses the variant.
+    Connected(#[serde(with = "settings_of_1_0")] Box<Settings>),
     Disconnected,
     Paused,
     /// Pushes are deployed again, as long as the log has this identity.
@@ -121,14 +123,22 @@ pub enum GitChange {
     SubmodulesSet {
         urls: BTreeSet<String>,
     },
+    /// Like [`Self::Connected`], for settings that version 1.0 does not have. Stored as text, so it may get new fields.
+    ConnectedWithOptions(#[serde(with = "crate::codec::as_text")] Box<Settings>),
 }
 
 impl GitChange {
+    /// The change that records these settings, in the oldest form that holds them.
+    pub fn connected(settings: Settings) -> Self {
+        if settings.source.files.is_empty() && settings.source.port.is_none() {
+            Self::Connected(Box::new(settings))
+        } else {
+            Self::ConnectedWithOptions(Box::new(settings))
+        }
+    }
+
     /// Whether version 1.0 cannot read it.
     pub(crate) const fn is_new_in_1_1(&self) -> bool {
-        if let Self::Connected(settings) = self {
-            return settings.source.port.is_some() || !settings.source.files.is_empty();
-        }
         matches!(
             self,
             Self::Identified { .. }
@@ -136,6 +146,7 @@ impl GitChange {
                 | Self::Granted { .. }
                 | Self::GrantRevoked { .. }
                 | Self::SubmodulesSet { .. }
+                | Self::ConnectedWithOptions(_)
         )
     }
 }
@@ -156,7 +167,7 @@ impl GitEvent {
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let kind = match self.change {
-            GitChange::Connected(_) => "git.connected",
+            GitChange::Connected(_) | GitChange::ConnectedWithOptions(_) => "git.connected",
             GitChange::Disconnected => "git.disconnected",
             GitChange::Paused => "git.paused",
             GitChange::Resumed { .. } => "git.resumed",

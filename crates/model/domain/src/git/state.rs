@@ -178,7 +178,10 @@ impl Connection {
     /// release.
     fn apply(&mut self, change: &GitChange, envelope: &Envelope, release: Option<u32>) {
         match change {
-            GitChange::Connected(_) | GitChange::Disconnected | GitChange::Identified { .. } => {}
+            GitChange::Connected(_)
+            | GitChange::ConnectedWithOptions(_)
+            | GitChange::Disconnected
+            | GitChange::Identified { .. } => {}
             GitChange::Requested { push: number, privileges } => {
                 self.edit(*number, |push| push.requested.clone_from(privileges));
             }
@@ -310,7 +313,9 @@ impl State {
 
         let mut release_number = None;
         match change {
-            GitChange::Connected(settings) => self.connect(envelope, *env, settings),
+            GitChange::Connected(settings) | GitChange::ConnectedWithOptions(settings) => {
+                self.connect(envelope, *env, settings);
+            }
             GitChange::Disconnected => {
                 self.git.remove(env);
             }

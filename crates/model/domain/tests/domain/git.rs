@@ -465,3 +465,14 @@ fn build_of_a_preview_makes_way_for_that_of_production() {
     assert!(fixture.sim.state.runs.get(run).is_some_and(|run| run.started.is_some()));
     assert_eq!(fixture.push(of_preview).state, PushState::Skipped);
 }
+
+#[test]
+fn named_files_and_port_survive_the_log() {
+    let mut named = *settings();
+    named.source.files = vec!["docker/Dockerfile".into()];
+    named.source.port = std::num::NonZeroU16::new(3000);
+
+    let change = GitChange::connected(named);
+    let bytes = postcard::to_stdvec(&change).expect("encoded");
+    assert_eq!(postcard::from_bytes::<GitChange>(&bytes).expect("decoded"), change);
+}

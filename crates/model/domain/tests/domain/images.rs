@@ -204,6 +204,7 @@ fn route_is_http_by_default() {
 /// An app whose variable `PORT` refers to the port that its manifest leaves open.
 fn without_port() -> Manifest {
     let mut shop = manifest("shop", "1", &[("web", 1, 64)], Some("shop.test"));
+    shop.routes[0].mode = None;
     shop.routes[0].port = None;
     let web = shop.processes.get_mut("web").expect("declared");
     web.ports.clear();
@@ -240,7 +241,6 @@ fn url_before_the_build_is_that_of_the_release() {
     let (sim, _) = cluster();
     let mut shop = without_port();
     shop.routes[0].host = None;
-    shop.routes[0].mode = None;
 
     for (env, url) in [("prod", "http://shop.localhost"), ("pr-7", "http://shop--pr-7.localhost")] {
         let before = sim.state.route_urls(sim.org, &name(env), &shop, Default::default());

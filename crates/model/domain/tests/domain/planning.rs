@@ -423,7 +423,7 @@ fn deploy_on_wrong_port(sim: &mut SimCluster, env: holdfast_types::EnvId) -> hol
     let notes = [(*id, vec![holdfast_types::InstanceNote::of_wrong_port(port)])];
     let node = instance.node;
     sim.agent_status(node).notes = std::sync::Arc::new(notes.into());
-    sim.run_with(2, report);
+    sim.plan();
     deploy
 }
 

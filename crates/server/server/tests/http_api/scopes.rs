@@ -135,7 +135,7 @@ impl Tenant {
 fn intrusion(operation: &Declared) -> Value {
     let on = ["env:main/shop/prod"];
     match operation.path.rsplit('/').next().unwrap_or_default() {
-        "apply" => manifest("shop", "prod", "intruder"),
+        "apply" | "urls" => manifest("shop", "prod", "intruder"),
         "certificates" => json!(certificate("site.test", 2027)),
         "tokens" => json!({ "name": "intruder", "role": "viewer", "on": on, "expires_in": "1h" }),
         "members" => json!({ "name": "intruder", "role": "viewer", "on": on }),

@@ -221,3 +221,9 @@ fn invalid_files_are_refused_with_their_place() {
         check(&output(&[DOCKERFILE, (name, text)]), &[wanted]);
     }
 }
+
+#[test]
+fn image_that_mounts_litefs_is_a_question() {
+    let dockerfile = ("Dockerfile", "FROM a\nCMD [\"litefs\", \"mount\"]");
+    check(&output(&[dockerfile]), &["needs FUSE", "start_command", "![processes.web]"]);
+}

@@ -396,7 +396,10 @@ impl Oracle {
                 }
             }
             Event::Git(GitEvent { env, change }) => match (change, envelope.actor) {
-                (GitChange::Connected(settings), Actor::Token(token)) => {
+                (
+                    GitChange::Connected(settings) | GitChange::ConnectedWithOptions(settings),
+                    Actor::Token(token),
+                ) => {
                     self.maker = Some(token);
                     // Another forge may call a stranger's commit one of the team.
                     if self
