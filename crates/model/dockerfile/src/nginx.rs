@@ -16,7 +16,7 @@ pub(super) const MANY_PAGES: &str = "/200.html =404";
 
 pub(super) struct Site {
     pub directory: String,
-    /// The start of the paths whose file names have a hash of their content.
+    /// A regular expression for the start of the paths whose file names have a hash of their content.
     pub hashed_prefix: Option<&'static str>,
     pub fallback: &'static str,
 }

@@ -123,7 +123,8 @@ const SVELTEKIT: Framework = Framework {
     build_runs_app: true,
     ..framework("a SvelteKit", "@sveltejs/kit @sveltejs/adapter-node", "vite build")
 };
-const ANGULAR_SITE: Site = single_page("dist/*/browser dist/browser", None);
+const ANGULAR_SITE: Site =
+    single_page("dist/*/browser dist/browser", Some("/(main|chunk|polyfills|styles)-[A-Z0-9]+[.](js|css)$"));
 const REMIX_SITE: Site = Site {
     signs: "ssr:false",
     hints: "ssr:false ssr:process ssr:!",

@@ -11,7 +11,7 @@ const FIRST_COLUMN_MINOR: u32 = 9;
 /// For a compiled package, that is the first release with wheels for Linux. For another, it is the first that is not
 /// known to fail there. The numbers follow the release notes of the packages. A number that is too high only leads to
 /// an older Python. One that is too low leads to a build from source.
-const FIRST_RELEASES: [(&str, &str); 28] = [
+const FIRST_RELEASES: [(&str, &str); 29] = [
     ("aiohttp", "3.7 3.8 3.8.3 3.9 3.10.5 3.13"),
     ("asyncpg", "0.22 0.24 0.27 0.29 0.30 0.31"),
     ("brotli", "1.0.9 1.0.9 1.0.9 1.1 1.1 1.2"),
@@ -25,6 +25,7 @@ const FIRST_RELEASES: [(&str, &str); 28] = [
     ("httptools", "0.1.2 0.3 0.5 0.6.1 0.6.2 0.7"),
     ("lxml", "4.6 4.6.4 4.9.2 4.9.3 5.3 6.0.1"),
     ("matplotlib", "3.3.3 3.5 3.6 3.7.3 3.9.2 3.10.5"),
+    ("multidict", "5 5.2 6.0.3 6.0.5 6.1 6.7"),
     ("numpy", "1.19.3 1.21.2 1.23.2 1.26 2.1 2.3.2"),
     ("orjson", "3.4.1 3.6.4 3.8.1 3.9.9 3.10.7 3.11.1"),
     ("pandas", "1.1.3 1.3.4 1.5.1 2.1.1 2.2.3 2.3.3"),
@@ -87,6 +88,10 @@ struct Companion {
 }
 
 const COMPILER: &str = "gcc g++ make libc6-dev";
+/// Version 14 of GCC has made errors of these warnings, which old releases of packages cause. The variable replaces the
+/// options of Python itself, so it also asks for optimisation.
+const COMPILER_OPTIONS: &str = "ARG CFLAGS=\"-O2 -Wno-error=incompatible-pointer-types -Wno-error=int-conversion \
+                                -Wno-error=implicit-function-declaration\"\n";
 
 /// The packages that have no wheels, or that load a library or run a program, with what they need from Debian.
 const ALWAYS_NEEDED: [(&str, &str); 13] = [
@@ -172,7 +177,7 @@ pub(super) enum Wheels {
     MayBeMissing,
 }
 
-/// The instruction that installs what the dependencies need from Debian, and `tools`. It is empty if there is nothing.
+/// The instructions that install what the dependencies need from Debian, and `tools`. They are empty if there is nothing.
 pub(super) fn debian_instruction(dependencies: &Dependencies, wheels: Wheels, tools: &[&str]) -> String {
     let mut rows = Vec::from(ALWAYS_NEEDED);
 
@@ -192,5 +197,9 @@ pub(super) fn debian_instruction(dependencies: &Dependencies, wheels: Wheels, to
     let mut packages: Vec<&str> = needed.iter().flat_map(|packages| packages.split(' ')).collect();
     packages.sort_unstable();
     packages.dedup();
-    system_packages(&[("", &packages.join(" "))], |_| !packages.is_empty())
+    let mut instructions = system_packages(&[("", &packages.join(" "))], |_| !packages.is_empty());
+    if wheels == Wheels::MayBeMissing {
+        instructions += COMPILER_OPTIONS;
+    }
+    instructions
 }

@@ -333,3 +333,13 @@ fn migrations_of_flask_load_the_module_that_is_served() {
     ];
     check(&plan(&files), &["env FLASK_APP=shop flask db upgrade"]);
 }
+
+#[test]
+fn old_package_is_compiled_without_the_new_errors_of_gcc() {
+    let pins = ("requirements.txt", "flask==3.0.0\nmultidict==6.0.4");
+    check(&plan(&[pins, APP]), &["Python 3.11", "multidict==6.0.4"]);
+    check(
+        &plan(&[pins, APP, (".python-version", "3.12")]),
+        &[" gcc ", "-Wno-error=incompatible-pointer-types"],
+    );
+}
