@@ -1,5 +1,5 @@
 //! Decides which private images a build may use as its base. A build gets an image only if the user or the push that
-//! started it could name that image in `image.ref` of the build's environment.
+//! started it could name that image in `image.ref` of the build's environment. A fork gets none.
 
 use holdfast_api::{
     Code,
@@ -49,12 +49,20 @@ pub(crate) async fn access(
 
 /// The caller who deploys the result of a build.
 fn deployer(state: &State, build: &NodeBuild) -> Result<Caller> {
-    // A connection from version 1.0 acts on behalf of the user who made it. Newer ones have tokens of their own.
-    let connection = build.push.and_then(|(connected, _)| state.git.get(&connected));
-    match connection.map(|connection| connection.identity) {
-        Some(Identity::Maker) => Ok(build.owner),
-        _ => Caller::deploying_as(state, build.owner.actor()),
+    if let Some((connected, number)) = build.push
+        && let Some(connection) = state.git.get(&connected)
+    {
+        // A fork acts with the token of all pull requests, and must not use what was granted to those of the team.
+        if connection.pushes.get(&number).is_none_or(|push| push.is_of_fork()) {
+            return Err(refused(Code::Forbidden, "a pull request from a fork gets no private images"));
+        }
+
+        // A connection from version 1.0 acts on behalf of the user who made it. Newer ones have tokens of their own.
+        if connection.identity == Identity::Maker {
+            return Ok(build.owner);
+        }
     }
+    Caller::deploying_as(state, build.owner.actor())
 }
 
 /// The pushed images of a repository that the builds on a node may use as their base, newest first.

@@ -54,8 +54,9 @@ pub(super) fn select(translator: &mut Translator<'_>) -> Selection {
         return named(translator);
     }
     match translator.deployed_label(FILES_LABEL) {
-        Some(label) => deployed(translator, label),
-        None => Selection { origin: Origin::Default, paths: present_files(translator) },
+        // Any Dockerfile can write this label, so it must not lead out of the folder.
+        Some(label) if label.split(',').all(|path| inside("", path).is_some()) => deployed(translator, label),
+        _ => Selection { origin: Origin::Default, paths: present_files(translator) },
     }
 }
 
@@ -139,8 +140,7 @@ fn deployed(translator: &mut Translator<'_>, label: &str) -> Selection {
     let mut selection = Selection { origin: Origin::Deployed, paths: Vec::new() };
     for path in label.split(',') {
         let Some(kind) = FileKind::of(path).filter(|kind| is_translated(*kind)) else { continue };
-        // Any Dockerfile can write this label, so it must not lead out of the folder.
-        if selection.rival_of(kind).is_some() || inside("", path).is_none() {
+        if selection.rival_of(kind).is_some() {
             continue;
         }
 

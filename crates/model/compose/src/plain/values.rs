@@ -37,7 +37,7 @@ fn check_variables(translator: &mut Translator<'_>, app: &App) {
         match value {
             Value::Literal(text) if PLATFORM_DOMAINS.iter().any(|domain| text.contains(domain)) => {
                 let text = format!(
-                    "{name} names a host of the old platform; `holdfast vars set` gives it another value"
+                    "{name} names a host of the old platform; `holdfast vars set NAME=VALUE` gives it another value"
                 );
                 translator.note(at, text);
             }

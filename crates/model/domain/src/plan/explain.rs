@@ -319,7 +319,13 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
     }
 
     for (number, count) in ready_by_release {
-        texts.push(format!("release {number} serves with {}", wait::counted(count, "instance")));
+        let instances = wait::counted(count, "instance");
+        if serving_number.is_some() {
+            texts.push(format!("release {number} serves with {instances}"));
+        } else {
+            // The ready instances of a first deploy may be only its databases.
+            texts.push(format!("release {number} has {instances} ready, but has never been live"));
+        }
     }
     texts.join(", ")
 }
