@@ -64,7 +64,8 @@ impl<'a> Translator<'a> {
         let is_in_image =
             generated.is_some_and(|generated| generated.evidence.iter().any(|path| path == ".env"));
         if !is_in_image && !self.variables.from_files.is_empty() {
-            let text = "not used without a Compose file; set variables with `holdfast vars set` or `holdfast secrets set`";
+            let text = "not used without a Compose file; set variables with `holdfast vars set NAME=VALUE` or \
+                        `holdfast secrets set NAME`";
             self.note(&At::new(".env", ""), text);
         }
     }

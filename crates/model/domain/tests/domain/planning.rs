@@ -446,3 +446,17 @@ fn app_on_another_port_waits_until_the_upgrade_is_finalised() {
     let deploy = deploy_on_wrong_port(&mut sim, env);
     assert!(sim.state.deploys[&deploy].state.is_active());
 }
+
+#[test]
+fn first_release_does_not_serve_before_it_is_live() {
+    let mut sim = SimCluster::new();
+    sim.add_agent("a", 512);
+    sim.apply(manifest("shop", "1", &[("web", 1, 64), ("db", 1, 64)], None)).expect("accepted");
+    sim.run_with(5, |state, id| match state.instances[&id].process.as_str() {
+        "db" => Change::Ready,
+        _ => Change::Booting,
+    });
+
+    let text = plan::serves(&sim.state, sim.env("shop", "prod"));
+    assert_eq!(text, "release 1 has 1 instance ready, but has never been live");
+}
