@@ -23,7 +23,7 @@ fn push_asks_for_the_file_and_a_deployed_app_keeps_it() {
 
     // Neither a push nor an apply asks again, although nothing names the file now.
     fixture.cli("git connect --file=", "").success().stderr_has(&["compose.yaml:1: left aside"]);
-    assert!(fixture.json("git")["source"]["files"].is_null());
+    assert_eq!(fixture.json("git")["source"]["files"], serde_json::json!([]));
     let mut apply = fixture.platform.program(crate::support::PROGRAM);
     apply.current_dir(&shop.dir).args("apply --plan --remote --dir web --app shop".split(' '));
     crate::support::run(&mut apply).success().stderr_has(&["compose.yaml:1: left aside"]);
