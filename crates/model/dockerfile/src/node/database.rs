@@ -17,7 +17,6 @@ const EXAMPLE_FILES: [&str; 3] = [".env.example", ".env.sample", ".env.template"
 const POSTGRES_DRIVERS: &str = "pg postgres pg-promise";
 /// These drivers speak to one vendor's service over HTTP, and not to a plain PostgreSQL server.
 const HOSTED_DRIVERS: &str = "@vercel/postgres @neondatabase/serverless @prisma/extension-accelerate";
-const SQLITE_DRIVERS: &str = "better-sqlite3 sqlite3";
 
 /// The database of a project. Directories are relative to the app.
 #[derive(Default)]
@@ -64,8 +63,9 @@ impl Database {
             let in_code = url_variables(entry_text).into_iter().find(|name| name == "DATABASE_URL");
             database.postgres_variable =
                 url_variables(example.unwrap_or_default()).into_iter().next().or(in_code);
-        } else if database.schema.is_none() {
-            database.is_sqlite = project.package.has_any(SQLITE_DRIVERS);
+        }
+        if database.schema.is_none() && database.postgres_variable.is_none() {
+            database.is_sqlite = has_sqlite_driver(&project.package);
         }
 
         if project.uses_any(HOSTED_DRIVERS) && !project.uses_any(POSTGRES_DRIVERS) {
@@ -150,6 +150,12 @@ impl Database {
         }
         self.other_variables = variables;
     }
+}
+
+/// Whether the app needs a driver for SQLite in production. Forks of the drivers keep that word in their names.
+fn has_sqlite_driver(package: &Package) -> bool {
+    let Some(dependencies) = package.0["dependencies"].as_object() else { return false };
+    dependencies.keys().any(|name| name.contains("sqlite"))
 }
 
 fn is_below(path: &str) -> bool {

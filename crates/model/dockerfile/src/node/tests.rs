@@ -432,3 +432,11 @@ fn written_files_choose_between_server_and_site() {
         check(&find_output(&either, files, "yesterday"), &[wanted]);
     }
 }
+
+#[test]
+fn any_driver_for_sqlite_gets_the_note_on_volumes() {
+    for dependencies in ["express better-sqlite3", "express pg @acme/sqlite3"] {
+        let package = package(dependencies, json!({ "start": "node server.js" }));
+        check(&plan_with(&package, &[], &Settings::default()), &["an SQLite database is lost"]);
+    }
+}
