@@ -88,7 +88,7 @@ fn typed_setting_is_saved_and_used() {
     assert_eq!(fixture.manifest(), "image.build.start_command = \"node server.js\"\n");
 
     fixture.run("init").success();
-    assert!(fixture.manifest().contains("node server.js"));
+    assert!(fixture.manifest().contains(r#"command = ["node", "server.js"]"#));
 }
 
 #[test]
