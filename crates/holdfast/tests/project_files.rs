@@ -148,6 +148,21 @@ fn member_of_a_workspace_is_installed_from_the_root() {
 }
 
 #[test]
+fn search_for_the_app_of_a_checkout_needs_no_consent() {
+    let manage = ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
+    let projects: [&[(&str, &str)]; 4] = [
+        &[manage, ("shop/settings.py", ""), ("requirements.txt", "django")],
+        &[("app.py", "app = Flask(__name__)"), ("requirements.txt", "flask")],
+        &[("go.mod", "module shop"), ("main.go", "package main")],
+        &[("package.json", PACKAGE)],
+    ];
+    for files in projects {
+        let fixture = Fixture::new(&[files, &[(".git/HEAD", "")]].concat());
+        fixture.run("init").success();
+    }
+}
+
+#[test]
 fn dir_chooses_a_folder_inside_the_current_directory() {
     let fixture = Fixture::new(&[("apps/web/package.json", PACKAGE), ("../other/package.json", PACKAGE)]);
     std::os::unix::fs::symlink("../../other", fixture.0.path().join("shop/apps/link")).expect("linked");

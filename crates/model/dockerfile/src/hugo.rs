@@ -161,7 +161,7 @@ fn theme_directories(source: &Source<'_>, config: &str) -> Result<Vec<String>, G
     for name in names.filter(|name| is_word(name)).take(THEMES_MAX) {
         let path = resolve(parent, name);
         let is_inside = !path.starts_with(['.', '/', '~']);
-        if is_inside && source.list(&path).iter().any(|name| name != ".git") {
+        if is_inside && !source.list(&path).is_empty() {
             directories.push(path);
         } else if source.text(".gitmodules")?.contains(&path) {
             return Err(GenerateError::EmptySubmodule { path });

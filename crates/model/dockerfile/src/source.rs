@@ -33,7 +33,8 @@ impl<'a> Source<'a> {
         let Entry::Directory(names) = folder.read(&path)? else {
             return Err(GenerateError::NoDirectory { path });
         };
-        let mut source = Self { folder, directory, settings, names, procfile_command: None };
+        let mut source =
+            Self { folder, directory, settings, names: without_git(names), procfile_command: None };
 
         let procfile = source.text("Procfile")?;
         source.procfile_command = main_command(&procfile).map(str::to_owned);
@@ -76,10 +77,16 @@ impl<'a> Source<'a> {
     /// The names in a directory. There are none if it is missing or cannot be listed.
     pub fn list(&self, path: &str) -> Vec<String> {
         match self.folder.read(&resolve(self.directory, path)) {
-            Ok(Entry::Directory(names)) => names,
+            Ok(Entry::Directory(names)) => without_git(names),
             _ => Vec::new(),
         }
     }
+}
+
+/// Hides `.git` from the searches of templates. Reading it needs the user's consent, which a build of a commit cannot get.
+fn without_git(mut names: Vec<String>) -> Vec<String> {
+    names.retain(|name| !name.eq_ignore_ascii_case(".git"));
+    names
 }
 
 /// The command of `web` or, without `web`, of the first process other than `release`.
