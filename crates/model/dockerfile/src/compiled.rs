@@ -199,7 +199,7 @@ COPY --from=build /out/ bin/
         for name in source.list(".") {
             let is_left_out = name.starts_with('.') || serves_directory;
             let is_named = self.code.has_literal(&name) || self.code.has_literal(&format!("./{name}"));
-            if is_left_out && is_named && is_word(&name) && name != ".env" && name != ".git" {
+            if is_left_out && is_named && is_word(&name) && name != ".env" {
                 names.push(name);
             }
         }
