@@ -60,19 +60,20 @@ fn question_without_a_terminal_is_a_refusal_with_a_line_for_each_choice() {
     assert!(fixture.manifest().contains("[processes.web]"));
 }
 
+/// Runs `init` on a terminal, types these keys at its question with two choices, and returns its exit status.
+fn answer_init(fixture: &Fixture, keys: &str) -> i32 {
+    let mut terminal = Terminal::of(fixture.command("init"));
+    terminal.shows("[1-2] ");
+    terminal.types(keys);
+    terminal.ended().0
+}
+
 #[test]
 fn question_on_a_terminal_takes_the_number_of_a_choice() {
     let fixture = Fixture::new(&[READY_IMAGE, DOCKERFILE]);
-    let answer = |keys: &str| {
-        let mut terminal = Terminal::of(fixture.command("init"));
-        terminal.shows("[1-2] ");
-        terminal.types(keys);
-        terminal.ended().0
-    };
-
-    assert_ne!(answer("\n"), 0);
+    assert_ne!(answer_init(&fixture, "\n"), 0);
     assert_eq!(fixture.text("holdfast.toml"), None);
-    assert_eq!(answer("2\n"), 0);
+    assert_eq!(answer_init(&fixture, "2\n"), 0);
     assert!(fixture.manifest().contains("[processes.store]"));
 }
 
