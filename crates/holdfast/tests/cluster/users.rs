@@ -25,6 +25,13 @@ fn post(cluster: &Cluster, at: usize, path: &str, headers: &[(&str, &str)], body
     call(cluster, at, &Call { method: "POST", path, headers, body })
 }
 
+fn add_user(cluster: &Cluster, leader: usize) {
+    let id = new_request_id().to_string();
+    let ann = json!({ "name": "ann", "role": "admin", "password": PASSWORD });
+    let added = cluster.call(leader, &Call::post("/v1/members", &[("idempotency-key", &id)], &ann), TIMEOUT);
+    assert_eq!(added.expect("a response").status, 200);
+}
+
 /// Logs in as soon as the member knows the user. Returns the cookie and the CSRF token.
 fn login(cluster: &Cluster, at: usize) -> (String, String) {
     let body = json!({ "name": "ann", "password": PASSWORD });
@@ -124,10 +131,7 @@ fn code_of_a_second_factor_works_once_in_the_cluster_and_also_without_quorum() {
     let leader = cluster.wait_leader(&ALL);
     let at = (leader + 1) % 3;
     let other = (leader + 2) % 3;
-    let id = new_request_id().to_string();
-    let ann = json!({ "name": "ann", "role": "admin", "password": PASSWORD });
-    let added = cluster.call(leader, &Call::post("/v1/members", &[("idempotency-key", &id)], &ann), TIMEOUT);
-    assert_eq!(added.expect("a response").status, 200);
+    add_user(&cluster, leader);
     login(&cluster, at);
 
     let offer =
@@ -157,4 +161,29 @@ fn code_of_a_second_factor_works_once_in_the_cluster_and_also_without_quorum() {
     assert_eq!(post(&cluster, at, "/v1/login", &[], &next_code).status, 200);
     assert_eq!(post(&cluster, at, "/v1/login", &[], &next_code).status, 401);
     assert_eq!(post(&cluster, at, "/v1/login", &[], &with_code(&recovery_codes[1])).status, 503);
+}
+
+/// The first enrolment needs the leader, which creates the cluster's key.
+#[test]
+fn first_enrolment_waits_for_a_leader_and_is_confirmed_at_once() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.wait_leader(&ALL);
+    let at = (leader + 1) % 3;
+    add_user(&cluster, leader);
+    login(&cluster, at);
+    cluster.kill_all(&[leader]);
+
+    // A slow election may outlast the wait of one request, but that is no fault of a key.
+    let offer = wait_some("an offer", || {
+        let login = json!({ "name": "ann", "password": PASSWORD });
+        let answer = post(&cluster, at, "/v1/login/enrolment", &[], &login);
+        assert_ne!(answer.body["code"], "secrets_sealed", "{answer:?}");
+        if answer.status == 200 { Some(answer) } else { None }
+    });
+
+    let secret = offer.body["secret"].as_str().and_then(totp::Secret::from_base32).expect("a secret");
+    let code = secret.code_at(SystemClock.now());
+    let first = json!({ "name": "ann", "password": PASSWORD, "enrolment": offer.body["id"], "code": code });
+    let enrolled = post(&cluster, at, "/v1/login", &[], &first);
+    assert_eq!(enrolled.status, 200, "{enrolled:?}");
 }

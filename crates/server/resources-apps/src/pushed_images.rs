@@ -336,18 +336,11 @@ pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawR
         call.store_image(&digest, body.clone(), &references).await?;
     }
 
-    if let Some(cluster) = &http.cluster {
-        let request = Request::from_parts(parts, body.into());
-        let dispatched =
-            forwarding::to_leader(http, cluster, &routes::IMAGE_PUSH.declared(), request).await?;
-        if let Dispatch::Answered(answer) = dispatched {
-            // This server waits for the leader's event, so that the client finds its tag here afterwards.
-            let event_header = answer.headers().get(HOLDFAST_EVENT).and_then(|value| value.to_str().ok());
-            if let Some(event) = event_header.and_then(|text| text.parse().ok()) {
-                let _late = http.core.wait_for(event).await;
-            }
-            return Ok(*answer);
-        }
+    let request = Request::from_parts(parts, body.into());
+    let dispatched =
+        forwarding::to_leader_and_catch_up(http, &routes::IMAGE_PUSH.declared(), request).await?;
+    if let Dispatch::Answered(answer) = dispatched {
+        return Ok(*answer);
     }
 
     let scopes = deploy_scopes(&http.core.state(), caller, repository);

@@ -1,14 +1,14 @@
 //! Logging in and out. The sessions themselves are in [`holdfast_server_http::sessions`].
 
 use axum::{
-    extract::State,
+    extract::{Request, State},
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
-use holdfast_api::{EnrolmentRequest, LoginRequest};
+use holdfast_api::{EnrolmentRequest, LoginRequest, routes};
 use holdfast_server_http::{
     Caller, Http, RawRequest, Result, Versioned,
-    layers::forwarding,
+    layers::forwarding::{self, Dispatch},
     password_login,
     second_factor::recording,
     sessions::{NewSession, check_origin, close, is_browser},
@@ -36,12 +36,15 @@ pub(crate) async fn begin_enrolment(State(http): State<Http>, request: RawReques
         check_origin(&request.parts.headers)?;
     }
 
-    // Only the leader can create the cluster's key, from which secrets are derived.
-    if http.core.state().secrets.own.is_none()
-        && !http.core.leads()
-        && let Some(answer) = forwarding::instead(&http, &request).await
-    {
-        return Ok(answer);
+    // Only the leader can create the cluster's key, from which secrets are derived. This server needs that key too,
+    // for the code that confirms the enrolment.
+    if http.core.state().secrets.own.is_none() {
+        let copy = Request::from_parts(request.parts.clone(), request.body.clone().into());
+        let dispatched =
+            forwarding::to_leader_and_catch_up(&http, &routes::LOGIN_ENROL.declared(), copy).await?;
+        if let Dispatch::Answered(answer) = dispatched {
+            return Ok(*answer);
+        }
     }
 
     let body: EnrolmentRequest = request.json()?;

@@ -15,7 +15,7 @@
 
 use crate::{
     audit_attempt, extract,
-    response::{ApiError, Result, refused},
+    response::{ApiError, HOLDFAST_EVENT, Result, refused},
     state::Http,
 };
 use axum::{
@@ -312,7 +312,7 @@ fn set_query(request: &mut Request, query: &str) {
 
 /// Forwards a request to the leader and returns its answer. If this server is or becomes the leader, the request is
 /// given back to be handled here.
-pub async fn to_leader(
+async fn to_leader(
     http: &Http,
     cluster: &Cluster,
     operation: &Declared,
@@ -379,6 +379,25 @@ pub async fn to_leader(
 
         tokio::time::sleep(LEADER_POLL_INTERVAL).await;
     }
+}
+
+/// Has the leader answer a request, and waits until this server has the event of that answer, so that the client finds
+/// the effect of its request here afterwards. The answer is returned even if that wait times out. If this server is or
+/// becomes the leader, the request is given back to be handled here.
+///
+/// # Errors
+/// No leader is known or can be reached within [`LEADER_WAIT`], or its answer was lost.
+pub async fn to_leader_and_catch_up(http: &Http, operation: &Declared, request: Request) -> Result<Dispatch> {
+    let Some(cluster) = &http.cluster else { return handle_here(request) };
+    let dispatched = to_leader(http, cluster, operation, request).await?;
+
+    if let Dispatch::Answered(answer) = &dispatched {
+        let event_header = answer.headers().get(HOLDFAST_EVENT).and_then(|value| value.to_str().ok());
+        if let Some(event) = event_header.and_then(|text| text.parse().ok()) {
+            let _late = http.core.wait_for(event).await;
+        }
+    }
+    Ok(dispatched)
 }
 
 /// Forwards a request to one server, unless it was forwarded before. `in_log`: whether the log keeps a verdict under the
