@@ -287,7 +287,6 @@ impl Engine {
         }
         command.args(self.proxy_flags(consent));
         command.args(build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
-        command.args(build.labels.iter().map(|(name, value)| format!("--label={name}={value}")));
         command.args(secrets.iter().map(|secret| format!("--secret={secret}")));
 
         let scratch = super::layers::scratch()?;

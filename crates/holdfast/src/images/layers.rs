@@ -4,7 +4,7 @@
 //! for the first, so that an unchanged layer is neither exported nor compressed again.
 
 use super::{
-    build_engine::{Engine, failed},
+    build_engine::{Engine, failed, failure},
     check,
     push::{Blob, Target},
 };
@@ -12,6 +12,7 @@ use crate::failure::Failure;
 use holdfast_oci::{Descriptor, ImageManifest, References, digest_of};
 use holdfast_types::Digest;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
@@ -43,7 +44,14 @@ struct ExportedImage {
 }
 
 /// Exports the image `name` from a local `engine`, uploads it to `target`, and returns the digest of its manifest.
-pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Result<Digest, Failure> {
+///
+/// `labels` are added on the way. Buildah would take one more step for them, which no cache saves after a change.
+pub(super) async fn send(
+    target: &Target<'_>,
+    engine: Engine,
+    name: &str,
+    labels: &BTreeMap<String, String>,
+) -> Result<Digest, Failure> {
     let scratch = scratch()?;
     let dir = scratch.path();
     let image = match inspect_with_buildah(engine, name) {
@@ -69,12 +77,38 @@ pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Res
         layers.push(descriptor);
     }
 
-    let config = Descriptor::new(CONFIG, digest_of(&image.config), image.config.len() as u64);
+    let config_json = with_labels(image.config, labels)
+        .map_err(|error| failure(format!("the configuration of {name} cannot be read: {error}")))?;
+    let config = Descriptor::new(CONFIG, digest_of(&config_json), config_json.len() as u64);
     let config_path = dir.join("config");
-    fs::write(&config_path, image.config).map_err(|error| export_failed(name, dir, &error))?;
+    fs::write(&config_path, config_json).map_err(|error| export_failed(name, dir, &error))?;
     new_blobs.push(Blob { descriptor: config.clone(), path: config_path });
 
     target.push(&new_blobs, ImageManifest { config, layers }.to_json()).await
+}
+
+/// Sets labels in the configuration of an image. Without any, its bytes and so its digest stay as they are.
+fn with_labels(config_json: Vec<u8>, labels: &BTreeMap<String, String>) -> serde_json::Result<Vec<u8>> {
+    if labels.is_empty() {
+        return Ok(config_json);
+    }
+
+    let mut config: Map<String, Value> = serde_json::from_slice(&config_json)?;
+    let mut settings = take_object(&mut config, "config")?;
+    let mut all_labels = take_object(&mut settings, "Labels")?;
+    for (name, value) in labels {
+        all_labels.insert(name.clone(), value.as_str().into());
+    }
+
+    settings.insert("Labels".to_owned(), all_labels.into());
+    config.insert("config".to_owned(), settings.into());
+    serde_json::to_vec(&config)
+}
+
+/// Removes an object from its parent. Engines leave out an empty one, or write `null` for it.
+fn take_object(parent: &mut Map<String, Value>, key: &str) -> serde_json::Result<Map<String, Value>> {
+    let object: Option<_> = serde_json::from_value(parent.remove(key).unwrap_or_default())?;
+    Ok(object.unwrap_or_default())
 }
 
 /// What Buildah knows of an image; none if it is not installed or cannot see the engine's images.
@@ -281,4 +315,40 @@ fn remove_old(dir: &Path, prefix: &str, age: Duration) {
 fn is_older(entry: &fs::DirEntry, age: Duration) -> bool {
     let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) else { return false };
     modified.elapsed().is_ok_and(|elapsed| elapsed > age)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn labelled(config: &Value) -> serde_json::Result<Value> {
+        let labels = BTreeMap::from([("team".to_owned(), "a \"b\" $c".to_owned())]);
+        serde_json::from_slice(&with_labels(config.to_string().into_bytes(), &labels)?)
+    }
+
+    #[test]
+    fn labels_replace_only_those_of_the_same_name() {
+        let config =
+            json!({ "os": "linux", "config": { "User": "app", "Labels": { "team": "old", "x": "y" } } });
+        let wanted = json!({ "os": "linux", "config": { "User": "app", "Labels": { "team": "a \"b\" $c", "x": "y" } } });
+        assert_eq!(labelled(&config).unwrap(), wanted);
+    }
+
+    #[test]
+    fn image_without_labels_gets_them() {
+        for config in [json!({}), json!({ "config": null }), json!({ "config": { "Labels": null } })] {
+            assert_eq!(
+                labelled(&config).unwrap(),
+                json!({ "config": { "Labels": { "team": "a \"b\" $c" } } })
+            );
+        }
+        assert!(labelled(&json!({ "config": 1 })).is_err());
+    }
+
+    #[test]
+    fn configuration_keeps_its_bytes_without_new_labels() {
+        let config = b"{ \"os\": \"linux\" }".to_vec();
+        assert_eq!(with_labels(config.clone(), &BTreeMap::new()).unwrap(), config);
+    }
 }

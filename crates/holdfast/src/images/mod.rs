@@ -341,7 +341,7 @@ impl Source {
             }
             Self::Engine(name) => {
                 let target = target_of(context, &repository).await?;
-                layers::send(&target, Engine::with_image(name)?, name).await?
+                layers::send(&target, Engine::with_image(name)?, name, &BTreeMap::new()).await?
             }
             Self::Build(inputs, builder) => {
                 let env =
@@ -352,7 +352,7 @@ impl Source {
                         let target = target_of(context, &repository).await?;
                         let engine = engine_or_error.clone()?;
                         let name = engine.build(&target, inputs, secrets, consent)?;
-                        layers::send(&target, engine, &name).await?
+                        layers::send(&target, engine, &name, &inputs.build.labels).await?
                     }
                 }
             }

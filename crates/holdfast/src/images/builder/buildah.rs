@@ -24,7 +24,7 @@ use holdfast_types::{
     build::{CACHE_DIR, MEMORY_DIR},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
@@ -249,8 +249,7 @@ impl Buildah {
         let mut built_stages = BTreeSet::new();
         for stage in BuiltStages::read(&dockerfile, &recipe.build).mounted_stages.into_values() {
             if built_stages.insert(stage.clone()) {
-                let build =
-                    Build { target: Some(stage.clone()), labels: BTreeMap::new(), ..recipe.build.clone() };
+                let build = Build { target: Some(stage.clone()), ..recipe.build.clone() };
                 let part = Recipe { build, dockerfile, ignore_file: recipe.ignore_file.clone() };
                 let id = self.build_image(&part, context, &mut show).await?;
                 dockerfile = with_image_ids(&part.dockerfile, &recipe.build, &[(stage.as_str(), &id)].into());
@@ -261,7 +260,7 @@ impl Buildah {
             Recipe { build: recipe.build.clone(), dockerfile, ignore_file: recipe.ignore_file.clone() };
         let id = self.build_image(&whole, context, &mut show).await?;
         self.base_images.mark_public().map_err(io_failure)?;
-        layers::send(target, Engine::BUILDAH, id.hex()).await
+        layers::send(target, Engine::BUILDAH, id.hex(), &recipe.build.labels).await
     }
 
     /// Builds an image, and returns its id in Buildah's store.
@@ -347,7 +346,6 @@ impl Buildah {
             command.arg(format!("--target={stage}"));
         }
         command.args(build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
-        command.args(build.labels.iter().map(|(name, value)| format!("--label={name}={value}")));
         for (id, name) in build.secrets.keys().zip(build.variables()) {
             command.arg(format!("--secret=id={id},src={}", secret_file(name).display()));
         }
