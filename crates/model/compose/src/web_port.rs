@@ -11,6 +11,10 @@ use crate::{
 };
 use holdfast_types::{manifest::port_reference, web_port::DEFAULT_PORT};
 
+/// The label of an image with the port that a file such as `fly.toml` named for `web`. It tells a changed file from a
+/// port that the user chose in spite of that file.
+pub(crate) const NAMED_PORT_LABEL: &str = "holdfast.named-port";
+
 /// What the files of a project say about its port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StatedPort {
@@ -58,13 +62,16 @@ impl Translator<'_> {
         }
     }
 
-    /// The port that the app has already, unless the project has come to state one that its image did not expose.
+    /// The port that the app has already, unless the project has come to state another since it was deployed.
     fn kept_port(&self, stated: StatedPort) -> Option<u16> {
         let deployed = self.input.deployed.web_port.as_ref()?;
-        match stated.number() {
-            Some(port) if !deployed.exposed.contains(&port) => None,
-            _ => Some(deployed.number),
-        }
+        let Some(port) = stated.number() else { return Some(deployed.number) };
+
+        let was_stated = match self.deployed_label(NAMED_PORT_LABEL) {
+            Some(named) => named == port.to_string(),
+            None => deployed.exposed.contains(&port),
+        };
+        if was_stated { Some(deployed.number) } else { None }
     }
 }
 

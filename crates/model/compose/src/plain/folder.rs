@@ -8,7 +8,7 @@ const DOCKERFILE_NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
 
 impl<'a> Translator<'a> {
     /// The value of a label of the deployed image.
-    pub(super) fn deployed_label(&self, name: &str) -> Option<&'a str> {
+    pub(crate) fn deployed_label(&self, name: &str) -> Option<&'a str> {
         let image = self.input.deployed.release.as_ref()?.image.as_ref()?;
         image.labels.get(name).map(String::as_str)
     }

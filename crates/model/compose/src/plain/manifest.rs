@@ -3,7 +3,7 @@
 use super::{
     app::{
         App, Build, Command, DATABASE_URL, Engine, Entrypoint, Image, Part, Recipe, Role, Server,
-        VOLUME_SIZE, Value, Variable, Volume, Workload,
+        VOLUME_SIZE, Value, Variable, Volume, WEB, Workload,
     },
     folder::relative_to,
     generation::language_of,
@@ -17,6 +17,7 @@ use crate::{
     toml_tree::{Key, Table, Toml},
     translated_service::Service,
     value_syntax,
+    web_port::NAMED_PORT_LABEL,
     yaml::At,
 };
 use holdfast_dockerfile::{Generated, PORT, Start, with_exec};
@@ -38,7 +39,7 @@ pub(super) fn write(
 ) -> Result<Translation, Vec<Message>> {
     let at = app.workloads[0].at.clone();
     let database_variables = database_variables(app);
-    let labels = labels(&files, unused_procfile(&mut translator, &files), &database_variables);
+    let labels = labels(app, &files, unused_procfile(&mut translator, &files), &database_variables);
     let mut writer = Writer { translator: &mut translator, app, database_variables, labels };
 
     let mut services = Vec::new();
@@ -103,9 +104,19 @@ fn database_variables(app: &App) -> BTreeMap<Name, String> {
 }
 
 /// The labels from which a later translation learns what this one has chosen.
-fn labels(files: &[String], unused: Option<&str>, database_variables: &BTreeMap<Name, String>) -> Toml {
+fn labels(
+    app: &App,
+    files: &[String],
+    unused: Option<&str>,
+    database_variables: &BTreeMap<Name, String>,
+) -> Toml {
     let mut labels = vec![(FILES_LABEL, Toml::Text(files.join(",")))];
     labels.extend(unused.map(|path| (UNUSED_LABEL, Toml::text(path))));
+    if let Some(web) = app.workloads.iter().find(|workload| workload.name.as_str() == WEB)
+        && let Some(port) = named_port(web, app.build_of(web))
+    {
+        labels.push((NAMED_PORT_LABEL, Toml::text(port)));
+    }
     if !database_variables.is_empty() {
         let entries: Vec<String> =
             database_variables.iter().map(|(name, variable)| format!("{name}={variable}")).collect();

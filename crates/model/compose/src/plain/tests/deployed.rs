@@ -3,7 +3,8 @@
 use super::{
     DOCKERFILE, PACKAGE, Project, SERVER, deployed_from, output, output_with, run, with_image, with_values,
 };
-use crate::{Deployed, FILES_LABEL, name_of, tests::check};
+use crate::{Deployed, FILES_LABEL, name_of, tests::check, web_port::NAMED_PORT_LABEL};
+use holdfast_types::web_port::WebPort;
 
 const RAILS: (&str, &str) = ("config/application.rb", "class Application < Rails::Application");
 const POSTGRES: (&str, &str) = ("config/database.yml", "adapter: postgresql");
@@ -179,4 +180,19 @@ fn deployed_volume_stays_and_gets_no_empty_successor() {
 fn label_cannot_name_a_file_outside_the_folder() {
     let deployed = with_image(&[(FILES_LABEL, "../other/Dockerfile")]);
     check(&output_for(&[DOCKERFILE], deployed), &["[processes.web]", "!../other"]);
+}
+
+#[test]
+fn chosen_port_is_kept_until_the_file_names_another() {
+    let project = [DOCKERFILE, ("fly.toml", "app = 'shop'\n[http_service]\ninternal_port = 8000")];
+    let chosen = output_with(&project, |input| input.port = Some(3000));
+    check(&chosen, &["ports = [3000]", "\"holdfast.named-port\" = \"8000\""]);
+
+    // The image exposes 8000 in the last case, so only the label shows that the file has changed.
+    for (named, exposed, wanted) in [("8000", 80, "[3000]"), ("7000", 80, "[8000]"), ("7000", 8000, "[8000]")]
+    {
+        let mut deployed = with_image(&[(FILES_LABEL, "fly.toml,Dockerfile"), (NAMED_PORT_LABEL, named)]);
+        deployed.web_port = Some(WebPort { number: 3000, exposed: [exposed].into() });
+        check(&output_for(&project, deployed), &[&format!("ports = {wanted}")]);
+    }
 }
