@@ -129,6 +129,15 @@ database_started=$(sql 'select pg_postmaster_start_time()')
 check_database
 say "the old program runs an app, a database and its client"
 
+# A laptop often has the new command line before the server has it.
+cat >port.toml <<TOML
+app = "port"
+image.ref = "oci:$PWD/image:web"
+routes = [{ process = "web" }]
+processes.web = { memory = "64Mi", env.PORT = "\${routes.web.port}" }
+TOML
+"$NEW" apply --file port.toml --plan | grep 'env.PORT = 8080' || fail "the app would not get its port from the old server"
+
 # Whatever the new program may write before it is finalised belongs in this paragraph.
 switch_to "$NEW"
 deploy_web 2

@@ -30,7 +30,9 @@ use holdfast_api::{
     RollbackPlan, RollbackQuery, RollbackRequest, SecretText, builds::BuildRequest, routes, short_plan,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
-use holdfast_types::{ByteSize, DeployId, DurationMs, EventId, Name, SecretKey, plan::PinnedImage};
+use holdfast_types::{
+    ByteSize, DeployId, DurationMs, EventId, Name, SecretKey, image::ImageDefaults, plan::PinnedImage,
+};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -192,7 +194,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     }
 
     let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
-    let manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;
+    let mut manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;
+    fill_ports_for_old_server(context, &mut manifest).await;
 
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes, naming) };
     let request = ApplyRequest {
@@ -214,6 +217,30 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         notes.remember();
     }
     Ok(())
+}
+
+/// Replaces `${routes.PROCESS.port}` for a server of version 1.0, which would pass that text on to the app. A process
+/// that names no port then gets the usual one, as it did with the command line of that version.
+async fn fill_ports_for_old_server(context: &Context, manifest: &mut Manifest) {
+    let names = manifest.processes_with_port_reference();
+    if names.is_empty() {
+        return;
+    }
+
+    // This operation is as new as the reference. Any other error is left to the plan, which follows.
+    let request = ApplyRequest::new(context.env.clone(), manifest.clone());
+    let answer = context.client.post(routes::ROUTE_URLS, &[&context.org], &request).await;
+    if !answer.is_err_and(|error| error.code() == Some(Code::NotFound)) {
+        return;
+    }
+
+    for name in names {
+        if let Some(port) = manifest.fill_port(&name, &ImageDefaults::default()) {
+            context.form.note(&format!(
+                "note: {name} gets port {port}; only servers of version 1.1 or later take the port from the image"
+            ));
+        }
+    }
 }
 
 /// The value of a `--secret`, which is in the variable of the same name.

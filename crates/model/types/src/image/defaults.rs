@@ -65,26 +65,31 @@ impl Manifest {
     ///
     /// The result is stored with the release, so this choice may change between versions.
     pub fn fill_ports(&mut self, images: &Pins) {
-        let names: Vec<Name> = self.processes.keys().cloned().collect();
-        for name in &names {
-            let Some(route) = self.referenced_route(name) else { continue };
-            let named_port = route.port.clone();
-            if !self.refers_to_port_of(name) {
-                continue;
-            }
-
-            let image = &images.get(Some(name)).defaults;
-            let process = self.processes.get_mut(name).expect("the name is that of a process");
-            if named_port.is_none() && process.ports.is_empty() {
-                declare_port(process, web_port::of_image(&image.ports));
-            }
-
-            // A route whose port is not clear is refused later, with the reason.
-            let port = named_port.or_else(|| only_port(name, process, image).ok());
-            if let Some(number) = port.and_then(|port| process.port_number(&port)) {
-                self.fill_port_reference(name, number);
-            }
+        for name in self.processes_with_port_reference() {
+            self.fill_port(&name, &images.get(Some(&name)).defaults);
         }
+    }
+
+    /// The processes with a route whose port a text of the manifest refers to.
+    pub fn processes_with_port_reference(&self) -> Vec<Name> {
+        let mut names: Vec<Name> = self.processes.keys().cloned().collect();
+        names.retain(|name| self.referenced_route(name).is_some() && self.refers_to_port_of(name));
+        names
+    }
+
+    /// Does what [`Self::fill_ports`] does for one process that runs `image`, and returns its port if that is clear.
+    pub fn fill_port(&mut self, name: &Name, image: &ImageDefaults) -> Option<u16> {
+        let named_port = self.referenced_route(name)?.port.clone();
+        let process = self.processes.get_mut(name)?;
+        if named_port.is_none() && process.ports.is_empty() {
+            declare_port(process, web_port::of_image(&image.ports));
+        }
+
+        // A route whose port is not clear is refused later, with the reason.
+        let port = named_port.or_else(|| only_port(name, process, image).ok())?;
+        let number = process.port_number(&port)?;
+        self.fill_port_reference(name, number);
+        Some(number)
     }
 
     /// The paths that the image of a process declares with `VOLUME`, and that are in none of its volumes or `tmpfs`.
