@@ -189,7 +189,23 @@ EOF
 return [Symfony\Bundle\FrameworkBundle\FrameworkBundle::class => ['all' => true], Symfony\Bundle\TwigBundle\TwigBundle::class => ['all' => true]];
 EOF
     put config/packages/framework.yaml <<< "framework: { secret: '%env(APP_SECRET)%', session: true, csrf_protection: true, assets: true, asset_mapper: { paths: [assets/] } }"
-    put config/services.yaml <<< "services: { App\\Notes: { autowire: true, autoconfigure: true } }"
+    put config/services.yaml << 'EOF'
+services:
+  App\Notes: { autowire: true, autoconfigure: true }
+  asset_mapper.importmap.resolver: { class: App\Packages }
+EOF
+    put importmap.php <<< "<?php return ['greeting' => ['version' => '1.0.0']];"
+    # This class stands in for jsDelivr, from which `importmap:install` downloads.
+    put src/Packages.php << 'EOF'
+<?php
+namespace App;
+class Packages implements \Symfony\Component\AssetMapper\ImportMap\Resolver\PackageResolverInterface {
+    public function resolvePackages(array $packages): array { return []; }
+    public function downloadPackages(array $entries, ?callable $progress = null): array {
+        return array_map(fn () => ['content' => 'export default 1;', 'dependencies' => [], 'extraFiles' => []], $entries);
+    }
+}
+EOF
     put config/routes.yaml <<< "notes: { path: /, controller: App\\Notes }"
     put src/Kernel.php << 'EOF'
 <?php
@@ -218,7 +234,8 @@ EOF
 {{ notes|join(' ') }}
 EOF
     composer_json '"require": { "symfony/framework-bundle": "^7.4", "symfony/runtime": "^7.4", "symfony/asset-mapper": "^7.4" },
-    "autoload": { "psr-4": { "App\\": "src/" } }, "config": { "allow-plugins": { "symfony/runtime": true } }'
+    "autoload": { "psr-4": { "App\\": "src/" } }, "config": { "allow-plugins": { "symfony/runtime": true } },
+    "scripts": { "post-install-cmd": "@php bin/console importmap:install" }'
 }
 
 projects() {
@@ -232,7 +249,7 @@ projects() {
 }
 
 get() { "${CURL:-curl}" -fsSL -m 30 -b "$work/cookies" -c "$work/cookies" "$@"; }
-apply() { "${HOLDFAST:-holdfast}" apply --remote --yes &> "$work/log" || { tail -30 "$work/log"; return 1; }; }
+apply() { "${HOLDFAST:-holdfast}" apply --remote --yes --verbose &> "$work/log" || { tail -30 "$work/log"; return 1; }; }
 dependencies_image() { grep -Eom 1 'FROM [0-9a-f]{64}' "$work/log"; }
 
 # Deploys the project in the current directory. Any command that fails ends the trial.
@@ -256,10 +273,12 @@ try() {
     done
 
     # A changed file leaves the stage with the packages as it is, and a framework's database keeps the note.
+    [[ $1 != symfony ]] || grep -q 'Downloaded 1 package' "$work/log"
     dependencies=$(dependencies_image)
     echo "$note" > changed.txt
     apply
     [[ $(dependencies_image) == "$dependencies" ]]
+    [[ $1 != symfony ]] || grep -q 'No assets to install' "$work/log"
     [[ $1 == plain || $1 == slim || $(get "$url/") == *"$note"* ]]
     echo "ok      $1 $url"
 }

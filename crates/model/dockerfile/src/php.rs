@@ -227,10 +227,14 @@ RUN useradd --uid 1000 --create-home app && install -d -o app -g app /app /data
     }
 
     fn run(&self, script: Option<String>) -> String {
-        match script {
-            Some(script) => run_build(self.source.settings, &[], &script) + "\n",
-            None => String::new(),
+        let Some(mut script) = script else { return String::new() };
+
+        let mut mounts = Vec::new();
+        if self.setup.has_import_map {
+            script = symfony::with_import_map_cache(&script);
+            mounts.push(symfony::IMPORT_MAP_CACHE);
         }
+        run_build(self.source.settings, &mounts, &script) + "\n"
     }
 }
 

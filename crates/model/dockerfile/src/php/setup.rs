@@ -18,6 +18,8 @@ pub(super) struct Setup {
     pub first_steps: Vec<String>,
     /// The commands that end the build.
     pub last_steps: Vec<String>,
+    /// Whether the build downloads the packages of Symfony's `importmap.php`.
+    pub has_import_map: bool,
     /// The folder in the document root whose files come from visitors, and must never run.
     pub uploads_folder: Option<&'static str>,
     /// The file from which the database and other services were recognised.

@@ -27,6 +27,10 @@ const BUILD_STEPS: [BuildStep; 3] = [
 const RULES_FOR_ENV: [&str; 5] = [".env", ".env*", "*.env", "*.env*", ".*"];
 const RULES_FOR_PROD: [&str; 6] = [".env.prod", ".env.prod*", ".env.*", ".env*", "*.env*", "*.prod"];
 
+/// The mount in which [`with_import_map_cache`] keeps the packages.
+pub(super) const IMPORT_MAP_CACHE: &str =
+    "--mount=type=cache,target=/var/cache/importmap,uid=1000,sharing=locked";
+
 const URL_VARIABLE: &str = "DATABASE_URL";
 
 pub(super) fn read_config(
@@ -43,6 +47,7 @@ pub(super) fn read_config(
     if !composer.has_script("auto-scripts") {
         setup.last_steps.push("php bin/console cache:warmup".into());
     }
+    setup.has_import_map = composer.has("symfony/asset-mapper") && source.has("importmap.php");
     for step in BUILD_STEPS.iter().filter(|step| composer.has(step.package)) {
         setup.last_steps.push(format!("php bin/console {}", step.command));
     }
@@ -60,6 +65,19 @@ pub(super) fn read_config(
         add_database(source, composer, url, setup);
     }
     Ok(())
+}
+
+/// Makes a build script reuse the downloaded JavaScript packages for as long as `importmap.php` stays the same.
+///
+/// `importmap:install` boots the app, so it cannot run in a step of its own before the source is copied. It downloads
+/// only what `assets/vendor` lacks.
+pub(super) fn with_import_map_cache(script: &str) -> String {
+    let restore = "if [ ! -e assets/vendor ] && cmp -s importmap.php $cache/importmap.php; \
+                   then mkdir -p assets && cp -a $cache/vendor assets; fi";
+    // `importmap.php` is removed first and copied last, so that a cache that was half written is not used.
+    let save = "if [ -d assets/vendor ]; \
+                then rm -rf $cache/importmap.php $cache/vendor && cp -a assets/vendor importmap.php $cache; fi";
+    format!("cache=/var/cache/importmap && {restore} && {script} && {save}")
 }
 
 /// Lets the files with the defaults of variables into the image, and returns their text.

@@ -229,6 +229,19 @@ fn symfony_gets_its_env_file_only_if_git_has_it() {
 }
 
 #[test]
+fn packages_of_an_import_map_are_kept_between_builds() {
+    let generated = generate(SYMFONY, &[("importmap.php", "<?php return [];")]);
+    let wanted = [
+        "RUN --mount=type=cache,target=/var/cache/importmap",
+        "asset-map:compile && if [ -d assets/vendor ]",
+    ];
+    check(&generated.dockerfile, &wanted);
+    check(&generated.build_command.unwrap_or_default(), &["asset-map:compile", "!$cache"]);
+
+    check(&generate(SYMFONY, &[]).dockerfile, &["!importmap"]);
+}
+
+#[test]
 fn own_ignore_file_is_checked_for_local_files() {
     let generated = generate(LARAVEL, &[(".dockerignore", "vendor"), ("vendor/a", ""), ("public/hot", "")]);
     check(&generated.notes.join("\n"), &["add public/hot to .dockerignore"]);
