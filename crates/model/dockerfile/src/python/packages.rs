@@ -9,8 +9,9 @@ const FIRST_COLUMN_MINOR: u32 = 9;
 /// The first release of each package that suits Python 3.9, 3.10 and so on up to 3.14.
 ///
 /// For a compiled package, that is the first release with wheels for Linux. For another, it is the first that is not
-/// known to fail there. The numbers follow the release notes of the packages. A number that is too high only leads to
-/// an older Python. One that is too low leads to a build from source.
+/// known to fail there. The numbers follow the release notes of the packages, and those for wheels were compared with
+/// PyPI in January 2027. A number that is too high only leads to an older Python. One that is too low leads to a build
+/// from source.
 const FIRST_RELEASES: [(&str, &str); 29] = [
     ("aiohttp", "3.7 3.8 3.8.3 3.9 3.10.5 3.13"),
     ("asyncpg", "0.22 0.24 0.27 0.29 0.30 0.31"),
@@ -19,7 +20,7 @@ const FIRST_RELEASES: [(&str, &str); 29] = [
     ("cffi", "1.14.3 1.15 1.15.1 1.16 1.17 2"),
     ("django", "2.2.17 3.2.9 4.1.3 4.2.8 5.1.3 5.2.8"),
     ("flask", "1 1.1 1.1 2 2 3"),
-    ("gevent", "20.12 21.8 22.10 23.9 24.10 25.9"),
+    ("gevent", "20.12 21.12 22.10 23.9 24.10 25.9"),
     ("greenlet", "0.4.17 1.1 1.1.3 3 3.1 3.2.4"),
     ("grpcio", "1.34 1.41 1.49.1 1.59 1.66.2 1.75.1"),
     ("httptools", "0.1.2 0.3 0.5 0.6.1 0.6.2 0.7"),
