@@ -72,6 +72,14 @@ fn dockerfiles_match_golden_files() {
 }
 
 #[test]
+fn adapter_of_sveltekit_is_installed_before_the_source_is_copied() {
+    let text = output(&[("package.json", &package("vite @sveltejs/kit @sveltejs/adapter-auto"))]);
+    let (before_source, _) = text.split_once("COPY --chown=node:node . .").expect("the source is copied");
+    let (_, with_variable) = before_source.split_once("ARG GCP_BUILDPACKS=1").expect("the adapter is chosen");
+    check(with_variable, &[r#"RUN node -e 'import("@sveltejs/adapter-auto")"#]);
+}
+
+#[test]
 fn adapters_decide_between_site_and_server() {
     for (dependencies, wanted) in [
         ("vite @sveltejs/kit @sveltejs/adapter-auto", r#"CMD ["node", "build"]"#),

@@ -22,6 +22,8 @@ pub(super) struct Framework {
     pub build_script: Option<&'static str>,
     /// A variable of the build, as `NAME=value`.
     pub build_env: &'static str,
+    /// The instructions that install what the build would otherwise install each time. They see `build_env`, but no source.
+    pub before_source: &'static str,
     /// The variables of the server, as they stand after `ENV`.
     pub server_env: &'static str,
     /// The server that the build can make.
@@ -70,6 +72,7 @@ const fn framework(title: &'static str, packages: &'static str, build: &'static 
         build,
         build_script: None,
         build_env: "",
+        before_source: "",
         server_env: "",
         server: None,
         site: None,
@@ -123,6 +126,10 @@ const SVELTEKIT: Framework = Framework {
     build_runs_app: true,
     ..framework("a SvelteKit", "@sveltejs/kit @sveltejs/adapter-node", "vite build")
 };
+/// Only adapter-auto knows the version that suits it. It installs that, logs a line, and would then begin its work.
+const INSTALL_SVELTEKIT_ADAPTER: &str = r#"# adapter-auto installs adapter-node here, so that a change of the source keeps it. After a failure, the build tries again.
+RUN node -e 'import("@sveltejs/adapter-auto").then((it) => it.default().adapt({ log: { info: () => process.exit() } }))' || true
+"#;
 const ANGULAR_SITE: Site =
     single_page("dist/*/browser dist/browser", Some("/(main|chunk|polyfills|styles)-[A-Z0-9]+[.](js|css)$"));
 const REMIX_SITE: Site = Site {
@@ -166,6 +173,7 @@ const FRAMEWORKS: &[Framework] = &[
     Framework {
         packages: "@sveltejs/kit @sveltejs/adapter-auto",
         build_env: "GCP_BUILDPACKS=1",
+        before_source: INSTALL_SVELTEKIT_ADAPTER,
         ..SVELTEKIT
     },
     Framework { packages: "@sveltejs/kit", ..SVELTEKIT },

@@ -138,10 +138,11 @@ impl Plan<'_> {
             }
             _ => String::new(),
         };
+        let before_source = self.framework.map_or("", |framework| framework.before_source);
         let mount =
             format!("--mount=type=secret,id=env,target={}/.env.production.local,uid=1000", self.directory());
         format!(
-            "{env}{ARGS_COMMENT}{copy}\
+            "{env}{before_source}{ARGS_COMMENT}{copy}\
              # The optional build secret `env` holds the variables that must stay out of the image.\n{}\n",
             run_build(self.project.source.settings, &[&mount], &steps.join(" && ")),
         )
