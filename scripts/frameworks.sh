@@ -3,14 +3,16 @@
 #
 #   scripts/frameworks.sh projects DIR [NAME...]   makes each project that DIR does not have yet
 #   scripts/frameworks.sh bases DIR                makes stand-ins for the base images, for use without Docker Hub
-#   scripts/frameworks.sh deploy DIR [NAME...]     deploys each project to the current context, and requests its page
+#   scripts/frameworks.sh deploy DIR [NAME...]     deploys each as a new app, requests its page, and deploys a change
 #
-# `projects` needs micromamba. `bases` also needs root, npm, Buildah and mmdebstrap. HOLDFAST names the program for `deploy`.
+# `projects` needs micromamba. `bases` also needs root, npm, Buildah and mmdebstrap. `deploy` uses the current context,
+# and HOLDFAST and CURL name its programs.
 set -euo pipefail
 
 NODE=24 PYTHON=3.14 GO=1.26 RUST=1.96 HUGO=0.135 NGINX=1.30
 PROJECTS=(static vite vite-pnpm next sveltekit astro astro-node express express-yarn express-berry django fastapi flask go rust hugo)
 PROJECTS+=(next-export nest angular angular-ssr nuxt eleventy docusaurus bun workspace)
+PROJECTS+=(react-router create-react-app vitepress poetry pipenv streamlit gradio)
 
 # Each of these functions fills the current directory. Where a framework has no generator, they follow its tutorial.
 lock() { npm install --package-lock-only; }
@@ -65,6 +67,24 @@ project_angular-ssr() { angular --ssr; }
 project_nest() { npx @nestjs/cli@latest new site --package-manager npm --skip-install --skip-git && from_subfolder; }
 project_docusaurus() { npx create-docusaurus@latest site classic --javascript --skip-install && from_subfolder; }
 
+project_react-router() {
+    # The generator downloads its template from GitHub, so this follows the guide for adopting the framework.
+    echo '{ "type": "module", "scripts": { "build": "react-router build", "start": "react-router-serve build/server/index.js" } }' > package.json
+    echo 'import { reactRouter } from "@react-router/dev/vite"; export default { plugins: [reactRouter()] };' > vite.config.js
+    mkdir app && echo 'export default [];' > app/routes.js
+    echo 'export default function Root() { return <html><body><h1>React Router</h1></body></html>; }' > app/root.jsx
+    npm install --package-lock-only react react-dom react-router @react-router/node @react-router/serve isbot
+    npm install --package-lock-only --save-dev @react-router/dev vite
+}
+
+project_create-react-app() { npx create-react-app@latest site && rm -rf site/node_modules site/.git && from_subfolder; }
+
+project_vitepress() {
+    echo '{ "type": "module", "scripts": { "docs:dev": "vitepress dev docs", "docs:build": "vitepress build docs" } }' > package.json
+    mkdir docs && echo '# VitePress' > docs/index.md
+    npm install --package-lock-only --save-dev vitepress
+}
+
 project_nuxt() {
     echo '{ "type": "module", "scripts": { "build": "nuxt build", "postinstall": "nuxt prepare" } }' > package.json
     mkdir app && echo '<template><h1>Nuxt</h1></template>' > app/app.vue
@@ -104,6 +124,15 @@ project_fastapi() {
 project_flask() {
     echo flask > requirements.txt
     printf '%s\n' 'from flask import Flask' 'app = Flask(__name__)' '@app.get("/")' 'def home(): return "Hello"' > app.py
+}
+
+project_poetry() { project_flask && rm requirements.txt && uvx poetry init -n --python ">=$PYTHON,<4" && uvx poetry add --lock flask; }
+project_pipenv() { project_flask && uvx pipenv lock && rm requirements.txt; }
+project_streamlit() { echo streamlit > requirements.txt && printf '%s\n' 'import streamlit as st' 'st.title("Hello")' > streamlit_app.py; }
+
+project_gradio() {
+    echo gradio > requirements.txt
+    printf '%s\n' 'import gradio as gr' 'gr.Interface(str.upper, "text", "text").launch()' > app.py
 }
 
 project_go() {
@@ -194,13 +223,35 @@ bases() {
     done
 }
 
+# What the package managers print when they install dependencies. The one package that uv installs again is the app itself.
+INSTALLING='added [0-9]+ package|Packages: \+|Fetching packages|Fetch step|packages? installed'
+INSTALLING+='|Successfully installed|Installed [0-9]+ packages|- Installing |Downloaded [a-z]'
+
+apply() { "${HOLDFAST:-holdfast}" apply --remote --yes --verbose &> "$work/log"; }
+installs() { grep -Eq "$INSTALLING" "$work/log"; }
+
+# Deploys the project in the current directory twice, and prints its address.
+try() {
+    local url page=
+    # Without DEBUG, a new Django project has no home page.
+    [[ $1 != django ]] || page=admin/login/
+
+    apply || return
+    url=$(grep -Eo 'https?://[^ /]+' "$work/log" | tail -1)
+    "${CURL:-curl}" -fsSL -m 30 -o /dev/null "$url/$page" || return
+
+    # The first build shows that an installation is recognised. These projects have no dependencies to download.
+    [[ $1 =~ ^(static|go|hugo)$ ]] || installs || { echo "the first build installed nothing" >&2; return 1; }
+    echo "$RANDOM" > changed.txt
+    apply || return
+    ! installs || { echo "a changed file installed the dependencies again" >&2; return 1; }
+    echo "$url"
+}
+
 deploy() {
-    local status=0 url page
+    local status=0 url
     for name in "$@"; do
-        # Without DEBUG, a new Django project has no home page.
-        if [[ $name == django ]]; then page=admin/login/; else page=; fi
-        if (cd "$dir/$name" && "${HOLDFAST:-holdfast}" apply --remote --yes) &> "$work/log" &&
-            url=$(grep -Eo 'https?://[^ ]+' "$work/log" | tail -1) && curl -fsSL -m 30 -o /dev/null "${url%/}/$page"; then
+        if url=$(cd "$dir/$name" && try "$name"); then
             echo "ok      $name $url"
         else
             echo "FAILED  $name"
