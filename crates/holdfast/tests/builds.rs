@@ -88,6 +88,13 @@ impl Project {
         self.apply(&[]).fails(5, &["linux/s390x"]).has_code(Code::ImageInvalid);
         self.run("buildah", &["build", "-t", "other", "-f", "Other", "."], &[]).success();
         self.apply(&[]).exits(6).has_code(Code::StorageFull);
+
+        // The name of this machine's image reaches the Dockerfile only through a variable of the process.
+        self.write("Based", "ARG PUBLIC_BASE\nFROM $PUBLIC_BASE");
+        let process = "processes.web.env.PUBLIC_BASE = 'localhost/other'";
+        self.write("holdfast.toml", &format!("app = 'shop'\nimage.build.dockerfile = 'Based'\n{process}"));
+        self.run(PROGRAM, &["apply", "--yes"], &[]).fails(5, &["--allow local:localhost/other"]);
+
         assert!(self.stored() <= stored + 1, "at most its configuration, which is whole");
     }
 }

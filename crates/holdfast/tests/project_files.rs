@@ -158,7 +158,11 @@ fn search_for_the_app_of_a_checkout_needs_no_consent() {
         &[("package.json", PACKAGE)],
     ];
     for files in projects {
-        let fixture = Fixture::new(&[files, &[(".git/HEAD", "")]].concat());
+        let fixture = Fixture::new(
+            &[files, &[(".git/HEAD", ""), ("lib/deep/a.txt", ""), ("../outside/a.py", "")]].concat(),
+        );
+        std::os::unix::fs::symlink("../../../outside", fixture.0.path().join("shop/lib/deep/link"))
+            .expect("linked");
         fixture.run("init").success();
     }
 }
@@ -175,4 +179,11 @@ fn dir_chooses_a_folder_inside_the_current_directory() {
 
     fixture.run("init --dockerfile --dir apps/web").success().stderr_has(&["recognised"]);
     assert!(fixture.text("apps/web/Dockerfile").is_some());
+}
+
+#[test]
+fn dir_that_is_a_link_into_git_needs_consent() {
+    let fixture = Fixture::new(&[(".git/modules/index.html", "")]);
+    std::os::unix::fs::symlink(".git/modules", fixture.0.path().join("shop/site")).expect("linked");
+    fixture.run("init --dir site").has_code(Code::ConfirmationRequired);
 }

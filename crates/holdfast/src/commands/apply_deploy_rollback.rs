@@ -52,7 +52,8 @@ pub struct ApplyArgs {
     /// package.json, or - for a manifest on standard input. Can be repeated [default: holdfast.toml, else what is found]
     #[arg(long, short, value_name = "PATH")]
     pub file: Vec<PathBuf>,
-    /// The app's folder below this directory, as in apps/web. The paths of -f begin there
+    /// The app's folder below this directory, as in apps/web. The paths of -f begin there. The app may read
+    /// this whole directory
     #[arg(long, value_name = "FOLDER", conflicts_with = "folder")]
     pub dir: Option<PathBuf>,
     /// Build the images, show what would change, and deploy nothing

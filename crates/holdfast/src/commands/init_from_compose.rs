@@ -64,7 +64,8 @@ pub struct InitArgs {
     /// Can be repeated; later Compose files override earlier ones [default: what is found]
     #[arg(long, short, value_name = "PATH")]
     file: Vec<PathBuf>,
-    /// The app's folder below this directory, as in apps/web. The paths of -f begin there
+    /// The app's folder below this directory, as in apps/web. The paths of -f begin there. The app may read
+    /// this whole directory
     #[arg(long, value_name = "FOLDER", conflicts_with = "folder")]
     dir: Option<PathBuf>,
     /// Write no manifest, and print the values of its secrets for `holdfast secrets set --from -`

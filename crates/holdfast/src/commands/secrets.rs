@@ -13,6 +13,7 @@ use holdfast_api::{
     InstanceState, RevealRequest, SecretText, SecretsChange, SecretsInstance, SecretsRequest,
     SecretsRollbackRequest, SecretsStatus, VariableOptions, routes,
 };
+use holdfast_dockerfile::is_for_browsers;
 use holdfast_formats::{
     dotenv::{self, Variable},
     without_line_end,
@@ -272,7 +273,26 @@ pub(super) async fn change(
     {
         note_gaps(context, &status, &request);
     }
+    if let Some(note) = note_on_browser_variables(&request) {
+        context.form.note(&note);
+    }
     Ok(())
+}
+
+/// Says that the pages of a built app keep the values that they were built with.
+fn note_on_browser_variables(request: &SecretsRequest) -> Option<String> {
+    let name = request.secrets.keys().find(|name| is_for_browsers(name.as_str()))?;
+    let is_plain = request.variables.as_ref().is_some_and(|options| options.plain);
+    if is_plain {
+        return Some(format!(
+            "note: if the build writes {name} into the pages, they get the new value with the next build: run `holdfast \
+             apply`, or `holdfast git deploy`"
+        ));
+    }
+    Some(format!(
+        "note: a build does not get the secret {name}; if it belongs in the pages, set it with `holdfast vars set \
+         {name}=VALUE`"
+    ))
 }
 
 /// Says which secrets are still missing, and which of the new values reach no process.
@@ -496,6 +516,25 @@ mod tests {
             let words = line.split(' ').map(|word| word.parse().expect("every word is taken")).collect();
             let failure = read_values(words, None).expect_err("it is no name");
             assert!(!format!("{failure:?}").contains("hunter2"), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn variable_for_browsers_gets_a_note_on_builds() {
+        for (name, plain, wanted) in [
+            ("VITE_API", true, Some("next build")),
+            ("VITE_API", false, Some("vars set")),
+            ("API", true, None),
+        ] {
+            let request = SecretsRequest {
+                secrets: [(name.parse().expect("a name"), SecretText::from("a".to_owned()))].into(),
+                variables: Some(VariableOptions { plain, ..VariableOptions::default() }),
+                ..SecretsRequest::default()
+            };
+            match (note_on_browser_variables(&request), wanted) {
+                (Some(note), Some(text)) => assert!(note.contains(text), "{note}"),
+                (note, _) => assert_eq!(note.as_deref(), wanted),
+            }
         }
     }
 

@@ -85,14 +85,14 @@ pub(super) fn is_below(path: &Path, folder: &Path) -> bool {
     path.strip_prefix(folder).is_ok_and(|below| !below.iter().any(|part| part.eq_ignore_ascii_case(".git")))
 }
 
-/// The real folder of the first link in `path` that leads out of that folder. `real` is where the path ends.
+/// The real folder of the first link in `path` that leads out of that folder, or into its `.git`. `real` is where the path ends.
 pub(super) fn folder_left_by_link(path: &Path, real: &Path) -> Option<PathBuf> {
     // A slash at the end would hide that the last part is a link.
     let path: PathBuf = path.components().collect();
     let links = path.ancestors().filter(|part| part.is_symlink());
     let folders = links.filter_map(|link| crate::files::parent(link).canonicalize().ok());
     // Ancestors are listed from the end of the path.
-    folders.filter(|folder| !real.starts_with(folder)).last()
+    folders.filter(|folder| !is_below(real, folder)).last()
 }
 
 /// Whether a path from the current directory passes a link that lies in this folder.

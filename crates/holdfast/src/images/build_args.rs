@@ -6,7 +6,7 @@
 use super::build_inputs::Inputs;
 use crate::failure::Failure;
 use holdfast_api::Code;
-use holdfast_dockerfile::{GENERATED_HEADER, declare_build_args};
+use holdfast_dockerfile::{BROWSER_PREFIXES, GENERATED_HEADER, declare_build_args, is_for_browsers};
 use holdfast_types::{
     Name, SecretKey,
     manifest::{Manifest, Process, RouteUrl, RouteUrls, has_route_reference},
@@ -15,8 +15,6 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
-/// The prefixes of the variables that frameworks write into the files for browsers while they build.
-const PUBLIC_PREFIXES: [&str; 4] = ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"];
 /// The argument with the URL of the app.
 const URL_ARG: &str = "HOLDFAST_APP_URL";
 /// The argument with the host name in that URL.
@@ -47,7 +45,7 @@ impl BuildValues<'_> {
     pub(super) fn give_to(&self, mut inputs: Inputs) -> Result<Inputs, Failure> {
         let mut args = self.variables_of_manifest(&inputs);
         if takes_public_variables(&inputs) {
-            for (name, value) in self.variables.iter().filter(|(name, _)| is_public(name.as_str())) {
+            for (name, value) in self.variables.iter().filter(|(name, _)| is_for_browsers(name.as_str())) {
                 match value {
                     Some(value) => args.insert(name.to_string(), value.clone()),
                     None => args.remove(name.as_str()),
@@ -85,7 +83,7 @@ impl BuildValues<'_> {
                 // The default of an `ARG` is what Docker builds with, so a variable for run time must not replace it.
                 let is_wanted = is_generated(inputs) || declares_without_default(&inputs.dockerfile, name);
                 let is_plain = !secret_reference::is_special(value) && name.parse::<SecretKey>().is_ok();
-                if is_public(name) && is_wanted && is_plain {
+                if is_for_browsers(name) && is_wanted && is_plain {
                     variables.entry(name.clone()).or_insert_with(|| value.clone());
                 }
             }
@@ -116,11 +114,7 @@ fn is_generated(inputs: &Inputs) -> bool {
 }
 
 fn takes_public_variables(inputs: &Inputs) -> bool {
-    is_generated(inputs) || PUBLIC_PREFIXES.iter().any(|prefix| inputs.dockerfile.contains(prefix))
-}
-
-fn is_public(name: &str) -> bool {
-    PUBLIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    is_generated(inputs) || BROWSER_PREFIXES.iter().any(|prefix| inputs.dockerfile.contains(prefix))
 }
 
 /// Whether a Dockerfile has the line `ARG NAME`, and gives that argument a value nowhere.

@@ -13,7 +13,7 @@ use crate::{
 use holdfast_api::{Code, built_release::BuiltRelease};
 use holdfast_dockerfile::{
     DeployedImage, GENERATED_HEADER, SettingKey, Settings, default_ignore, generate_dockerfile,
-    secrets_ignore,
+    ignore_rules_below, secrets_ignore,
 };
 use holdfast_manifest::deployed_image;
 use holdfast_types::manifest::Manifest;
@@ -76,7 +76,7 @@ impl Inputs {
 
         // A Dockerfile may have an ignore file of its own, such as `Dockerfile.dockerignore`.
         let mut dockerfile_ignore_rules = None;
-        let mut is_generated = false;
+        let mut app_directory = context.clone();
         let mut notes = Vec::new();
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
             refuse_settings(build, "`dockerfile_inline`")?;
@@ -87,7 +87,7 @@ impl Inputs {
 
             let path = context.join(name);
             // A build that names its language is generated although the context has a Dockerfile.
-            is_generated =
+            let is_generated =
                 build.dockerfile.is_none() && (build.language.is_some() || path.symlink_metadata().is_err());
             if is_generated {
                 let settings = Settings { deployed, ..build.settings() };
@@ -104,6 +104,7 @@ impl Inputs {
                 generated.dockerfile
             } else {
                 refuse_settings(build, &path.display().to_string())?;
+                app_directory = crate::files::parent(&path).to_owned();
                 read(&path, consent)?
             }
         };
@@ -119,13 +120,14 @@ impl Inputs {
             _ => String::new(),
         };
 
-        // A generated Dockerfile gets default ignore rules, unless the project has rules of its own. Those may be
-        // written for another Dockerfile, so they come after the rules that keep a laptop's secrets out.
-        let has_ignore_file = dockerfile_ignore_rules.is_some() || !ignore_files.is_empty();
-        if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
-            dockerfile_ignore_rules = Some(default_ignore(&dockerfile));
-        } else if is_generated && dockerfile_ignore_rules.is_none() {
-            dockerfile_ignore_rules = Some(secrets_ignore(&dockerfile) + &ignore_files.join("\n"));
+        if dockerfile.starts_with(GENERATED_HEADER) {
+            let mut own_rules = dockerfile_ignore_rules;
+            if own_rules.is_none() && !ignore_files.is_empty() {
+                own_rules = Some(ignore_files.join("\n"));
+            }
+            let rules = rules_of_generated(&dockerfile, own_rules)
+                + &rules_of_member(&context, &app_directory, consent)?;
+            dockerfile_ignore_rules = Some(rules);
         }
         Ok(Self {
             build: build.clone(),
@@ -174,6 +176,28 @@ impl Inputs {
         })?;
         Ok(copy)
     }
+}
+
+/// The ignore rules of a generated Dockerfile, also of a saved one. The project's own rules may be written for another
+/// Dockerfile, so they come after the rules that keep a laptop's secrets out.
+fn rules_of_generated(dockerfile: &str, own_rules: Option<String>) -> String {
+    match own_rules {
+        Some(rules) => secrets_ignore(dockerfile) + rules.trim_end() + "\n",
+        None => default_ignore(dockerfile),
+    }
+}
+
+/// The rules of an app that is built from the root of its workspace, as rules for that root.
+fn rules_of_member(context: &Path, app_directory: &Path, consent: &Consent) -> Result<String, Failure> {
+    let path = app_directory.strip_prefix(context).unwrap_or(Path::new("")).to_string_lossy();
+    let mut rules = String::new();
+    if !path.is_empty() {
+        for name in IGNORE_FILES {
+            let text = read_optional(&app_directory.join(name), consent)?;
+            rules += &ignore_rules_below(&path, &text.unwrap_or_default());
+        }
+    }
+    Ok(rules)
 }
 
 /// Refuses the keys for a generated Dockerfile in a build that has this Dockerfile of its own.
@@ -252,24 +276,52 @@ fn unusable_secret(id: &str, why: &str, next: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::Inputs;
+    use super::{GENERATED_HEADER, Inputs};
     use crate::{
         consent::{Consent, Grants},
         manifest::Build,
     };
     use std::fs;
 
+    /// The ignore rules of a build in a folder with these files.
+    fn rules_of(files: &[(&str, &str)], context: &str) -> String {
+        let folder = tempfile::tempdir().expect("a folder");
+        for (name, text) in files {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+            fs::write(path, text).expect("written");
+        }
+
+        let build = Build { context: context.to_owned(), ..Build::default() };
+        let consent = Consent::new(folder.path(), &Grants::default());
+        let inputs = Inputs::find(&build, None, &consent).expect("the project is recognised");
+        inputs.dockerfile_ignore_rules.expect("rules for this Dockerfile")
+    }
+
     #[test]
     fn own_ignore_file_does_not_let_variables_into_a_generated_image() {
-        let folder = tempfile::tempdir().expect("a folder");
-        fs::write(folder.path().join("index.html"), "<p>Shop").expect("written");
-        fs::write(folder.path().join(".dockerignore"), "drafts\n").expect("written");
+        let saved = format!("{GENERATED_HEADER}\nFROM scratch");
+        for files in [
+            [("index.html", ""), (".dockerignore", "drafts\n")],
+            [("index.html", ""), ("Dockerfile.dockerignore", "drafts")],
+            [("Dockerfile", saved.as_str()), (".dockerignore", "drafts\n")],
+        ] {
+            assert_eq!(
+                rules_of(&files, "."),
+                "**/.env\n**/.env.*\n!**/.env.production\ndrafts\n",
+                "{files:?}"
+            );
+        }
+    }
 
-        let build = Build { context: ".".to_owned(), ..Build::default() };
-        let consent = Consent::new(folder.path(), &Grants::default());
-        let inputs = Inputs::find(&build, None, &consent).expect("the site is recognised");
-
-        let rules = inputs.dockerfile_ignore_rules.expect("rules for this Dockerfile");
-        assert_eq!(rules, "**/.env\n**/.env.*\n!**/.env.production\ndrafts\n");
+    #[test]
+    fn member_of_a_workspace_keeps_its_ignore_file() {
+        let files = [
+            ("package.json", r#"{"workspaces":["apps/*"]}"#),
+            ("apps/web/package.json", r#"{"scripts":{"start":"node a.js"}}"#),
+            ("apps/web/.dockerignore", "# Keys\n/keys\n!keys/public"),
+        ];
+        let rules = rules_of(&files, "apps/web");
+        assert!(rules.ends_with("holdfast.toml\napps/web/keys\n!apps/web/keys/public\n"), "{rules}");
     }
 }

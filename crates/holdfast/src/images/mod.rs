@@ -93,7 +93,10 @@ async fn choose_builder(
     consent: &Consent,
 ) -> Result<Builder, Failure> {
     for note in build_secrets::check_mounts(&inputs.dockerfile, &inputs.build)? {
-        context.form.note(&format!("note: {note}"));
+        // The note quotes a Dockerfile, which may be a link to a file that the user has not allowed yet.
+        if consent.missing().is_empty() {
+            context.form.note(&format!("note: {note}"));
+        }
     }
     if context.builds_remotely {
         return Ok(Builder::Cluster);
@@ -242,7 +245,7 @@ impl Sources {
 
         let mut references_in_cluster = BTreeMap::new();
         for (reference, source) in &self.images {
-            let with_values = source.with_values(context, &manifest, reference).await?;
+            let with_values = source.with_values(context, &manifest, reference, &consent).await?;
             let source = with_values.as_ref().unwrap_or(source);
             let in_cluster = source.send(context, &manifest.app, &consent, request).await?;
             references_in_cluster.insert(reference.clone(), in_cluster);
@@ -304,6 +307,7 @@ impl Source {
         context: &Context,
         manifest: &Manifest,
         reference: &str,
+        consent: &Consent,
     ) -> Result<Option<Self>, Failure> {
         let Self::Build(inputs, builder) = self else { return Ok(None) };
         if !build_args::takes_values(inputs) {
@@ -319,8 +323,11 @@ impl Source {
         let urls = or_empty(context.client.post(routes::ROUTE_URLS, &[&context.org], &request).await)?;
 
         let values = BuildValues { manifest, reference, variables: &variables, urls: &urls };
-        let inputs = values.give_to(Inputs::clone(inputs))?;
-        Ok(Some(Self::Build(Box::new(inputs), builder.clone())))
+        let with_values = values.give_to(Inputs::clone(inputs))?;
+        if let Builder::Local(Ok(engine), _) = builder {
+            check_further_base_images(*engine, inputs, &with_values, consent)?;
+        }
+        Ok(Some(Self::Build(Box::new(with_values), builder.clone())))
     }
 
     /// Makes this image available to the cluster, and returns the reference by which the cluster can pull it. Depending
@@ -358,6 +365,32 @@ impl Source {
             }
         };
         Ok(repository.reference(&digest))
+    }
+}
+
+/// A variable can name a base image, and the user was asked for consent before the variables were known.
+fn check_further_base_images(
+    engine: Engine,
+    before: &Inputs,
+    after: &Inputs,
+    consent: &Consent,
+) -> Result<(), Failure> {
+    let known = base_images::names(&before.dockerfile, &before.build.args);
+    if base_images::names(&after.dockerfile, &after.build.args) == known {
+        return Ok(());
+    }
+
+    engine.register_base_images(after, consent);
+    match consent.missing().first() {
+        None => Ok(()),
+        Some(image) => Err(Failure::new(
+            Code::ConfirmationRequired,
+            crate::output::plain(&format!(
+                "a variable makes the build read {}, which needs your consent",
+                image.description()
+            )),
+            crate::output::plain(&format!("to allow that, run the command again with {}", image.flag())),
+        )),
     }
 }
 

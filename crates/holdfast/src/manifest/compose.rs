@@ -30,7 +30,10 @@ use std::{
 /// What was looked for in a folder that has no project.
 pub fn no_project() -> String {
     let others = PROJECT_FILES.join(", ");
-    format!("there is no holdfast.toml, compose.yaml or Dockerfile in this directory, and none of {others}")
+    format!(
+        "there is no holdfast.toml, compose.yaml or Dockerfile in this directory, and none of {others}; an app in Python \
+         needs a requirements.txt that lists its packages"
+    )
 }
 
 /// The setting of Compose that lists the files of a project.
@@ -179,9 +182,7 @@ struct OnlyAllowed<'a>(&'a Project);
 
 impl Folder for OnlyAllowed<'_> {
     fn read(&self, path: &str) -> Result<Entry, ReadError> {
-        let real = self.0.consent.resolve(Path::new(path));
-        let is_allowed = real.is_ok_and(|real| self.0.consent.allows(&Thing::Path(real)));
-        if is_allowed { self.0.consent.read(path) } else { Ok(Entry::Missing) }
+        if self.0.consent.is_allowed(path) { self.0.consent.read(path) } else { Ok(Entry::Missing) }
     }
 
     fn variable(&self, name: &str) -> Option<String> {
@@ -532,6 +533,10 @@ impl Folder for Consent {
 
     fn read_large(&self, path: &str) -> Result<Entry, ReadError> {
         read_entry(self, path, LARGE_FILE_BYTES)
+    }
+
+    fn is_allowed(&self, path: &str) -> bool {
+        self.resolve(Path::new(path)).is_ok_and(|real| self.allows(&Thing::Path(real)))
     }
 
     fn variable(&self, name: &str) -> Option<String> {

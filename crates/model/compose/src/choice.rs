@@ -245,6 +245,9 @@ impl<'a> Finder<'a> {
             return verdict;
         }
         let apps = stack.apps();
+        if let Some(reason) = self.weak_sign_of_development(stack) {
+            return Verdict::Doubtful(reason);
+        }
         if apps.iter().any(|app| app.is_built() || app.mounts_source) {
             return Verdict::Describes;
         }
@@ -264,6 +267,16 @@ impl<'a> Finder<'a> {
             return Verdict::Doubtful(reason.to_owned());
         }
         Verdict::Describes
+    }
+
+    /// A reason to doubt files that run the project, if the folder could be deployed without them.
+    fn weak_sign_of_development(&self, stack: &Stack) -> Option<String> {
+        let reason = match stack.apps().iter().find(|app| app.runs_from_mount) {
+            Some(app) => format!("looks made for development: {} runs the source from a mount", app.name),
+            None if stack.says_development && stack.builds() => "says that it is for development".to_owned(),
+            None => return None,
+        };
+        if self.beside() >= Beside::Project { Some(reason) } else { None }
     }
 
     /// The verdict on files that run the project's source for development.

@@ -5,10 +5,11 @@
 use crate::{
     Entry, Folder, Input, ReadError, Translator, name_of,
     passwords::has_word,
-    plain::is_development_command,
+    plain::{command_of_dockerfile, is_development_command},
     project::inside,
     yaml::{At, Node},
 };
+use holdfast_dockerfile::resolve;
 use holdfast_types::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +33,11 @@ const MODE_VARIABLES: &str =
     "APP_ENV ASPNETCORE_ENVIRONMENT DJANGO_SETTINGS_MODULE FLASK_ENV MIX_ENV NODE_ENV RACK_ENV RAILS_ENV";
 /// The variables that make a framework show debug pages.
 const DEBUG_VARIABLES: &str = "APP_DEBUG DJANGO_DEBUG FLASK_DEBUG";
+/// The images of languages, which run whatever source is mounted into them.
+const LANGUAGE_IMAGES: &str = "node python php ruby golang rust composer bun";
+/// The words with which the comment at the top of a file says whom it is for.
+const DEVELOPMENT_PHRASES: [&str; 5] =
+    ["for development", "for local development", "development only", "not for production", "for testing"];
 /// The commands that start all that a developer needs, or keep a container alive for an editor.
 const LAPTOP_COMMANDS: [&str; 3] = ["bin/dev", "sleep infinity", "tail -f /dev/null"];
 
@@ -40,6 +46,8 @@ pub(crate) struct Stack {
     /// The start of the first file.
     pub at: At,
     pub services: Vec<ServiceUse>,
+    /// Whether the comment at the top of the first file says that it is for development.
+    pub says_development: bool,
 }
 
 /// What one service does with the project.
@@ -48,6 +56,8 @@ pub(crate) struct ServiceUse {
     pub image: ImageUse,
     /// Whether it mounts the project's folder, or the source that its image is built from.
     pub mounts_source: bool,
+    /// Whether the whole project is mounted into its own image or that of a language, so that an edit counts at once.
+    pub runs_from_mount: bool,
     /// What shows that it runs for development, as in `runs a development server`.
     pub development_sign: Option<String>,
 }
@@ -75,6 +85,10 @@ impl Folder for WithoutVariables<'_> {
         self.0.read(path)
     }
 
+    fn is_allowed(&self, path: &str) -> bool {
+        self.0.is_allowed(path)
+    }
+
     fn variable(&self, name: &str) -> Option<String> {
         if name == "COMPOSE_PROFILES" { self.0.variable(name) } else { None }
     }
@@ -91,11 +105,23 @@ impl Stack {
         let mut services = Vec::new();
         for (name, node) in &project.services {
             let image = image_use(name, node);
-            let mounts_source = mounts_source(node, &image);
-            let development_sign = development_sign(node);
-            services.push(ServiceUse { name: name.clone(), image, mounts_source, development_sign });
+            let mounted_paths = mounted_paths(node);
+            let development_sign =
+                development_sign(node).or_else(|| image_sign(&mut translator, node, &image));
+            services.push(ServiceUse {
+                name: name.clone(),
+                mounts_source: mounts_source(&mounted_paths, &image),
+                runs_from_mount: runs_from_mount(node, &mounted_paths, &image),
+                image,
+                development_sign,
+            });
         }
-        if services.is_empty() { None } else { Some(Self { at: project.at, services }) }
+        if services.is_empty() {
+            return None;
+        }
+
+        let says_development = input.files.first().is_some_and(|file| says_development(&file.text));
+        Some(Self { at: project.at, services, says_development })
     }
 
     /// The services that are neither databases nor tools.
@@ -138,7 +164,9 @@ fn image_use(service_name: &str, node: &Node) -> ImageUse {
         let context = inside(&build.at.directory, declared).unwrap_or_else(|| declared.to_owned());
         let is_named_as_support =
             has_word(SUPPORT_IMAGES, service_name) || has_word(DATABASE_SERVICES, service_name);
-        return if is_named_as_support && context != "." {
+        let has_own_files =
+            context != "." || build.text_of("dockerfile").is_some_and(|it| it.contains(service_name));
+        return if is_named_as_support && has_own_files {
             ImageUse::Support
         } else {
             ImageUse::Built(context)
@@ -163,22 +191,57 @@ fn image_use(service_name: &str, node: &Node) -> ImageUse {
     ImageUse::Ready
 }
 
-fn mounts_source(node: &Node, image: &ImageUse) -> bool {
-    let context = if let ImageUse::Built(context) = image { context.as_str() } else { "." };
+/// The paths of the project that a service mounts, relative to the folder.
+fn mounted_paths(node: &Node) -> Vec<String> {
+    let mut paths = Vec::new();
     for item in node.items_of("volumes") {
         let written = item.text().or_else(|| item.text_of("source")).unwrap_or_default();
         let source = written.split(':').next().unwrap_or_default();
-        if !source.starts_with('.') {
-            continue;
-        }
-
-        let Some(path) = inside(&item.at.directory, source) else { continue };
-        let last_part = path.rsplit('/').next().unwrap_or_default();
-        if path == "." || path == context || has_word("src app index.html", last_part) {
-            return true;
+        if source.starts_with('.') {
+            paths.extend(inside(&item.at.directory, source));
         }
     }
-    false
+    paths
+}
+
+fn mounts_source(paths: &[String], image: &ImageUse) -> bool {
+    let context = if let ImageUse::Built(context) = image { context.as_str() } else { "." };
+    paths.iter().any(|path| {
+        let last_part = path.rsplit('/').next().unwrap_or_default();
+        path == "." || path == context || has_word("src app index.html", last_part)
+    })
+}
+
+fn runs_from_mount(node: &Node, paths: &[String], image: &ImageUse) -> bool {
+    if let ImageUse::Built(context) = image {
+        return paths.contains(context);
+    }
+    let name = node.text_of("image").and_then(|image| image.split(':').next()?.rsplit('/').next());
+    paths.iter().any(|path| path == ".") && name.is_some_and(|name| has_word(LANGUAGE_IMAGES, name))
+}
+
+fn says_development(text: &str) -> bool {
+    let comment: String = text.lines().take_while(|line| line.starts_with('#')).collect();
+    let comment = comment.to_lowercase();
+    DEVELOPMENT_PHRASES.iter().any(|phrase| comment.contains(phrase))
+}
+
+/// The sign of development in the Dockerfile of a service that runs the command of its image.
+fn image_sign(translator: &mut Translator<'_>, node: &Node, image: &ImageUse) -> Option<String> {
+    let ImageUse::Built(context) = image else { return None };
+    if node.get("command").is_some() || node.get("entrypoint").is_some() {
+        return None;
+    }
+
+    let build = node.get("build")?;
+    let path = inside("", &resolve(context, build.text_of("dockerfile").unwrap_or("Dockerfile")))?;
+    let Ok(Entry::File { bytes, .. }) = translator.read(&path) else { return None };
+    let script = command_of_dockerfile(&String::from_utf8_lossy(&bytes), build.text_of("target"))?;
+    if is_development_command(&script, &BTreeMap::new()) {
+        Some("runs a development server".to_owned())
+    } else {
+        None
+    }
 }
 
 fn development_sign(node: &Node) -> Option<String> {

@@ -127,6 +127,7 @@ COPY --from=build /out/ bin/
         generated.evidence.extend(frontend.map(|frontend| frontend.file));
         generated.build_command = Some(self.command);
         generated.start = Start::Command(self.start);
+        generated.own_image.has_sqlite = self.libraries.has_sqlite && needs.postgres_variable.is_none();
         generated.needs = needs;
         Ok(generated)
     }

@@ -39,6 +39,12 @@ pub enum GenerateError {
     /// No image has the declared version of the runtime.
     #[error("no image of {image} is known for the version {declared:?}; put a version number into {file}")]
     UnknownVersion { image: &'static str, declared: String, file: &'static str },
+    /// The pinned release of Django does not work with the Python and the SQLite of the image.
+    #[error(
+        "{pin} does not work with today's Python and SQLite; update Django to {oldest} or later, or put the version of \
+         Python that the app needs into .python-version"
+    )]
+    OutdatedDjango { pin: String, oldest: &'static str },
     /// `composer.json` or `composer.lock` cannot be parsed.
     #[error("{file} is not valid JSON: {error}")]
     InvalidComposerFile { file: &'static str, error: serde_json::Error },

@@ -31,6 +31,11 @@ pub trait Folder {
         false
     }
 
+    /// Whether a path can be read without asking the user. A link may lead out of the folder.
+    fn is_allowed(&self, _path: &str) -> bool {
+        true
+    }
+
     /// The directories above the folder that are in its repository and have a `package.json`, with the nearest first.
     /// Listing them needs no consent, but reading their files does.
     fn parents(&self) -> Vec<Parent> {

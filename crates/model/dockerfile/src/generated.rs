@@ -1,5 +1,6 @@
 //! A generated Dockerfile, and what the app in it needs from its manifest.
 
+use crate::postgres::{PostgresPart, UrlForm};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first line of every generated Dockerfile.
@@ -22,6 +23,20 @@ pub struct Generated {
     /// What was assumed or added, for the user.
     pub notes: Vec<String>,
     pub needs: Needs,
+    pub own_image: OwnImage,
+}
+
+/// What the template mends, and a user's own Dockerfile of the same project therefore lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OwnImage {
+    /// Why the app cannot serve visitors as it is, as a clause.
+    pub fault: Option<String>,
+    /// Why the app certainly loses its data unless it has a volume, as a clause.
+    pub data_loss: Option<String>,
+    /// The plain variables that the app needs in such an image.
+    pub env: BTreeMap<String, String>,
+    /// Whether the app keeps an SQLite database among its files.
+    pub has_sqlite: bool,
 }
 
 /// What a generated image does when it starts.
@@ -57,6 +72,10 @@ pub struct Needs {
     pub build_reads_variables: bool,
     /// The variable in which the app expects the URL of a PostgreSQL database.
     pub postgres_variable: Option<String>,
+    /// The form that this URL must have, if a plain one does not work.
+    pub postgres_url_form: Option<UrlForm>,
+    /// The variables in which it expects the parts of that database's address, beside the URL or in its place.
+    pub postgres_parts: BTreeMap<String, PostgresPart>,
     /// The absolute paths of the directories that must outlive a deploy, by the names of their volumes.
     pub volumes: BTreeMap<String, String>,
 }

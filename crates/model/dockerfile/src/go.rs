@@ -45,6 +45,8 @@ const PRODUCTION_VARIABLES: [(&str, &str); 4] = [
 const POSTGRES_MODULES: &str = "lib/pq jackc/pgx driver/postgres driver/pgdriver";
 const SQLITE_MODULES: &str =
     "mattn/go-sqlite3 modernc.org/sqlite glebarez/sqlite ncruces/go-sqlite3 driver/sqlite";
+/// The package through which version 1 of GORM loads its driver, which is then only an indirect dependency.
+const OLD_GORM_SQLITE: &str = "github.com/jinzhu/gorm/dialects/sqlite";
 const DOTENV_MODULES: &str = "joho/godotenv";
 
 /// A main package.
@@ -104,7 +106,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
         code: &code,
         libraries: Libraries {
             has_postgres: module.uses_any(POSTGRES_MODULES),
-            has_sqlite: module.uses_any(SQLITE_MODULES),
+            has_sqlite: module.uses_any(SQLITE_MODULES) || code.has_literal(OLD_GORM_SQLITE),
             has_dotenv: module.uses_any(DOTENV_MODULES),
         },
         setup,

@@ -4,13 +4,17 @@
 //! - The text has no heredocs, `--link` or bind mounts, so that Buildah 1.28 builds it correctly.
 //! - The source is copied as late as possible, because Buildah commits an image for each instruction after a change.
 
+mod code_files;
 mod error;
 mod folder;
 mod generated;
 mod ignore;
+mod postgres;
 mod settings;
 mod source;
+mod sqlite;
 mod syntax;
+mod uploads;
 mod versions;
 
 mod compiled;
@@ -26,9 +30,11 @@ mod language;
 
 pub use error::GenerateError;
 pub use folder::{Entry, FILE_BYTES, Folder, LARGE_FILE_BYTES, Parent, ReadError, resolve};
-pub use generated::{GENERATED_HEADER, Generated, Needs, Start};
+pub use generated::{GENERATED_HEADER, Generated, Needs, OwnImage, Start};
+pub use ignore::ignore_rules_below;
+pub use postgres::{PostgresPart, UrlForm};
 pub use settings::{Answer, Choice, DeployedImage, Question, SettingKey, Settings};
-pub use syntax::{PORT, declare_build_args, with_exec};
+pub use syntax::{BROWSER_PREFIXES, PORT, declare_build_args, is_for_browsers, with_exec};
 
 /// The names of files whose presence suggests a project for [`generate_dockerfile`], which may still refuse it.
 pub const PROJECT_FILES: &[&str] = &[

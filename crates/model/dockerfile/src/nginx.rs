@@ -14,6 +14,9 @@ pub(super) const SINGLE_PAGE: &str = "/index.html =404";
 /// The same for a site with a file for each page. SvelteKit names its optional fallback `200.html`.
 pub(super) const MANY_PAGES: &str = "/200.html =404";
 
+/// The file in a built site with which its build leads visitors to the path that the site expects.
+pub(super) const BASE_CONFIG: &str = ".holdfast-base.conf";
+
 pub(super) struct Site {
     pub directory: String,
     /// A regular expression for the start of the paths whose file names have a hash of their content.
@@ -111,8 +114,10 @@ http {{
     root /srv/site;
     add_header Cache-Control $cache_control;
     error_page 404 /404.html;
+    include /srv/site/{BASE_CONFIG}*;
     location ~ /\.(?!well-known/) {{ return 404; }}
-    location ~ ^/(Dockerfile|holdfast\.toml)$|\.env$|/id_(rsa|ecdsa|ed25519)$ {{ return 404; }}
+    location ~* ^/(Dockerfile|Procfile)$|/(holdfast|fly|netlify)\.toml$|/render\.ya?ml$ {{ return 404; }}
+    location ~* \.env$|/id_(rsa|dsa|ecdsa|ed25519)$ {{ return 404; }}
     location ~ \.(html|css|m?js|json|map|wasm|ico|png|jpe?g|svg|webp|woff2|txt|xml)$ {{ try_files $uri =404; }}
     location / {{ try_files $uri $uri.html $uri/ {fallback}; }}
   }}

@@ -18,10 +18,12 @@ mod build;
 mod database;
 mod dependencies;
 mod deployed;
+mod env_schema;
 mod installer;
 mod launch;
 mod needs;
 mod server;
+mod sqlite;
 mod version;
 
 pub(crate) mod assets;
@@ -29,6 +31,7 @@ mod output;
 mod stages;
 
 use crate::{
+    code_files,
     error::GenerateError,
     folder::resolve,
     generated::{Generated, Needs, Start},
@@ -36,6 +39,7 @@ use crate::{
     settings::{Choice, Question, SettingKey},
     source::{Source, lines},
     syntax::PORT,
+    uploads,
 };
 use build::Build;
 use database::Database;
@@ -46,10 +50,12 @@ use launch::{Launch, Server, own_setting};
 use package::Package;
 use project::Project;
 use shell::Manager;
+use sqlite::Kept;
 use stages::Plan;
 
 /// The names of the scripts that build a project, with the preferred one first.
 const BUILD_SCRIPTS: [&str; 4] = ["build", "heroku-postbuild", "build:prod", "build:production"];
+const CODE_ENDINGS: &str = ".js .mjs .cjs .ts";
 /// The folders that only a build writes.
 const OUTPUT_FOLDERS: [&str; 4] = ["dist", "build", "out", ".output"];
 /// The paths that show a server, or functions for another platform, beside a site.
@@ -113,7 +119,13 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
     let manager = dependencies.installer.manager;
 
     let entry_text = server::entry_text(project, framework, &start_script);
-    let database = Database::detect(project, &entry_text)?;
+    let code = if launch.server().is_some() { code_files::scripts(source, CODE_ENDINGS) } else { Vec::new() };
+    let mut database = Database::detect(project, &entry_text, &code)?;
+    let sqlite =
+        if launch.server().is_some() { Kept::plan(project, &database, &code) } else { Kept::default() };
+    // A database that is not kept is a part of the image, so its migrations belong to the build.
+    database.is_in_image = database.is_sqlite && sqlite.paths().is_empty();
+
     let installed = dependencies.installed_directories();
     let build = Build::plan(project, manager, &installed, app_build.command(manager).as_deref(), &database);
     let build_script = build.script();
@@ -123,7 +135,8 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
 
     let mut needs = Needs::default();
     if launch.server().is_some() {
-        needs = needs::collect(project, &database, &build, &start_script, &mut notes);
+        needs = needs::collect(project, &database, &sqlite, &build, &start_script, &mut notes);
+        uploads::keep(source, &code, &resolve("/app", &project.path), &mut needs, &mut notes);
         needs.build_reads_variables = framework.is_some_and(|it| it.build_runs_app)
             || (database.prisma_directory.is_some() && source.has("prisma.config.ts"));
     }
@@ -133,6 +146,7 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
     dependencies.provide_for(&all_scripts);
     let keeps_development_dependencies = is_kept
         || build.changes_dependencies
+        || server::imports_development_dependency(project, &entry_text)
         || server::needs_development_dependencies(project, framework, &dependencies, &run_script)?;
 
     let port = if is_kept { PORT } else { server::port(&start_script, &entry_text) };
@@ -143,7 +157,12 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
     }
 
     let version = &dependencies.version.number;
-    let kept_label = if is_kept { format!(" {KEPT_LABEL}=1.0") } else { String::new() };
+    let mut labels = format!("LABEL holdfast.language=node holdfast.version={version}");
+    if is_kept {
+        labels += &format!(" {KEPT_LABEL}=1.0");
+    }
+    labels += &sqlite.label();
+
     let plan = Plan {
         project,
         framework,
@@ -155,15 +174,18 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
         program_directories: program_directories(project, &all_scripts),
         keeps_development_dependencies,
         volume_paths: needs.volumes.values().map(String::as_str).collect(),
-        labels: format!("LABEL holdfast.language=node holdfast.version={version}{kept_label}\n"),
+        sqlite: &sqlite,
+        labels: labels + "\n",
     };
 
     add_notes(&plan, &mut notes)?;
-    let mut generated = Generated::new(description(&plan), &plan.stages(), notes);
+    let mut generated =
+        Generated::new(description(&plan), &(plan.stages() + &sqlite.link_instruction()), notes);
     generated.evidence = evidence(&plan, &database);
     generated.start =
         if launch.server().is_some() { Start::Command(start_script) } else { Start::Site(output_dir) };
     generated.build_command = build_script;
+    generated.own_image.has_sqlite = database.is_sqlite;
     generated.needs = needs;
     Ok(generated)
 }

@@ -9,6 +9,14 @@ pub const PORT: u16 = 8080;
 pub(super) const ARGS_COMMENT: &str =
     "# Declare the variables of the build here, as in `ARG VITE_API_URL`.\n";
 
+/// The prefixes of the variables that frameworks write into the files for browsers while they build.
+pub const BROWSER_PREFIXES: [&str; 4] = ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"];
+
+/// Whether the name of a variable has one of the [`BROWSER_PREFIXES`].
+pub fn is_for_browsers(name: &str) -> bool {
+    BROWSER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// Makes build arguments visible to the build script of a generated Dockerfile. Any other Dockerfile stays as it is.
 pub fn declare_build_args<'a>(dockerfile: &str, names: impl IntoIterator<Item = &'a str>) -> String {
     let lines: String =
@@ -71,6 +79,13 @@ pub(super) fn system_packages(table: &[(&str, &str)], has: impl Fn(&str) -> bool
     format!("RUN apt-get update && {install} && rm -rf /var/lib/apt/lists/*\n")
 }
 
+/// Lets the installations of a Dockerfile use Debian's archive, to which the packages of an old release move.
+pub(super) fn with_debian_archive(instructions: &str) -> String {
+    let update = "{ apt-get update || { sed -i -E '/-updates/d; s/(deb|security)[.]debian[.]org/archive.debian.org/' \
+                  /etc/apt/sources.list && apt-get -o Acquire::Check-Valid-Until=false update; }; } &&";
+    instructions.replace("apt-get update &&", update)
+}
+
 /// The instructions that copy what an installation of dependencies reads.
 pub(super) fn copy_for_install(user: &str, files: &[&str]) -> String {
     format!(
@@ -103,7 +118,7 @@ pub(super) fn run_build(settings: &Settings, flags: &[&str], script: &str) -> St
 }
 
 /// Whether a shell can export a variable of this name, in the capitals that variables usually have.
-fn is_variable_name(name: &str) -> bool {
+pub(super) fn is_variable_name(name: &str) -> bool {
     name.starts_with(|char: char| char.is_ascii_uppercase())
         && name.chars().all(|char| char.is_ascii_uppercase() || char.is_ascii_digit() || char == '_')
 }

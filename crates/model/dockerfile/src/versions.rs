@@ -3,6 +3,7 @@
 use super::{
     error::GenerateError,
     source::{Source, lines},
+    syntax::with_debian_archive,
 };
 
 pub(super) struct Runtime {
@@ -78,8 +79,21 @@ impl Runtime {
 
     /// An exact or old version may predate the current Debian, so its tag names no distribution.
     pub fn image(&self, version: &str) -> String {
-        let variant = if self.current.split(' ').any(|line| line == version) { self.variant } else { "slim" };
+        let variant = if self.has_current_debian(version) { self.variant } else { "slim" };
         format!("docker.io/library/{}:{version}-{variant}", self.image)
+    }
+
+    /// Fits instructions that install Debian's packages to the image of a version.
+    pub fn fit_installations(&self, version: &str, instructions: &str) -> String {
+        if self.has_current_debian(version) {
+            instructions.to_owned()
+        } else {
+            with_debian_archive(instructions)
+        }
+    }
+
+    fn has_current_debian(&self, version: &str) -> bool {
+        self.current.split(' ').any(|line| line == version)
     }
 }
 

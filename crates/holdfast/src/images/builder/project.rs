@@ -299,6 +299,10 @@ impl Folder for WithVariables<'_> {
         self.project.consent.read_large(path)
     }
 
+    fn is_allowed(&self, path: &str) -> bool {
+        self.project.consent.is_allowed(path)
+    }
+
     fn parents(&self) -> Vec<Parent> {
         self.project.consent.parents()
     }

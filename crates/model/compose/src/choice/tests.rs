@@ -263,3 +263,28 @@ fn settings_reach_the_build_of_a_compose_file() {
     let named = translate(&Input { settings, ..input(&Files(&[DATABASES])) });
     check(&text_of(named), &["holdfast.toml:1: `image.build` is not used"]);
 }
+
+#[test]
+fn weak_signs_of_a_laptop_are_a_question() {
+    for compose in [
+        "services:\n  app: { build: ., volumes: ['./:/app'] }",
+        "services:\n  app: { image: 'node:24', command: node server.js, volumes: ['.:/app'] }",
+        "# This file is for development.\nservices:\n  app: { build: . }",
+    ] {
+        assert_eq!(
+            choices(&[DOCKERFILE, ("compose.yaml", compose)]),
+            ["Dockerfile", "compose.yaml"],
+            "{compose}"
+        );
+    }
+
+    let dockerfile = ("Dockerfile", "FROM python\nENTRYPOINT [\"python\", \"manage.py\", \"runserver\"]");
+    check(&output(&[dockerfile, ("compose.yaml", BUILT)]), &["error: ", "runs a development server"]);
+}
+
+#[test]
+fn server_of_php_for_development_does_not_hide_the_app() {
+    let compose =
+        "services:\n  app: { image: 'php:8', command: 'php -S 0.0.0.0:80', volumes: ['.:/var/www'] }";
+    check(&output(&[("index.php", ""), ("compose.yaml", compose)]), &["left aside", "served by Apache"]);
+}

@@ -1,7 +1,7 @@
 //! An app as the files of its project describe it, before it becomes a manifest.
 
 use crate::{name_of, toml_tree::Key, yaml::At};
-use holdfast_dockerfile::{Generated, Settings, Start};
+use holdfast_dockerfile::{Generated, Settings, Start, UrlForm};
 use holdfast_types::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,6 @@ pub(super) const OWN_HOST: &str = "${routes.web.host}";
 pub(super) const POSTGRES_VERSION: u32 = 18;
 /// The size of a volume for which no file names one.
 pub(super) const VOLUME_SIZE: &str = "1Gi";
-
-/// Whether frameworks write a variable of this name into the files for browsers while they build.
-pub(super) fn is_for_browsers(name: &str) -> bool {
-    ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"].iter().any(|prefix| name.starts_with(prefix))
-}
 
 /// All that an app consists of.
 #[derive(Default)]
@@ -153,6 +148,8 @@ pub(super) enum Basis {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Url,
+    /// The URL of a PostgreSQL database in a form that a library needs.
+    UrlAs(UrlForm),
     Host,
     Port,
     HostAndPort,
@@ -437,6 +434,12 @@ impl Value {
 
     pub fn from_user(secret: &str, hint: &str, basis: Basis) -> Self {
         Self::FromUser { secret: secret.to_owned(), hint: hint.to_owned(), basis }
+    }
+}
+
+impl Part {
+    pub const fn is_url(self) -> bool {
+        matches!(self, Self::Url | Self::UrlAs(_))
     }
 }
 

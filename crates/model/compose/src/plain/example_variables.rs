@@ -5,7 +5,7 @@
 //! file of an app whose build runs its code.
 
 use super::{
-    app::{App, Basis, OWN_URL, Part, Value, Variable, is_for_browsers},
+    app::{App, Basis, OWN_URL, Part, Value, Variable},
     document::listed,
     own_dockerfile::Stage,
 };
@@ -14,19 +14,29 @@ use crate::{
     passwords::{has_word, is_password_name},
     yaml::{At, ENTRIES_MAX},
 };
-use holdfast_dockerfile::resolve;
+use holdfast_dockerfile::{UrlForm, is_for_browsers, resolve};
 use holdfast_types::SecretKey;
 
 /// The names of the file, in their order.
-const FILE_NAMES: [&str; 5] =
-    [".env.example", ".env.sample", ".env.template", ".env.local.example", "example.env"];
+const FILE_NAMES: [&str; 7] = [
+    ".env.example",
+    ".env.sample",
+    ".env.template",
+    ".env.local.example",
+    "example.env",
+    ".example.env",
+    "env.example",
+];
 /// The secrets that no other party has to know.
-const RANDOM_SECRETS: &str = "SECRET_KEY SECRET_KEY_BASE DJANGO_SECRET_KEY FLASK_SECRET_KEY APP_SECRET SESSION_SECRET \
+pub(super) const RANDOM_SECRETS: &str = "SECRET_KEY SECRET_KEY_BASE DJANGO_SECRET_KEY FLASK_SECRET_KEY APP_SECRET SESSION_SECRET \
     COOKIE_SECRET CSRF_SECRET JWT_SECRET JWT_SECRET_KEY JWT_ACCESS_SECRET JWT_REFRESH_SECRET ACCESS_TOKEN_SECRET \
     REFRESH_TOKEN_SECRET AUTH_SECRET NEXTAUTH_SECRET BETTER_AUTH_SECRET NUXT_SESSION_PASSWORD PAYLOAD_SECRET \
     ADMIN_JWT_SECRET API_TOKEN_SALT TRANSFER_TOKEN_SALT";
 /// The variables that name the app's own URL, if their example is on `localhost`.
 const OWN_URLS: &str = "BASE_URL APP_URL SITE_URL SITE_ROOT ORIGIN AUTH_URL NEXTAUTH_URL BETTER_AUTH_URL";
+/// The variables that name the app's own URL whatever their example is.
+const EVIDENT_URLS: &str = "APP_URL NEXT_PUBLIC_APP_URL NEXT_PUBLIC_SITE_URL NUXT_PUBLIC_SITE_URL VITE_SITE_URL \
+    PUBLIC_SITE_URL";
 /// The variables that the platform or the image decides.
 const IGNORED: &str = "PORT HOST HOSTNAME NODE_ENV";
 /// The signs of an example that stands for a real key.
@@ -45,6 +55,7 @@ struct ServerKind {
     variables: &'static str,
 }
 
+const SQLALCHEMY_DRIVERS: [&str; 4] = ["asyncpg", "psycopg", "psycopg2", "pg8000"];
 const POSTGRES: &str = "PostgreSQL";
 const SERVER_KINDS: &[ServerKind] = &[
     ServerKind { title: POSTGRES, schemes: "postgres postgresql", variables: "POSTGRES_URL" },
@@ -75,6 +86,73 @@ pub(super) fn add(translator: &mut Translator<'_>, app: &mut App) {
     }
 }
 
+/// Gives each generated build the variables for browsers of a committed `.env`. Vite, Next.js and Create React App take
+/// that file for the defaults of all environments, but it stays out of the image. Returns whether there were any.
+pub(super) fn add_public_defaults(translator: &mut Translator<'_>, app: &mut App) -> bool {
+    let mut has_any = false;
+    for index in 0..app.builds.len() {
+        let context = app.builds[index].context.clone();
+        let path = resolve(&context, ".env");
+        if app.builds[index].generated.is_none() || !is_committed(translator, &context) {
+            continue;
+        }
+
+        let text = translator.optional_text(&path);
+        let production = translator.optional_text(&resolve(&context, ".env.production"));
+        let overridden: Vec<&str> = examples(&production, "").iter().map(|example| example.name).collect();
+
+        let mut names = Vec::new();
+        for Example { name, value, at } in examples(&text, &path) {
+            let is_for_laptop =
+                value.contains("localhost") || value.contains("127.0.0.1") || value.contains('$');
+            if is_for_browsers(name) && !is_for_laptop && !value.is_empty() && !overridden.contains(&name) {
+                // A value that a platform's file or the app's address gives comes first.
+                if matches!(
+                    app.value_for(index, name),
+                    None | Some(Value::FromUser { basis: Basis::Inferred, .. })
+                ) {
+                    app.replace(index, &Variable::new(name, Value::Expression(value.to_owned()), &at));
+                    names.push(name.to_owned());
+                }
+            }
+        }
+
+        if !names.is_empty() {
+            let text = format!(
+                "the build gets {} from this file, and nothing else of it is used; `holdfast vars set NAME=VALUE` sets \
+                 another value",
+                listed(&names)
+            );
+            translator.note(&At::new(&path, ""), text);
+            has_any = true;
+        }
+    }
+    has_any
+}
+
+/// Whether the `.env` of a directory is a part of the repository, and not a developer's own file.
+fn is_committed(translator: &mut Translator<'_>, directory: &str) -> bool {
+    if translator.input.folder.is_commit() {
+        return true;
+    }
+
+    let rules = translator.optional_text(&resolve(directory, ".gitignore"));
+    let mut patterns =
+        rules.lines().map(|line| line.trim().trim_start_matches(['*', '/']).trim_end_matches('*'));
+    !rules.is_empty() && !patterns.any(|pattern| pattern == ".env")
+}
+
+/// The value of a variable that the app demands, if its name alone shows it.
+pub(super) fn evident_value(app: &App, name: &str) -> Option<Value> {
+    if has_word(RANDOM_SECRETS, name) {
+        return Some(Value::generated(name));
+    }
+    if has_word(EVIDENT_URLS, name) && app.has_website() {
+        return Some(Value::Expression(OWN_URL.to_owned()));
+    }
+    None
+}
+
 fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: &str) {
     let text = translator.optional_text(path);
     let examples = examples(&text, path);
@@ -86,6 +164,10 @@ fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: 
     let mut others = Vec::new();
     for example in &examples {
         let Example { name, at, .. } = example;
+        if !is_site && !image_variables.contains_key(*name) && wants_postgres(app, index, example) {
+            app.database(at);
+        }
+
         let value = if is_site { None } else { value_of(app, example) };
         match (app.value_for(index, name), value) {
             // The example may explain a required variable. It may also provide one, unless the build would have to
@@ -165,8 +247,8 @@ fn examples<'a>(text: &'a str, path: &str) -> Vec<Example<'a>> {
 /// The value that a variable gets, if the app evidently needs one.
 fn value_of(app: &App, example: &Example<'_>) -> Option<Value> {
     let Example { name, value, .. } = *example;
-    if has_word(RANDOM_SECRETS, name) {
-        return Some(Value::generated(name));
+    if let Some(value) = evident_value(app, name) {
+        return Some(value);
     }
 
     let local_address = value.strip_prefix("http://localhost").or(value.strip_prefix("http://127.0.0.1"));
@@ -178,15 +260,27 @@ fn value_of(app: &App, example: &Example<'_>) -> Option<Value> {
     }
 
     let kind = server_kind(example)?;
-    let is_postgres = kind.title == POSTGRES;
-    if is_postgres && let Some(database) = app.first_database() {
-        return Some(Value::Server { name: database, part: Part::Url });
+    if kind.title == POSTGRES
+        && let Some(database) = app.first_database()
+    {
+        let driver = SQLALCHEMY_DRIVERS.into_iter().find(|driver| value.contains(&format!("+{driver}://")));
+        return Some(Value::Server {
+            name: database,
+            part: driver.map(UrlForm::Driver).map_or(Part::Url, Part::UrlAs),
+        });
     }
 
-    let way =
-        if is_postgres { "declare as [databases.db] after `holdfast init`" } else { "run as another app" };
-    let hint = format!("the URL of a {} server, which you rent or {way}", kind.title);
+    let hint = format!("the URL of a {} server, which you rent or run as another app", kind.title);
     Some(Value::from_user(name, &hint, Basis::Inferred))
+}
+
+/// Whether an example asks for a PostgreSQL database. A template may know better: that the app has a vendor's driver, for
+/// which it demands a value, or that it has SQLite.
+fn wants_postgres(app: &App, index: usize, example: &Example<'_>) -> bool {
+    let build = &app.builds[index];
+    let has_sqlite = build.generated.as_ref().is_some_and(|generated| generated.own_image.has_sqlite);
+    let is_set = app.value_for(index, example.name).is_some();
+    server_kind(example).is_some_and(|kind| kind.title == POSTGRES) && !is_set && !has_sqlite
 }
 
 fn server_kind(example: &Example<'_>) -> Option<&'static ServerKind> {

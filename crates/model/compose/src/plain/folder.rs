@@ -50,6 +50,13 @@ impl<'a> Translator<'a> {
         self.input.deployed.variables.iter().flatten().any(|key| key.as_str() == name)
     }
 
+    /// Whether the app may get a volume that no file declares. A deployed app gets no new one, which would stop it in
+    /// each deploy.
+    pub(super) fn may_add_volume(&self, path: &str) -> bool {
+        let deployed = &self.input.deployed;
+        deployed.release.is_none() || deployed.mounts.iter().any(|(_, _, mounted)| mounted == path)
+    }
+
     /// How the user names these files, as in `pass -f Dockerfile`.
     pub(super) fn naming_advice(&self, paths: &[String]) -> String {
         if self.input.folder.is_commit() {

@@ -48,6 +48,7 @@ const LARAVEL_MYSQL: Sign = Sign { files: ".env.example", text: "DB_CONNECTION=m
 const PYTHON_DEPENDENCIES: &str = "requirements.txt pyproject.toml Pipfile";
 const PYTHON_SETTINGS: &str = "config.py settings.py app.py main.py app/config.py app/__init__.py";
 const PSYCOPG: Sign = Sign { files: PYTHON_DEPENDENCIES, text: "psycopg" };
+const TRUSTS_PROXY: Need = Need::Value { name: "FORWARDED_ALLOW_IPS", value: "*" };
 
 const FRAMEWORKS: &[Framework] = &[
     Framework {
@@ -139,6 +140,17 @@ const FRAMEWORKS: &[Framework] = &[
         title: "PostgreSQL",
         signs: &[PSYCOPG, Sign { files: PYTHON_SETTINGS, text: DATABASE_URL }],
         needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
+    },
+    // Without this variable, the server ignores that a request came by HTTPS, and Django then refuses forms.
+    Framework {
+        title: "Gunicorn",
+        signs: &[Sign { files: PYTHON_DEPENDENCIES, text: "gunicorn" }],
+        needs: &[TRUSTS_PROXY],
+    },
+    Framework {
+        title: "Uvicorn",
+        signs: &[Sign { files: PYTHON_DEPENDENCIES, text: "uvicorn" }],
+        needs: &[TRUSTS_PROXY],
     },
     Framework {
         title: "Django",

@@ -2,12 +2,14 @@
 
 use super::{
     app::{App, Basis, Command, Image, Part, RELEASE, Recipe, Role, Value, Variable},
+    example_variables::evident_value,
     own_dockerfile::Stage,
     procfile,
 };
 use crate::{Message, Topic, Translator, add_message, name_of, yaml::At};
 use holdfast_dockerfile::{
-    GENERATED_HEADER, GenerateError, Generated, Needs, SettingKey, Settings, generate_dockerfile, resolve,
+    GENERATED_HEADER, GenerateError, Generated, Needs, PostgresPart, SettingKey, Settings,
+    generate_dockerfile, resolve,
 };
 
 /// The label in which a generated Dockerfile names its language.
@@ -179,16 +181,11 @@ pub(super) fn language_of(dockerfile: &str) -> Option<String> {
 }
 
 /// Adds what a framework needs, as far as no file has said otherwise.
-fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: usize, needs: &Needs) {
+pub(super) fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: usize, needs: &Needs) {
     let at = app.builds[index].at.clone();
     let Some(owner) = app.users_of(index).next().map(|workload| workload.name.clone()) else { return };
 
-    if let Some(variable) = &needs.postgres_variable
-        && app.value_for(index, variable).is_none()
-    {
-        let value = Value::Server { name: app.database(&at), part: Part::Url };
-        app.add_default(index, &Variable::new(variable, value, &at));
-    }
+    add_postgres(app, index, needs, &at);
     for name in &needs.generated_secrets {
         let format = needs.secret_formats.get(name).copied();
         let variable = Variable::new(name, Value::Generated { secret: name.clone(), format }, &at);
@@ -210,7 +207,12 @@ fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: usize, needs
         app.add_default(index, &variable);
     }
     for name in &needs.required_variables {
-        let variable = Variable::new(name, Value::from_user(name, "", Basis::Inferred), &at);
+        let value = match evident_value(app, name) {
+            Some(Value::Generated { .. }) if needs.build_reads_variables => None,
+            value => value,
+        };
+        let variable = Variable::new(name, value.unwrap_or(Value::from_user(name, "", Basis::Inferred)), &at);
+
         // The build may write the value into the image, where a placeholder would become the secret.
         if needs.build_reads_variables && matches!(app.value_for(index, name), Some(Value::Generated { .. }))
         {
@@ -240,6 +242,40 @@ fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: usize, needs
         translator.note(&at, text);
     } else {
         app.add_like(&owner, name, Role::Release, Command::new(script, &at));
+    }
+}
+
+/// Gives the app a database in the variables that it reads, unless a file has given it another address.
+fn add_postgres(app: &mut App, index: usize, needs: &Needs, at: &At) {
+    let url = needs.postgres_url_form.map_or(Part::Url, Part::UrlAs);
+    let mut parts = Vec::from_iter(needs.postgres_variable.iter().map(|name| (name, url)));
+    for (name, part) in &needs.postgres_parts {
+        let part = match part {
+            PostgresPart::Host => Part::Host,
+            PostgresPart::Port => Part::Port,
+            PostgresPart::User => Part::User,
+            PostgresPart::Password => Part::Password,
+            PostgresPart::Database => Part::Database,
+        };
+        parts.push((name, part));
+    }
+
+    let mut addresses = parts.iter().filter(|(_, part)| part.is_url() || *part == Part::Host);
+    if addresses
+        .any(|(name, _)| app.value_for(index, name).is_some_and(|it| !matches!(it, Value::Server { .. })))
+    {
+        return;
+    }
+    for (name, part) in parts {
+        let server = match app.value_for(index, name) {
+            None => app.database(at),
+            // A platform's file has given the app a plain URL.
+            Some(Value::Server { name: server, part: Part::Url }) if part != Part::Url && part.is_url() => {
+                server.clone()
+            }
+            Some(_) => continue,
+        };
+        app.replace(index, &Variable::new(name, Value::Server { name: server, part }, at));
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn settle_servers(translator: &mut Translator<'_>, app: &mut App) {
 fn address_from_user(translator: &Translator<'_>, app: &App, server: &Name) -> Option<String> {
     for Variable { name, value, .. } in app.workloads.iter().flat_map(|workload| &workload.env) {
         let Value::Server { name: own, part } = value else { continue };
-        let is_address = matches!(part, Part::Url | Part::Host | Part::HostAndPort);
+        let is_address = part.is_url() || matches!(part, Part::Host | Part::HostAndPort);
         if own == server && is_address && translator.has_value(name) {
             return Some(name.clone());
         }
@@ -65,15 +65,14 @@ fn address_from_user(translator: &Translator<'_>, app: &App, server: &Name) -> O
     None
 }
 
-/// Gives the URL that the user has set in `secret` to each further variable that would have had the server's URL.
+/// Gives the URL that the user has set in `secret` to each further variable that would have had the server's URL. A user
+/// who has set only the host needs no URL.
 fn share_url(translator: &Translator<'_>, app: &mut App, server: &Name, secret: &str) {
     let url = Value::Server { name: server.clone(), part: Part::Url };
-    if !app.workloads.iter().any(|workload| workload.variable(secret) == Some(&url)) {
-        return;
-    }
+    let is_url = app.workloads.iter().any(|workload| workload.variable(secret) == Some(&url));
     for variable in app.workloads.iter_mut().flat_map(|workload| &mut workload.env) {
         if variable.value == url && !translator.has_value(&variable.name) {
-            variable.value = Value::Optional(secret.to_owned());
+            variable.value = Value::Optional(if is_url { secret.to_owned() } else { variable.name.clone() });
         }
     }
 }
@@ -95,7 +94,7 @@ fn disconnect(app: &mut App, server: &Name, hint: &str, basis: Basis) {
             continue;
         }
         // An app that has a URL seldom needs its parts, so those do not hold up a deploy.
-        let is_url = matches!(variable.value, Value::Server { part: Part::Url, .. });
+        let is_url = matches!(variable.value, Value::Server { part, .. } if part.is_url());
         variable.value = match basis {
             Basis::Inferred if !is_url => Value::Optional(variable.name.clone()),
             _ => Value::from_user(&variable.name, hint, basis),

@@ -341,6 +341,36 @@ impl Writer<'_, '_> {
     }
 
     /// The table of a database, or that of the volume of a Redis server, which is added to the `services`.
+    /// Names the variables of a database, and the one that leads the app to another.
+    fn note_database(&mut self, server: &Server) {
+        let Server { name, at, .. } = server;
+        let mut url_variable = &self.database_variables[name];
+        let mut host_variable = None;
+        for variable in self.app.workloads.iter().flat_map(|workload| &workload.env) {
+            match &variable.value {
+                Value::Server { name: own, part: Part::UrlAs(_) } if own == name => {
+                    url_variable = &variable.name
+                }
+                Value::Server { name: own, part: Part::Host } if own == name => {
+                    host_variable = Some(&variable.name)
+                }
+                _ => {}
+            }
+        }
+
+        let text = match host_variable {
+            Some(host) => format!(
+                "the app gets the PostgreSQL database {name} in {url_variable}, and in {host} and the variables beside it, \
+                 without TLS; to use another database, set those that the app reads before the first deploy"
+            ),
+            None => format!(
+                "the app gets the PostgreSQL database {name} in {url_variable}, without TLS; to use another database, set \
+                 {url_variable} before the first deploy"
+            ),
+        };
+        self.translator.note(at, text);
+    }
+
     fn server(&mut self, server: &Server, services: &mut Vec<Service>) -> Table {
         let Server { name, at, engine, .. } = server;
         match engine {
@@ -352,11 +382,7 @@ impl Writer<'_, '_> {
                     keys.push(("variable", Toml::text(variable)));
                 }
 
-                let text = format!(
-                    "the app gets the PostgreSQL database {name} in {variable}, without TLS; to use another database, set \
-                     {variable} before the first deploy"
-                );
-                self.translator.note(at, text);
+                self.note_database(server);
                 Table::new(&format!("[databases.{name}]"), keys, at)
             }
             Engine::Redis { eviction_policy } => {
@@ -484,6 +510,7 @@ fn postgres_address(name: &Name, part: Part) -> String {
             &format!("${{secrets.{user}|url}}"),
             &format!("${{secrets.{password}|url}}"),
         ),
+        Part::UrlAs(form) => form.apply(&postgres_address(name, Part::Url)),
         Part::Host => name.to_string(),
         Part::Port => database::PORT.to_string(),
         Part::HostAndPort => format!("{name}:{}", database::PORT),
@@ -496,7 +523,7 @@ fn postgres_address(name: &Name, part: Part) -> String {
 /// The server is private to its environment, and has no login.
 fn redis_address(name: &Name, part: Part) -> String {
     match part {
-        Part::Url => format!("redis://{name}:{REDIS_PORT}"),
+        Part::Url | Part::UrlAs(_) => format!("redis://{name}:{REDIS_PORT}"),
         Part::Host => name.to_string(),
         Part::Port => REDIS_PORT.to_string(),
         Part::HostAndPort => format!("{name}:{REDIS_PORT}"),

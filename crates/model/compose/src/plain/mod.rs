@@ -24,7 +24,9 @@ mod example_variables;
 mod frameworks;
 mod generation;
 mod own_dockerfile;
+mod own_image;
 mod questions;
+mod written_folders;
 
 mod kept_data;
 mod manifest;
@@ -32,7 +34,7 @@ mod port;
 mod values;
 mod version_1;
 
-pub(crate) use own_dockerfile::is_development_command;
+pub(crate) use own_dockerfile::{command_of_dockerfile, is_development_command};
 
 use crate::{FileKind, Input, Message, Translation, Translator, yaml::At};
 use app::{App, Build, Recipe};
@@ -55,13 +57,18 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
 
     companions::add_queues(&mut app);
     frameworks::add_needs(&mut translator, &mut app);
+    own_image::add_needs(&mut translator, &mut app);
+    let uses_dot_env = example_variables::add_public_defaults(&mut translator, &mut app);
     example_variables::add(&mut translator, &mut app);
+    written_folders::add_volumes(&mut translator, &mut app);
     kept_data::settle_servers(&mut translator, &mut app);
     kept_data::settle_volumes(&mut translator, &mut app);
     companions::allow_plain_connections(&mut translator, &mut app);
     values::settle(&mut translator, &mut app);
 
-    translator.note_dot_env(app.builds.iter().find_map(|build| build.generated.as_ref()));
+    if !uses_dot_env {
+        translator.note_dot_env(app.builds.iter().find_map(|build| build.generated.as_ref()));
+    }
 
     let files = selection.used_files(&app);
     selection.note_unused_files(&mut translator, &app, &files);

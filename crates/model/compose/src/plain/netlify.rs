@@ -4,12 +4,15 @@ use super::{
     app::{App, Build, Recipe, Value, Variable},
     document::{self, Syntax, Unused, at_path, text_at},
     folder::parent,
+    generation,
 };
 use crate::{Translator, passwords::has_word, yaml::Node};
 use holdfast_dockerfile::{Settings, Start, generate_dockerfile, resolve};
 
-/// The variables that name the version of a site's generator, with the more specific one first.
-const VERSION_VARIABLES: [&str; 2] = ["HUGO_VERSION", "NODE_VERSION"];
+/// The variable that names the version of each language.
+const VERSION_VARIABLES: [(&str, &str); 3] =
+    [("hugo", HUGO_VERSION), ("node", "NODE_VERSION"), ("python", "PYTHON_VERSION")];
+const HUGO_VERSION: &str = "HUGO_VERSION";
 /// The output folders that hold a server's files, which Netlify runs as functions.
 const SERVER_FOLDERS: &str = ".next .output .svelte-kit";
 
@@ -44,8 +47,18 @@ pub(super) fn read(translator: &mut Translator<'_>, path: &str) -> Option<App> {
     unused.add_other_keys_at(&root, "build", "base command publish environment");
 
     let environment = at_path(&root, "build.environment").cloned().unwrap_or_default();
-    let version_variable = VERSION_VARIABLES.into_iter().find(|name| environment.text_of(name).is_some());
+    let generated = generation::generate(translator, &context_of(&root, path), &Settings::default());
+    let recognised = generated.ok().and_then(|generated| generation::language_of(&generated.dockerfile));
+
+    // A site that names a version of Hugo cannot be built without it, whatever else it has.
+    let is_hugo = environment.text_of(HUGO_VERSION).is_some();
+    let language = if is_hugo { "hugo" } else { recognised.as_deref().unwrap_or("node") };
+    let version_variable =
+        VERSION_VARIABLES.into_iter().find(|(name, _)| *name == language).map(|(_, name)| name);
+
+    let is_recognised = recognised.as_deref() == Some(language);
     let settings = Settings {
+        language: if is_hugo && !is_recognised { Some(language.to_owned()) } else { None },
         version: version_variable.and_then(|name| environment.text_of(name)).map(str::to_owned),
         build_command: text_at(&root, "build.command").map(str::to_owned),
         output_dir: text_at(&root, "build.publish").map(|folder| resolve("", folder.trim_start_matches('/'))),

@@ -18,6 +18,7 @@ const DEVELOPMENT_COMMANDS: &[&str] = &[
     "fastapi dev",
     "--reload",
     "artisan serve",
+    "php -S",
     "nodemon",
     "ts-node-dev",
     "tsx watch",
@@ -58,6 +59,10 @@ pub(super) struct Stage {
     /// The variables of `ENV`, with their values as they are written.
     pub env: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
+    /// The paths of `VOLUME`, as they are written.
+    pub volumes: Vec<String>,
+    /// The paths that its `COPY` and `ADD` take from the context, as they are written.
+    pub copied_paths: Vec<String>,
 }
 
 impl Stage {
@@ -92,6 +97,12 @@ impl Stage {
                 }
                 "WORKDIR" => stage.enter(arguments.first().map_or("", |path| path.trim_matches('"'))),
                 "ENV" => stage.env.extend(assignments(arguments)),
+                "VOLUME" => stage.volumes.extend(listed_paths(arguments)),
+                "COPY" | "ADD" if !instruction.flags.iter().any(|flag| flag.starts_with("--from")) => {
+                    let mut paths = listed_paths(arguments);
+                    paths.pop();
+                    stage.copied_paths.extend(paths);
+                }
                 "LABEL" => stage.labels.extend(assignments(arguments)),
                 _ => {}
             }
@@ -132,6 +143,16 @@ fn script_of(instruction: &Instruction) -> Option<String> {
         Err(_) => text,
     };
     if script.is_empty() { None } else { Some(script) }
+}
+
+/// The paths of an instruction, which may be a list in JSON.
+fn listed_paths(arguments: &[String]) -> Vec<String> {
+    serde_json::from_str(&arguments.join(" ")).unwrap_or_else(|_| arguments.to_vec())
+}
+
+/// The command line of the stage named `target`, or else of the last one.
+pub(crate) fn command_of_dockerfile(dockerfile: &str, target: Option<&str>) -> Option<String> {
+    Stage::read(dockerfile, target).command()
 }
 
 /// The names and values of an `ENV` or a `LABEL`, also in the old form `ENV name value`.

@@ -5,19 +5,23 @@ use super::{
     document::{self, Syntax},
     generation, heroku,
     own_dockerfile::{Stage, is_development_command, is_same_command},
+    own_image,
     procfile::{self, Line},
     render,
     selection::{Origin, Selection, other_dockerfiles, project_file},
 };
 use crate::{
     Answer, Choice, FileKind, Message, Question, SettingKey, Settings, Topic, Translator, add_message,
-    yaml::At,
+    passwords::has_word, yaml::At,
 };
 use holdfast_dockerfile::resolve;
 use std::collections::BTreeMap;
 
 /// The further Dockerfiles that a question offers.
 const DOCKERFILES_MAX: usize = 4;
+/// The folders that tools write before some Dockerfiles are built.
+const BUILD_OUTPUTS: &str = "dist build target out .next .output";
+const DJANGO_SETTINGS: &str = "DJANGO_SETTINGS_MODULE";
 
 /// The ways to deploy a project.
 pub(super) struct Ways {
@@ -172,8 +176,8 @@ fn ask(translator: &mut Translator<'_>, at: &At, question: Question) {
     add_message(&mut translator.errors, Message { topic: Topic::Question(question), ..message });
 }
 
-/// Asks before a website of the user's own Dockerfile runs a development server, or shows debug pages. A deployed app
-/// gets a note instead.
+/// Asks before a website of the user's own Dockerfile runs a development server, shows debug pages, or cannot work as it
+/// is. A deployed app gets a note instead.
 pub(super) fn check_production(translator: &mut Translator<'_>, selection: &Selection, app: &App) {
     for (index, workload) in app.workloads.iter().enumerate() {
         let Some(build) = app.build_of(workload) else { continue };
@@ -189,19 +193,19 @@ pub(super) fn check_production(translator: &mut Translator<'_>, selection: &Sele
         let scripts = package_scripts(translator, &build.context);
 
         let mut choices = Vec::new();
-        let reason = if let Some(why) = why_unfit(&script, &scripts)
+        let reason = if let Some(why) = why_unfit(translator, &build.context, &script, &scripts)
             && !is_chosen
         {
             let answer = Answer::OwnSetting { key: SettingKey::StartCommand, example: "COMMAND".to_owned() };
             choices
                 .push(Choice { effect: "start the image with a command of your choice".to_owned(), answer });
             format!("{} starts `{script}`, which {why}", workload.name)
-        } else if let Some(file) = django_debug_file(translator, &build.context, &stage) {
+        } else if let Some(fault) = fault_of_image(translator, app, &build.context, path, &stage) {
             if selection.origin == Origin::Default {
                 let paths: Vec<&str> = selection.paths.iter().map(String::as_str).collect();
                 choices.push(files_choice("deploy it as it is", &paths));
             }
-            format!("{file} has `DEBUG = True`, so the image of {path} shows debug pages to its visitors")
+            fault
         } else {
             continue;
         };
@@ -218,14 +222,62 @@ pub(super) fn check_production(translator: &mut Translator<'_>, selection: &Sele
 }
 
 /// Why a command cannot serve visitors here, if that is known. The text goes on from "which".
-fn why_unfit(script: &str, package_scripts: &BTreeMap<String, String>) -> Option<&'static str> {
+fn why_unfit(
+    translator: &mut Translator<'_>,
+    context: &str,
+    script: &str,
+    package_scripts: &BTreeMap<String, String>,
+) -> Option<&'static str> {
     if is_development_command(script, package_scripts) {
         return Some("is a server for development");
     }
     if script.starts_with("litefs mount") {
         return Some("needs FUSE, and apps may mount no file systems");
     }
+
+    let (program, file) = script.rsplit_once(' ')?;
+    if program.contains("python") && file.ends_with(".py") && !file.starts_with('/') && !file.contains("..") {
+        let code = translator.optional_text(&resolve(context, file)).replace(' ', "");
+        if code.lines().any(|line| line.starts_with("app.run(") && line.contains("debug=True")) {
+            return Some("starts Flask's debugger");
+        }
+    }
     None
+}
+
+/// Why the image of a Dockerfile would not be built, or would not serve visitors, whatever its command is.
+fn fault_of_image(
+    translator: &mut Translator<'_>,
+    app: &App,
+    context: &str,
+    path: &str,
+    stage: &Stage,
+) -> Option<String> {
+    for copied in &stage.copied_paths {
+        let folder = copied.trim_start_matches("./").split('/').next().unwrap_or_default();
+        if has_word(BUILD_OUTPUTS, folder) && !translator.exists(&resolve(context, folder)) {
+            return Some(format!(
+                "{path} copies {copied}, which the project lacks; a build has to write that first"
+            ));
+        }
+    }
+    if let Some(file) = django_debug_file(translator, context, stage) {
+        return Some(format!(
+            "{file} has `DEBUG = True`, so the image of {path} shows debug pages to its visitors"
+        ));
+    }
+
+    // The template has read other settings than those that a variable names.
+    if stage.env.contains_key(DJANGO_SETTINGS) || app.workloads[0].variable(DJANGO_SETTINGS).is_some() {
+        return None;
+    }
+
+    let own_image = own_image::recognise(translator, context)?.own_image;
+    let mut faults = Vec::from_iter(own_image.fault);
+    if app.volumes.is_empty() && stage.volumes.is_empty() {
+        faults.extend(own_image.data_loss);
+    }
+    if faults.is_empty() { None } else { Some(format!("in the image of {path}, {}", faults.join(", and "))) }
 }
 
 /// The choices to build the app in another way than with this Dockerfile.
@@ -250,13 +302,12 @@ fn package_scripts(translator: &mut Translator<'_>, directory: &str) -> BTreeMap
 
 /// The settings of a Django project, if they turn debugging on whatever the variables say.
 fn django_debug_file(translator: &mut Translator<'_>, directory: &str, stage: &Stage) -> Option<String> {
-    const VARIABLE: &str = "DJANGO_SETTINGS_MODULE";
-    if stage.env.contains_key(VARIABLE) {
+    if stage.env.contains_key(DJANGO_SETTINGS) {
         return None;
     }
 
     let manage = translator.optional_text(&resolve(directory, "manage.py"));
-    let module = manage.split_once(VARIABLE)?.1.split(['"', '\'']).nth(2)?;
+    let module = manage.split_once(DJANGO_SETTINGS)?.1.split(['"', '\'']).nth(2)?;
     if !module.chars().all(|char| char.is_ascii_alphanumeric() || "._".contains(char)) {
         return None;
     }

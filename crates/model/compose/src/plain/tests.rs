@@ -8,6 +8,7 @@ use holdfast_dockerfile::generate_dockerfile;
 use std::collections::BTreeMap;
 
 mod deployed;
+mod own_images;
 mod platforms;
 
 type Project<'a> = &'a [(&'a str, &'a str)];

@@ -1,10 +1,11 @@
 //! Settles where the value of each variable comes from, what the builds get, and which values are still missing.
 
 use super::{
-    app::{App, Basis, Image, Part, Value, Variable, is_for_browsers},
+    app::{App, Basis, Image, Part, Value, Variable},
     document::listed,
 };
 use crate::{Message, Topic, Translator, add_message, passwords::is_password_name};
+use holdfast_dockerfile::is_for_browsers;
 use holdfast_types::SecretKey;
 use std::collections::BTreeMap;
 
@@ -131,6 +132,7 @@ fn placeholder(app: &App, value: &Value) -> String {
     let is_postgres = app.servers.iter().any(|server| server.name == *name && server.is_postgres());
     match part {
         Part::Url if is_postgres => format!("postgresql://placeholder@{PLACEHOLDER_HOST}/placeholder"),
+        Part::UrlAs(form) => form.apply(&format!("postgresql://placeholder@{PLACEHOLDER_HOST}/placeholder")),
         Part::Url => format!("redis://{PLACEHOLDER_HOST}"),
         Part::Host => PLACEHOLDER_HOST.to_owned(),
         Part::Port => "1".to_owned(),
@@ -185,8 +187,25 @@ fn with_hints(hints: &BTreeMap<String, String>) -> String {
     names.join(", ")
 }
 
+/// A build gets no secret as a variable for browsers, so those have to be plain variables.
 fn set_advice(hints: &BTreeMap<String, String>) -> String {
-    let names: Vec<&str> = hints.keys().map(String::as_str).collect();
-    let pronoun = if names.len() == 1 { "it" } else { "them" };
-    format!("set {pronoun} with: holdfast secrets set {}", names.join(" "))
+    let mut secrets = String::new();
+    let mut plain = String::new();
+    for name in hints.keys() {
+        if is_for_browsers(name) {
+            plain += &format!(" {name}=VALUE");
+        } else {
+            secrets += &format!(" {name}");
+        }
+    }
+
+    let mut commands = Vec::new();
+    if !plain.is_empty() {
+        commands.push(format!("holdfast vars set{plain}"));
+    }
+    if !secrets.is_empty() {
+        commands.push(format!("holdfast secrets set{secrets}"));
+    }
+    let pronoun = if hints.len() == 1 { "it" } else { "them" };
+    format!("set {pronoun} with: {}", commands.join(" && "))
 }

@@ -2,22 +2,18 @@
 //!
 //! The code is not parsed. So a rule that uses it must do no harm if it is wrong, or must tell the user what it did.
 
-use crate::source::{Source, lines};
-use std::collections::VecDeque;
+pub(crate) use crate::code_files::File;
+use crate::{
+    code_files,
+    source::{Source, lines},
+    syntax::is_variable_name,
+};
 
-/// The directories that are listed.
-const DIRECTORIES_MAX: usize = 400;
-/// The files of code that are read.
-const FILES_MAX: usize = 600;
-/// The bytes of code after which no further file is read.
-const CODE_BYTES_MAX: usize = 8 << 20;
 /// A longer text is no path, address or name.
 const VALUE_BYTES_MAX: usize = 200;
 /// The number of lines after the name of a variable in which its default is expected.
 const DEFAULT_LINES_MAX: usize = 2;
 
-const SKIPPED_DIRECTORIES: &str =
-    "vendor target node_modules venv tmp test tests testdata examples example benches docs";
 const CONFIG_FILES: &str = "config.yaml config.yml config.toml config/config.yaml config/config.yml \
                             config/config.toml configs/config.yaml configs/config.yml";
 
@@ -28,11 +24,6 @@ pub(crate) struct Code {
     /// The paths of all entries that were seen, whatever their kind.
     pub paths: Vec<String>,
     pub values: Vec<Value>,
-}
-
-pub(crate) struct File {
-    pub path: String,
-    pub text: String,
 }
 
 /// A string in the code, or a value in a file of configuration.
@@ -49,24 +40,10 @@ pub(crate) struct Value {
 impl Code {
     /// Reads the files whose names end with `ending`.
     pub fn read(source: &Source<'_>, ending: &str) -> Self {
-        let mut code = Self { paths: walk(source), ..Self::default() };
-
-        let mut bytes = 0;
-        for path in &code.paths {
-            if code.files.len() >= FILES_MAX || bytes > CODE_BYTES_MAX {
-                break;
-            }
-            let Some(stem) = path.strip_suffix(ending) else { continue };
-            if stem.ends_with("_test") || stem.ends_with("tests") {
-                continue;
-            }
-
-            // A file that is too large to read is generated, and has no settings.
-            let text = source.text(path).unwrap_or_default();
-            bytes += text.len();
-            code.values.extend(string_literals(path, &text));
-            code.files.push(File { path: path.clone(), text });
-        }
+        let paths = code_files::walk(source, "");
+        let files = code_files::read(source, &paths, ending);
+        let values = files.iter().flat_map(|file| string_literals(&file.path, &file.text)).collect();
+        let mut code = Self { files, paths, values };
 
         if let Some(path) = source.existing_paths(CONFIG_FILES).first() {
             let mut values = config_values(path, &source.text(path).unwrap_or_default());
@@ -104,23 +81,6 @@ impl Code {
     }
 }
 
-/// Lists the project level by level. A name with a dot is taken for a file, so that no image is read to find that out.
-fn walk(source: &Source<'_>) -> Vec<String> {
-    let mut paths = Vec::new();
-    let mut prefixes = VecDeque::from([String::new()]);
-    for _ in 0..DIRECTORIES_MAX {
-        let Some(prefix) = prefixes.pop_front() else { break };
-        for name in source.list(&prefix) {
-            let is_skipped = SKIPPED_DIRECTORIES.split(' ').any(|skipped| skipped == name);
-            if !is_skipped && !name.contains('.') {
-                prefixes.push_back(format!("{prefix}{name}/"));
-            }
-            paths.push(format!("{prefix}{name}"));
-        }
-    }
-    paths
-}
-
 /// The strings in double quotes. One that closely follows the name of a variable is taken for its default.
 fn string_literals(path: &str, code: &str) -> Vec<Value> {
     let mut values = Vec::new();
@@ -145,11 +105,6 @@ fn string_literals(path: &str, code: &str) -> Vec<Value> {
         }
     }
     values
-}
-
-fn is_variable_name(text: &str) -> bool {
-    text.starts_with(|char: char| char.is_ascii_uppercase())
-        && text.chars().all(|char| char.is_ascii_uppercase() || char.is_ascii_digit() || char == '_')
 }
 
 /// The plain values in the first two levels of a file of YAML or TOML.

@@ -8,6 +8,8 @@ use crate::{
 
 /// The names of servers, with the likeliest first.
 const USUAL_PROGRAMS: [&str; 5] = ["server", "web", "api", "app", "backend"];
+/// What the name of a server adds to the name of its project.
+const SERVER_SUFFIXES: [&str; 5] = ["d", "-server", "_server", "-web", "-api"];
 /// The programs that a question offers.
 const CHOICES_MAX: usize = 8;
 
@@ -55,8 +57,17 @@ pub(crate) fn default_program<'p>(
 ) -> Option<&'p str> {
     let deployed = source.settings.deployed.as_ref().and_then(|image| image.command.first());
     let mut preferred: Vec<&str> = deployed.map(String::as_str).into_iter().collect();
-    preferred.extend(own_choice);
-    preferred.extend(USUAL_PROGRAMS);
+
+    // Beside `shopd` or `shop-server`, the program `shop` is often its client.
+    let has_rival = own_choice.is_some_and(|name| {
+        programs
+            .iter()
+            .any(|program| program.strip_prefix(name).is_some_and(|rest| SERVER_SUFFIXES.contains(&rest)))
+    });
+    if !has_rival {
+        preferred.extend(own_choice);
+        preferred.extend(USUAL_PROGRAMS);
+    }
 
     for name in preferred {
         if let Some(program) = programs.iter().find(|program| **program == name) {

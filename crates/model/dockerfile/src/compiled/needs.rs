@@ -1,7 +1,12 @@
 //! What a program needs from its manifest, as far as its libraries and its defaults show.
 
 use super::code::{Code, Value};
-use crate::{generated::Needs, source::Source, syntax::is_word};
+use crate::{
+    generated::Needs,
+    postgres::postgres_parts,
+    source::Source,
+    sqlite::{self, database_path},
+};
 
 const URL_SETTINGS: &str = "URL HOST BASE_URL BASEURL PUBLIC_URL SITE_URL";
 const SECRET_SETTINGS: &str =
@@ -11,11 +16,6 @@ const DEVELOPMENT_NAMES: [&str; 3] = ["local", "dev", "development"];
 const PRODUCTION_NAMES: [&str; 2] = ["production", "prod"];
 /// The variables with which programs decide whether they create their tables when they start.
 const MIGRATION_VARIABLES: [&str; 2] = ["RUN_MIGRATIONS", "AUTO_MIGRATE"];
-
-const SQLITE_ENDINGS: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
-const SQLITE_SCHEMES: [&str; 3] = ["sqlite://", "sqlite:", "file:"];
-/// The directory to which a database is moved if a variable can move it.
-const DATA_DIRECTORY: &str = "/app/sqlite";
 
 /// The kinds of libraries that a program uses.
 pub(crate) struct Libraries {
@@ -49,12 +49,12 @@ pub(super) fn detect(
                 ));
             }
         }
-    } else if libraries.has_sqlite && !keep_sqlite(source, code, &mut needs) {
-        notes.push(
-            "the program uses SQLite, and a database outside a volume is lost with each deploy; keep its file in a \
-             directory of its own, and mount a volume there"
-                .into(),
-        );
+    } else if libraries.has_sqlite {
+        if !keep_sqlite(source, code, &mut needs) {
+            notes.push(sqlite::LOSS_NOTE.into());
+        }
+    } else if libraries.has_postgres {
+        needs.postgres_parts = postgres_parts(code.values.iter().map(|value| value.text.clone()));
     }
     needs
 }
@@ -99,24 +99,17 @@ fn keep_sqlite(source: &Source<'_>, code: &Code, needs: &mut Needs) -> bool {
         // A volume would hide later changes of the other files in its directory.
         let is_empty = source.list(directory).iter().all(|name| name.starts_with('.'));
         if !directory.is_empty() && !path.starts_with('/') && is_empty {
-            needs.volumes.insert("data".into(), format!("/app/{directory}"));
+            needs.volumes.insert(sqlite::VOLUME.into(), format!("/app/{directory}"));
             return true;
         }
         if let Some(variable) = &value.variable {
-            needs.volumes.insert("data".into(), DATA_DIRECTORY.into());
-            needs
-                .env
-                .insert(variable.clone(), value.text.replacen(path, &format!("{DATA_DIRECTORY}/{name}"), 1));
+            needs.volumes.insert(sqlite::VOLUME.into(), sqlite::DIRECTORY.into());
+            needs.env.insert(
+                variable.clone(),
+                value.text.replacen(path, &format!("{}/{name}", sqlite::DIRECTORY), 1),
+            );
             return true;
         }
     }
     false
-}
-
-/// The path in a text such as `file:data/shop.db?mode=rwc`.
-fn database_path(text: &str) -> Option<&str> {
-    let without_scheme = SQLITE_SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
-    let path = without_scheme.split('?').next()?;
-    let is_database = SQLITE_ENDINGS.iter().any(|ending| path.ends_with(ending) && path != *ending);
-    if is_database && is_word(path) && !path.contains("..") { Some(path) } else { None }
 }

@@ -144,3 +144,10 @@ fn served_directory_has_no_configuration() {
     check(&with_code(r#"http.FileServer(http.Dir("."))"#, &none), &[r#"-name "*.pem""#, "become public"]);
     check(&with_code(r#"http.FileServer(http.Dir("static"))"#, &none), &["!*.pem", r#"-name "*.go""#]);
 }
+
+#[test]
+fn client_is_not_started_in_the_place_of_its_server() {
+    let files = [MODULE, ("cmd/shop/main.go", "package main"), ("cmd/shopd/main.go", "package main")];
+    check(&output(&files), &["error: ", r#"start_command = "shopd""#]);
+    check(&output(&[MODULE, MAIN, WORKER]), &[r#"CMD ["shop"]"#]);
+}

@@ -3,6 +3,7 @@
 use super::{
     frameworks::{self, SERVER_LIBRARIES},
     launch,
+    package::Package,
     project::Project,
     scripts,
     shell::{Call, Target},
@@ -30,7 +31,7 @@ pub(super) fn in_subfolders(project: &Project<'_>) -> Vec<Choice> {
     for path in project.source.children(".", "") {
         let path = resolve(".", &path);
         if let Some(package) = project.package_at(&path) {
-            subfolders.push(Member { path, package });
+            subfolders.push(Member { path, package: Package::clone(&package) });
         }
     }
     choices(project, &subfolders)

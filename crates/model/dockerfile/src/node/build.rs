@@ -14,6 +14,7 @@ use crate::{
     error::GenerateError,
     folder::resolve,
     source::{SCRIPT_BYTES_MAX, lines},
+    syntax::is_word,
 };
 
 /// The scripts that a package manager runs during an installation, in their order.
@@ -69,7 +70,7 @@ impl Build {
         let mut planner = Planner {
             project,
             build: Self::default(),
-            moves_migrations: !database.is_sqlite,
+            moves_migrations: !database.is_in_image,
             phase: Phase::Install,
             steps_left: STEPS_MAX,
         };
@@ -260,6 +261,10 @@ impl Planner<'_> {
             return Remainder::Steps(Vec::new());
         }
 
+        if let Some(script) = sequence_as_calls(&words) {
+            return self.clean(directory, &script, depth + 1);
+        }
+
         // The members that the app needs are built later, and the others may not be installed.
         if let Some(Call { target: Target::Member(_) | Target::Members, action: Action::Run { name, .. } }) =
             &call
@@ -307,6 +312,17 @@ fn grouped(directory: &str, remainder: Remainder) -> Remainder {
         }
         other => other,
     }
+}
+
+/// The script that does what a command such as `run-s db:migrate compile` does.
+fn sequence_as_calls(words: &[String]) -> Option<String> {
+    let (program, names) = words.split_first()?;
+    let is_runner = ["run-s", "npm-run-all", "npm-run-all2"].contains(&program.as_str());
+    if !is_runner || !names.iter().all(|name| is_word(&name.replace(':', ""))) {
+        return None;
+    }
+    let calls: Vec<String> = names.iter().map(|name| format!("npm run {name}")).collect();
+    Some(calls.join(" && "))
 }
 
 fn calls_build(script: &str) -> bool {

@@ -1,20 +1,28 @@
 //! The database that a project expects, as its Prisma schema, its Drizzle configuration or its driver shows.
 
-use super::{package::Package, project::Project};
+use super::{env_schema::declared_variables, package::Package, project::Project};
 use crate::{
+    code_files::File,
     error::GenerateError,
     folder::resolve,
+    postgres::{PostgresPart, UrlForm, demands_tls, postgres_parts},
     source::{Source, lines, quoted_after},
+    sqlite::database_path,
+    syntax::is_variable_name,
 };
+use std::collections::BTreeMap;
 
 /// The places of a Prisma schema that `package.json` does not name.
 const PRISMA_SCHEMAS: [&str; 4] =
     ["prisma/schema.prisma", "schema.prisma", "prisma/schema/schema.prisma", "src/prisma/schema.prisma"];
 const DRIZZLE_CONFIGS: [&str; 3] = ["drizzle.config.ts", "drizzle.config.js", "drizzle.config.mjs"];
 /// The files in which projects list their variables.
-const EXAMPLE_FILES: [&str; 3] = [".env.example", ".env.sample", ".env.template"];
+const EXAMPLE_FILES: [&str; 4] = [".env.example", ".env.sample", ".env.template", ".example.env"];
 
 const POSTGRES_DRIVERS: &str = "pg postgres pg-promise";
+/// The usual names of the variable with the URL.
+const URL_VARIABLES: [&str; 4] = ["DATABASE_URL", "POSTGRES_URL", "DATABASE_URI", "DB_URL"];
+const OTHER_SQL_DRIVERS: &str = "mysql mysql2 mariadb mssql";
 /// These drivers speak to one vendor's service over HTTP, and not to a plain PostgreSQL server.
 const HOSTED_DRIVERS: &str = "@vercel/postgres @neondatabase/serverless @prisma/extension-accelerate";
 
@@ -23,12 +31,31 @@ const HOSTED_DRIVERS: &str = "@vercel/postgres @neondatabase/serverless @prisma/
 pub(super) struct Database {
     /// The variable with the URL of a PostgreSQL database.
     pub postgres_variable: Option<String>,
+    pub postgres_url_form: Option<UrlForm>,
+    /// Whether the code demands TLS, so that the user has to name a database.
+    pub demands_tls: bool,
+    /// The variables with the parts of its address, for an app that reads no URL.
+    pub postgres_parts: BTreeMap<String, PostgresPart>,
     /// The variables with the URLs of databases that Holdfast does not provide.
     pub other_variables: Vec<String>,
     pub is_sqlite: bool,
+    /// The file of SQLite, as Prisma or Drizzle is told it.
+    pub sqlite_url: Option<SqliteUrl>,
+    /// Whether that file stays in the image, and not in a volume.
+    pub is_in_image: bool,
     /// The package whose Prisma client has to be generated.
     pub prisma_directory: Option<String>,
     pub schema: Option<Schema>,
+}
+
+/// The address of an SQLite database.
+pub(super) struct SqliteUrl {
+    /// A path, or a URL such as `file:./dev.db`.
+    pub text: String,
+    /// The directory at which a relative path begins.
+    pub directory: String,
+    /// The variable that holds it.
+    pub variable: Option<String>,
 }
 
 /// The tool that keeps the schema of a database.
@@ -44,31 +71,39 @@ pub(super) struct Schema {
 }
 
 impl Database {
-    /// `entry_text` is the code of the file that starts the server, if that is known.
-    pub fn detect(project: &Project<'_>, entry_text: &str) -> Result<Self, GenerateError> {
-        let mut database = Self::default();
-        database.read_package(project.source, ".", &project.package)?;
-        for member in project.needed_members() {
-            database.read_package(project.source, &project.path_from_app(&member.path), &member.package)?;
-        }
-
+    /// `entry_text` is the code of the file that starts the server, if that is known, and `code` is that of the app.
+    pub fn detect(project: &Project<'_>, entry_text: &str, code: &[File]) -> Result<Self, GenerateError> {
         let mut examples = String::new();
         for name in EXAMPLE_FILES {
             examples += &(project.source.text(name)? + "\n");
         }
 
-        if database.schema.is_none() && project.package.has_any(POSTGRES_DRIVERS) {
-            let example =
-                lines(&examples).find(|line| line.contains("postgres://") || line.contains("postgresql://"));
-            let in_code = url_variables(entry_text).into_iter().find(|name| name == "DATABASE_URL");
-            database.postgres_variable =
-                url_variables(example.unwrap_or_default()).into_iter().next().or(in_code);
+        let mut database = Self::default();
+        database.read_package(project.source, ".", &project.package)?;
+        for member in project.needed_members() {
+            database.read_package(project.source, &project.path_from_app(&member.path), &member.package)?;
         }
-        if database.schema.is_none() && database.postgres_variable.is_none() {
-            database.is_sqlite = has_sqlite_driver(&project.package);
+        database.take_sqlite_example(&examples);
+
+        let has_address = database.postgres_variable.is_some() || !database.other_variables.is_empty();
+        if !has_address && !database.is_sqlite && project.package.has_any(POSTGRES_DRIVERS) {
+            database.find_postgres_variables(project, entry_text, code, &examples);
+        }
+        if database.schema.is_none()
+            && database.postgres_variable.is_none()
+            && database.postgres_parts.is_empty()
+        {
+            let has_builtin =
+                code.iter().any(|file| file.text.contains("node:sqlite") || file.text.contains("bun:sqlite"));
+            database.is_sqlite = has_builtin || has_sqlite_driver(&project.package);
         }
 
-        if project.uses_any(HOSTED_DRIVERS) && !project.uses_any(POSTGRES_DRIVERS) {
+        // Heroku's guide turns TLS on with this option.
+        if project.package.has("pg") && code.iter().any(|file| file.text.contains("rejectUnauthorized")) {
+            database.postgres_url_form = Some(UrlForm::WithoutTls);
+        }
+        database.demands_tls = database.postgres_variable.is_some() && demands_tls(code);
+        if database.demands_tls || (project.uses_any(HOSTED_DRIVERS) && !project.uses_any(POSTGRES_DRIVERS)) {
             database.other_variables.extend(database.postgres_variable.take());
         }
         if project.package.has_any("mongoose mongodb") {
@@ -76,6 +111,56 @@ impl Database {
             database.other_variables.extend(names.into_iter().find(|name| name.contains("MONGO")));
         }
         Ok(database)
+    }
+
+    /// Looks for the variables of a driver in the examples, and then in the code.
+    fn find_postgres_variables(
+        &mut self,
+        project: &Project<'_>,
+        entry_text: &str,
+        code: &[File],
+        examples: &str,
+    ) {
+        let example =
+            lines(examples).find(|line| line.contains("postgres://") || line.contains("postgresql://"));
+        self.postgres_variable = url_variables(example.unwrap_or_default()).into_iter().next();
+        if self.postgres_variable.is_some() {
+            return;
+        }
+
+        let mut names: Vec<String> =
+            declared_variables(project.source).into_iter().map(|it| it.name).collect();
+        names.extend(read_variables(entry_text));
+        for file in code {
+            names.extend(read_variables(&file.text));
+        }
+
+        if let Some(name) = URL_VARIABLES.into_iter().find(|usual| names.iter().any(|name| name == usual)) {
+            self.postgres_variable = Some(name.into());
+        } else if !has_sqlite_driver(&project.package) && !project.package.has_any(OTHER_SQL_DRIVERS) {
+            // An app with several drivers uses the same variables for each, and may default to another.
+            names.extend(lines(examples).filter_map(|line| Some(line.split_once('=')?.0.to_owned())));
+            self.postgres_parts = postgres_parts(names);
+        }
+    }
+
+    /// Takes the file of SQLite from the example of its variable. Drizzle's dialect for Turso can use a file too.
+    fn take_sqlite_example(&mut self, examples: &str) {
+        let (Some(variable), Some(schema)) = (self.other_variables.first(), &self.schema) else { return };
+        let prefix = format!("{variable}=");
+        let example = lines(examples).find_map(|line| line.strip_prefix(&prefix)).unwrap_or_default();
+
+        let mut text = example.trim_matches(['"', '\'']).replace("../", "");
+        if database_path(&text).is_none() {
+            if !self.is_sqlite || self.prisma_directory.is_none() {
+                return;
+            }
+            text = "file:app.db".into();
+        }
+
+        self.is_sqlite = true;
+        self.sqlite_url =
+            Some(SqliteUrl { text, directory: schema.directory.clone(), variable: Some(variable.clone()) });
     }
 
     fn read_package(
@@ -117,6 +202,7 @@ impl Database {
             variables.extend(url_variables(&config).into_iter().take(1));
         }
         self.set_kind(quoted_after(datasource, "provider").unwrap_or_default(), variables);
+        self.set_sqlite_file(quoted_after(datasource, "url"), resolve(&file, ".."));
 
         let has_migrations = source.has(&resolve(&file, "../migrations"))
             || source.has(&resolve(directory, "prisma/migrations"));
@@ -133,6 +219,7 @@ impl Database {
         let config = source.text(&file)?;
         let variables = url_variables(&config).into_iter().take(1).collect();
         self.set_kind(quoted_after(&config, "dialect").unwrap_or_default(), variables);
+        self.set_sqlite_file(quoted_after(&config, "url:"), directory.to_owned());
 
         let folder = quoted_after(&config, "out:").unwrap_or("drizzle");
         let has_migrations = is_below(folder) && source.has(&resolve(directory, folder));
@@ -140,6 +227,16 @@ impl Database {
         self.schema =
             Some(Schema { directory: directory.to_owned(), file, migrate, push: "drizzle-kit push" });
         Ok(())
+    }
+
+    /// Records the file that a configuration names without a variable.
+    fn set_sqlite_file(&mut self, url: Option<&str>, directory: String) {
+        if let Some(text) = url
+            && self.is_sqlite
+            && self.other_variables.is_empty()
+        {
+            self.sqlite_url = Some(SqliteUrl { text: text.to_owned(), directory, variable: None });
+        }
     }
 
     /// `kind` is Prisma's provider or Drizzle's dialect. The first of `variables` is the one that the app connects to.
@@ -155,7 +252,20 @@ impl Database {
 /// Whether the app needs a driver for SQLite in production. Forks of the drivers keep that word in their names.
 fn has_sqlite_driver(package: &Package) -> bool {
     let Some(dependencies) = package.0["dependencies"].as_object() else { return false };
-    dependencies.keys().any(|name| name.contains("sqlite"))
+    dependencies.keys().any(|name| name.contains("sqlite") || name.contains("libsql"))
+}
+
+/// The variables that code reads as `process.env.NAME` or `env.NAME`.
+fn read_variables(code: &str) -> Vec<String> {
+    let mut names = Vec::new();
+    for rest in lines(code).flat_map(|line| line.split("env.").skip(1)) {
+        let name =
+            rest.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').next().unwrap_or_default();
+        if is_variable_name(name) {
+            names.push(name.to_owned());
+        }
+    }
+    names
 }
 
 fn is_below(path: &str) -> bool {

@@ -237,6 +237,7 @@ fn subproject_folders(
 
         let own_install = OwnInstall::find(commands, &directory);
         let lock = choose_lock(project.root, &path, &package, own_install.manager)?;
+        let package = Package::clone(&package);
         folders.push(SubprojectFolder { path, package, lock, install_options: own_install.options });
     }
     Ok(folders)

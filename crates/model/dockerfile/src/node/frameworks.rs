@@ -24,6 +24,8 @@ pub(super) struct Framework {
     pub build_env: &'static str,
     /// The instructions that install what the build would otherwise install each time. They see `build_env`, but no source.
     pub before_source: &'static str,
+    /// The script that fits the server that the build has written to the edge.
+    pub after_build: &'static str,
     /// The variables of the server, as they stand after `ENV`.
     pub server_env: &'static str,
     /// The server that the build can make.
@@ -73,6 +75,7 @@ const fn framework(title: &'static str, packages: &'static str, build: &'static 
         build_script: None,
         build_env: "",
         before_source: "",
+        after_build: "",
         server_env: "",
         server: None,
         site: None,
@@ -130,6 +133,9 @@ const SVELTEKIT: Framework = Framework {
 const INSTALL_SVELTEKIT_ADAPTER: &str = r#"# adapter-auto installs adapter-node here, so that a change of the source keeps it. After a failure, the build tries again.
 RUN node -e 'import("@sveltejs/adapter-auto").then((it) => it.default().adapt({ log: { info: () => process.exit() } }))' || true
 "#;
+/// Without `security.allowedDomains`, Astro takes each request for one to localhost, and refuses all forms. The empty
+/// pattern is its setting for a proxy that checks the host names, as the edge does. A project's own list stays.
+const ALLOW_ASTRO_DOMAINS: &str = r#"find . -name node_modules -prune -o -path '*/server/*.mjs' -exec sed -i -E 's/("?allowedDomains"?: ?)\[\]/\1[{ }]/' {} +"#;
 const ANGULAR_SITE: Site =
     single_page("dist/*/browser dist/browser", Some("/(main|chunk|polyfills|styles)-[A-Z0-9]+[.](js|css)$"));
 const REMIX_SITE: Site = Site {
@@ -179,6 +185,7 @@ const FRAMEWORKS: &[Framework] = &[
     Framework { packages: "@sveltejs/kit", ..SVELTEKIT },
     Framework {
         config: "astro.config",
+        after_build: ALLOW_ASTRO_DOMAINS,
         server: Some(node("dist/server/entry.mjs")),
         ..framework("an Astro", "astro @astrojs/node", "astro build")
     },

@@ -3,36 +3,55 @@
 use super::{
     build::{Build, in_directory, is_migration},
     database::Database,
+    env_schema::declared_variables,
     frameworks::LIBRARIES,
     project::Project,
     scripts,
+    sqlite::Kept,
 };
-use crate::{folder::resolve, generated::Needs, source::Source};
+use crate::{folder::resolve, generated::Needs, postgres::TLS_NOTE, source::Source, sqlite};
 
 /// The directories in which a SvelteKit app usually reads its secrets.
 const SVELTEKIT_SERVER_DIRECTORIES: [&str; 4] = ["src", "src/lib", "src/lib/server", "src/lib/server/db"];
+/// The variables that the image sets.
+const IMAGE_VARIABLES: [&str; 3] = ["NODE_ENV", "HOST", "PORT"];
 
 /// Collects the needs of a server that starts with `start_script`, and adds to `notes` what the user has to see to.
 pub(super) fn collect(
     project: &Project<'_>,
     database: &Database,
+    kept: &Kept,
     build: &Build,
     start_script: &str,
     notes: &mut Vec<String>,
 ) -> Needs {
-    let mut needs = Needs { postgres_variable: database.postgres_variable.clone(), ..Needs::default() };
-    needs.required_variables.extend(database.other_variables.iter().cloned());
+    let mut needs = Needs {
+        postgres_variable: database.postgres_variable.clone(),
+        postgres_url_form: database.postgres_url_form,
+        postgres_parts: database.postgres_parts.clone(),
+        ..kept.needs.clone()
+    };
     add_libraries(project, &mut needs);
+    add_required(project.source, database, &mut needs);
     if project.package.has("@sveltejs/kit") {
         require_compiled_variables(project.source, &mut needs);
     }
 
-    if database.is_sqlite {
+    if database.demands_tls {
+        notes.push(TLS_NOTE.into());
+    }
+    if database.is_in_image {
         if needs.volumes.is_empty() {
-            notes
-                .push("an SQLite database is lost with each deploy, unless its directory is a volume".into());
+            notes.push(sqlite::LOSS_NOTE.into());
         }
         return needs;
+    }
+    if !kept.paths().is_empty() {
+        notes.push(format!(
+            "the SQLite database {} needs a volume at {}; a database at another path is lost with each deploy",
+            kept.paths().join(" and "),
+            kept.needs.volumes.values().cloned().collect::<Vec<_>>().join(" and "),
+        ));
     }
 
     let migrates_at_start = scripts::commands(project, start_script).iter().any(|it| is_migration(&it.words));
@@ -57,6 +76,23 @@ pub(super) fn collect(
     needs
 }
 
+/// Adds the variables that the app demands, and that get no value in another way.
+fn add_required(source: &Source<'_>, database: &Database, needs: &mut Needs) {
+    let mut names = database.other_variables.clone();
+    names.extend(declared_variables(source).into_iter().filter(|it| it.is_required).map(|it| it.name));
+
+    for name in names {
+        let has_value = IMAGE_VARIABLES.contains(&name.as_str())
+            || needs.env.contains_key(&name)
+            || needs.generated_secrets.contains(&name)
+            || needs.postgres_parts.contains_key(&name)
+            || needs.postgres_variable.as_ref() == Some(&name);
+        if !has_value {
+            needs.required_variables.insert(name);
+        }
+    }
+}
+
 fn add_libraries(project: &Project<'_>, needs: &mut Needs) {
     for library in LIBRARIES {
         if !library.packages.split(' ').all(|names| project.uses_any(&names.replace('|', " "))) {
@@ -67,7 +103,9 @@ fn add_libraries(project: &Project<'_>, needs: &mut Needs) {
             needs.env.insert(name.to_owned(), value.to_owned());
         }
         for (name, directory) in library.volumes.split(' ').filter_map(|it| it.split_once('=')) {
-            needs.volumes.insert(name.to_owned(), resolve(&resolve("/app", &project.path), directory));
+            let path = resolve(&resolve("/app", &project.path), directory);
+            let is_taken = needs.volumes.get(name).is_some_and(|known| *known != path);
+            needs.volumes.insert(if is_taken { format!("app-{name}") } else { name.to_owned() }, path);
         }
         needs.generated_secrets.extend(library.secrets.split_whitespace().map(str::to_owned));
 

@@ -4,7 +4,10 @@ use super::{
     frameworks::Site,
     launch::{Launch, Server},
 };
-use crate::{nginx::MANY_PAGES, settings::SettingKey};
+use crate::{
+    nginx::{BASE_CONFIG, MANY_PAGES},
+    settings::SettingKey,
+};
 
 /// The path of the script in the image.
 pub(super) const SCRIPT: &str = "/usr/local/lib/find-output";
@@ -28,7 +31,8 @@ pub(super) fn script(launch: &Launch, output_dir: Option<&str>) -> Option<String
     match (launch, output_dir) {
         (Launch::Folder, _) | (Launch::Site(_), Some(".")) => None,
         (Launch::Site(_), Some(folder)) => Some(format!(
-            "[ -n \"$(ls -A {folder})\" ] && exit\n{}",
+            "if [ -n \"$(ls -A {folder})\" ] && cd {folder}; then\n{}\n  exit\nfi\n{}",
+            fit_base(),
             fail(&format!("the build wrote nothing into {folder}; correct output_dir in holdfast.toml"))
         )),
         (Launch::Site(site), None) => Some(
@@ -86,8 +90,6 @@ fn find_file(pattern: &str) -> String {
 }
 
 /// The lines that end the script if they find a site: in a usual folder, or else around the topmost new `index.html`.
-///
-/// A site that is configured for GitHub Pages asks for its files below the name of its repository, which becomes a link.
 fn find_site(site: &Site) -> String {
     // A generator may put all pages into subfolders, such as one for each language.
     let pages =
@@ -96,8 +98,7 @@ fn find_site(site: &Site) -> String {
         r#"serve() {{
   echo "The site is in $1."
   mv "$1" {SITE} && cd {SITE} || exit
-  base=$(grep -so "src=\"/[A-Za-z0-9_-]*/" index.html | head -n 1 | cut -d / -f 2)
-  [ -z "$base" ] || [ -e "$base" ] || {{ echo "Its pages expect to be in /$base/, so it is there too."; ln -s . "./$base"; }}
+{fit_base}
   exit
 }}
 for folder in {folders}; do
@@ -111,6 +112,22 @@ for depth in $(seq 2 {DEPTH_MAX}); do
 done
 "#,
         folders = site.folders,
+        fit_base = fit_base(),
+    )
+}
+
+/// The lines that fit the site in the current directory to its address, and may end the script.
+///
+/// A site that is configured for GitHub Pages asks for its files below the name of its repository, which becomes a link.
+/// Its router may expect that path too, so `/` leads there. If it also names GitHub's host, that name is taken out.
+fn fit_base() -> String {
+    format!(
+        r#"  url=$(grep -soE "(src|href)=\"(https://[a-z0-9-]+[.]github[.]io)?/[A-Za-z0-9_-]+/[A-Za-z0-9_./-]+[.](js|css)\"" index.html | head -n 1 | cut -d \" -f 2)
+  path=${{url#*.github.io}} && path=${{path#/}} && base=${{path%%/*}}
+  [ -f "${{path#*/}}" ] && [ ! -e "$base" ] || exit 0
+  echo "Its pages expect to be in /$base/, so it is served there."
+  [ "$url" = "/$path" ] || find . -type f -regex ".*[.]\(html\|js\|css\)" -exec sed -i "s|${{url%"/$path"}}/$base/|/$base/|g" {{}} +
+  ln -s . "./$base" && echo "location = / {{ return 302 /$base/\$is_args\$args; }}" > {BASE_CONFIG}"#
     )
 }
 

@@ -5,6 +5,7 @@ use super::{
     workspace::{self, Member},
 };
 use crate::{error::GenerateError, folder::resolve, source::Source, syntax::is_word};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 /// An app. Unless a method says otherwise, directories are relative to the app.
 pub(super) struct Project<'a> {
@@ -17,6 +18,8 @@ pub(super) struct Project<'a> {
     /// The directory of the app relative to the root, which is `.` for the root itself.
     pub path: String,
     pub members: Vec<Member>,
+    /// The packages that have been read, by their paths from the root. Scripts lead to the same ones again and again.
+    packages: RefCell<BTreeMap<String, Option<Rc<Package>>>>,
 }
 
 impl<'a> Project<'a> {
@@ -34,6 +37,7 @@ impl<'a> Project<'a> {
             root_package: Package::read(root, ".")?,
             path: path.to_owned(),
             members: workspace::members(root)?,
+            packages: RefCell::default(),
         })
     }
 
@@ -59,8 +63,10 @@ impl<'a> Project<'a> {
     }
 
     /// The package in a directory, if that has a valid `package.json`.
-    pub fn package_at(&self, directory: &str) -> Option<Package> {
-        Package::read(self.root, &self.path_from_root(directory)?).ok()
+    pub fn package_at(&self, directory: &str) -> Option<Rc<Package>> {
+        let mut packages = self.packages.borrow_mut();
+        let entry = packages.entry(self.path_from_root(directory)?);
+        entry.or_insert_with_key(|path| Package::read(self.root, path).ok().map(Rc::new)).clone()
     }
 
     /// The members that the app depends on, directly or not. Each comes after its own dependencies.

@@ -10,6 +10,8 @@ use crate::{folder::resolve, source::SCRIPT_BYTES_MAX, syntax::is_word};
 
 /// The commands that are followed from one script. Scripts can call each other in a circle.
 const COMMANDS_MAX: usize = 512;
+/// The scripts that one command runs, and those that one of its patterns stands for.
+const ARGUMENTS_MAX: usize = 32;
 /// The scripts that may stand between the first one and a program.
 pub(super) const CALL_DEPTH_MAX: usize = 8;
 
@@ -263,13 +265,14 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn script(&mut self, directory: &str, script: &str, depth: usize) {
-        if depth > 0 && script.len() > SCRIPT_BYTES_MAX {
+        let is_too_far = depth > CALL_DEPTH_MAX || self.commands.len() >= COMMANDS_MAX;
+        if is_too_far || (depth > 0 && script.len() > SCRIPT_BYTES_MAX) {
             return;
         }
 
         let mut directory = directory.to_owned();
         for command in shell::commands(script) {
-            if depth > CALL_DEPTH_MAX || self.commands.len() >= COMMANDS_MAX {
+            if self.commands.len() >= COMMANDS_MAX {
                 return;
             }
             if let Some(group) = shell::inside_group(command) {
@@ -308,7 +311,11 @@ impl Walk<'_> {
         }
 
         let Some(package) = self.project.package_at(directory) else { return };
-        for argument in words[1..].iter().filter(|word| !word.starts_with('-')) {
+        for argument in words[1..].iter().filter(|word| !word.starts_with('-')).take(ARGUMENTS_MAX) {
+            if self.commands.len() >= COMMANDS_MAX {
+                return;
+            }
+
             // `concurrently` takes `npm:dev` for `npm run dev`.
             let short_call =
                 argument.split_once(':').filter(|(manager, _)| shell::Manager::named(manager).is_some());
@@ -320,7 +327,12 @@ impl Walk<'_> {
                     continue;
                 }
             };
-            for name in package.script_names().filter(|name| fits(pattern, name)) {
+            for name in package
+                .script_names()
+                .take(COMMANDS_MAX)
+                .filter(|name| fits(pattern, name))
+                .take(ARGUMENTS_MAX)
+            {
                 self.named_script(directory, &package, name, &[], depth);
             }
         }

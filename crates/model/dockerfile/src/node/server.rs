@@ -36,11 +36,40 @@ pub(super) fn entry_text(project: &Project<'_>, framework: Option<&Framework>, s
         let stem = file.trim_start_matches("dist/").trim_start_matches("build/").trim_end_matches(".js");
         files = vec![file.clone(), format!("{file}.js"), format!("src/{stem}.ts")];
     }
-    files.extend(framework.and_then(|it| it.server.as_ref()).map(|server| server.entry.to_owned()));
 
     // The code only gives hints, so a file that is too large counts as empty.
-    let file = files.iter().find(|file| project.path_from_root(file).is_some() && project.source.has(file));
-    file.and_then(|file| project.source.text(file).ok()).unwrap_or_default()
+    files.retain(|file| is_in_source(project, file));
+    files.truncate(1);
+
+    // The started file may only load the one in which a framework's projects begin.
+    let entry = framework.and_then(|it| it.server.as_ref()).map_or("", |server| server.entry);
+    if is_in_source(project, entry) && files.iter().all(|file| file != entry) {
+        files.push(entry.to_owned());
+    }
+    let texts: Vec<String> = files.iter().filter_map(|file| project.source.text(file).ok()).collect();
+    texts.join("\n")
+}
+
+fn is_in_source(project: &Project<'_>, file: &str) -> bool {
+    project.path_from_root(file).is_some() && project.source.has(file)
+}
+
+/// Whether the code loads a package that the project lists only for development, as with `ts-node/register`.
+pub(super) fn imports_development_dependency(project: &Project<'_>, code: &str) -> bool {
+    for line in lines(code) {
+        let is_import = line.starts_with("import ") && !line.starts_with("import type");
+        if !is_import && !line.contains("require(") {
+            continue;
+        }
+
+        let module = line.split(['"', '\'']).nth(1).unwrap_or_default();
+        let parts = if module.starts_with('@') { 2 } else { 1 };
+        let name = module.split('/').take(parts).collect::<Vec<_>>().join("/");
+        if project.package.has_only_in_development(&name) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The port that the script or the code insists on, or else the usual one. The server gets it in `PORT` either way.

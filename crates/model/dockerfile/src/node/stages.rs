@@ -6,11 +6,14 @@ use super::{
     launch::Launch,
     output::{self, BUILD_BEGAN, SERVER_NAME, SITE},
     project::Project,
+    sqlite::Kept,
 };
 use crate::{
     folder::resolve,
-    nginx,
-    syntax::{ARGS_COMMENT, PORT, run_build, start_instructions, system_packages, with_exec, write_file},
+    nginx, sqlite,
+    syntax::{
+        ARGS_COMMENT, PORT, is_word, run_build, start_instructions, system_packages, with_exec, write_file,
+    },
     versions::NODE,
 };
 
@@ -35,6 +38,7 @@ pub(super) struct Plan<'a> {
     pub keeps_development_dependencies: bool,
     /// The absolute paths of the directories that volumes are mounted at.
     pub volume_paths: Vec<&'a str>,
+    pub sqlite: &'a Kept,
     /// The `LABEL` instruction.
     pub labels: String,
 }
@@ -92,9 +96,13 @@ impl Plan<'_> {
             text += &self.nginx_site(site).config_instruction(self.port);
         }
         text += &self.dependencies.setup();
+        text = NODE.fit_installations(&self.dependencies.version.number, &text);
 
         // One instruction does both, because Buildah takes time for each one even if it is in the cache.
-        let make_directory = "RUN install -d -o node -g node /app";
+        let mut make_directory = "RUN install -d -o node -g node /app".to_owned();
+        if self.sqlite.uses_directory() {
+            make_directory += &format!(" {}", sqlite::DIRECTORY);
+        }
         match self.output_script() {
             Some(script) => {
                 text += "# After the build, this script finds what it has written.\n";
@@ -118,14 +126,21 @@ impl Plan<'_> {
         let Some(script) = self.build_script else { return copy };
 
         let mut steps = vec![script.to_owned()];
+        if let Some(framework) = self.framework
+            && !framework.after_build.is_empty()
+        {
+            steps.push(framework.after_build.to_owned());
+        }
         if let Some(output_script) = self.output_script() {
             if output_script.contains(BUILD_BEGAN) {
                 steps.insert(0, format!("touch {BUILD_BEGAN}"));
             }
             steps.push(format!("sh {}", output::SCRIPT));
         }
-        if !self.volume_paths.is_empty() {
-            steps.push(format!("mkdir -p {}", self.volume_paths.join(" ")));
+        let volume_paths: Vec<&str> =
+            self.volume_paths.iter().copied().filter(|it| it.starts_with("/app/")).collect();
+        if !volume_paths.is_empty() {
+            steps.push(format!("mkdir -p {}", volume_paths.join(" ")));
         }
         if !leftovers.is_empty() {
             steps.push(format!("rm -rf {}", leftovers.join(" ")));
@@ -184,7 +199,7 @@ impl Plan<'_> {
         );
         let start =
             start_instructions(&script).replacen(&format!("EXPOSE {PORT}"), &format!("EXPOSE {port}"), 1);
-        format!("{}{}\n{start}", self.labels, env.trim_end())
+        format!("{}{}{}\n{start}", touch_env_files(&script), self.labels, env.trim_end())
     }
 
     fn site_stage(&self, site: &Site) -> String {
@@ -202,4 +217,20 @@ impl Plan<'_> {
         });
         nginx::Site { directory, hashed_prefix, fallback: site.fallback }
     }
+}
+
+/// The instruction that makes the files of variables that a script names. They stay out of the image, and Node.js and
+/// env-cmd stop if one is missing.
+fn touch_env_files(script: &str) -> String {
+    let mut names = Vec::new();
+    for word in script.split([' ', '=']).map(|word| word.trim_start_matches("./")) {
+        if word.starts_with(".env") && is_word(word) && !word.contains('/') {
+            names.push(word);
+        }
+    }
+    if names.is_empty() && script.contains("env-cmd") {
+        names.push(".env");
+    }
+
+    if names.is_empty() { String::new() } else { format!("RUN touch {}\n", names.join(" ")) }
 }

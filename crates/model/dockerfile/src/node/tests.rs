@@ -396,12 +396,17 @@ fn assets_ignore_the_version_of_the_other_language() {
 /// Runs the script that finds the output, in a folder where a build has written `files`. `began` is the time of the
 /// build's start, in the words of `touch`. Returns what it prints, and what it leaves.
 fn find_output(launch: &Launch, files: &str, began: &str) -> String {
+    find_output_with(launch, files, began, "/a.js")
+}
+
+/// The same for pages that load the script at `url`.
+fn find_output_with(launch: &Launch, files: &str, began: &str, url: &str) -> String {
     let script = output::script(launch, None).unwrap().replace("/app/", "$ROOT/").replace("/tmp/", "$ROOT/");
     let test = r#"export ROOT=$(mktemp -d); trap 'rm -r "$ROOT"' EXIT; mkdir "$ROOT/app"; cd "$ROOT/app"
-        for file in $2; do mkdir -p "$(dirname "$file")"; echo '<script src="/shop/a.js">' > "$file"; done
+        for file in $2; do mkdir -p "$(dirname "$file")"; echo "<script src=\"$4\">" > "$file"; done
         touch -d "$3" "$ROOT/build-began"; sh -c "$1" 2>&1; echo "status $?"
-        cat "$ROOT/.holdfast-server"; ls "$ROOT/.holdfast-site/shop/""#;
-    let output = Command::new("sh").args(["-c", test, "sh", &script, files, began]).output().unwrap();
+        cat "$ROOT/.holdfast-server"; cd "$ROOT/.holdfast-site" && cat shop/index.html .holdfast-base.conf"#;
+    let output = Command::new("sh").args(["-c", test, "sh", &script, files, began, url]).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -409,7 +414,7 @@ fn find_output(launch: &Launch, files: &str, began: &str) -> String {
 fn site_is_found_where_the_build_wrote_it() {
     let site = Launch::Site(&ANY_SITE);
     for (files, wanted) in [
-        ("dist/index.html www/index.html", ["is in dist.", "status 0\nindex.html"]),
+        ("dist/index.html www/index.html", ["is in dist.", "status 0"]),
         ("index.html dist/web/index.html dist/web/a/index.html", ["is in ./dist/web.", "status 0"]),
         ("node_modules/a/index.html dist/a.js", ["output_dir", "status 1"]),
         ("a/index.html b/index.html", ["output_dir", "status 1"]),
@@ -417,6 +422,22 @@ fn site_is_found_where_the_build_wrote_it() {
         check(&find_output(&site, files, "yesterday"), &wanted);
     }
     check(&find_output(&site, "dist/index.html", "tomorrow"), &["status 1"]);
+}
+
+#[test]
+fn site_for_github_pages_is_served_below_its_path() {
+    let site = Launch::Site(&ANY_SITE);
+    let moved = ["status 0", r#"src="/shop/assets/a.js""#, "return 302 /shop/$is_args$args;"];
+    for url in ["/shop/assets/a.js", "https://someone.github.io/shop/assets/a.js"] {
+        check(&find_output_with(&site, "dist/index.html dist/assets/a.js", "yesterday", url), &moved);
+    }
+
+    for url in ["/assets/a.js", "/shop/config.js", "https://cdn.example/shop/assets/a.js"] {
+        check(
+            &find_output_with(&site, "dist/index.html dist/assets/a.js", "yesterday", url),
+            &["status 0", "!302"],
+        );
+    }
 }
 
 #[test]
@@ -437,6 +458,177 @@ fn written_files_choose_between_server_and_site() {
 fn any_driver_for_sqlite_gets_the_note_on_volumes() {
     for dependencies in ["express better-sqlite3", "express pg @acme/sqlite3"] {
         let package = package(dependencies, json!({ "start": "node server.js" }));
-        check(&plan_with(&package, &[], &Settings::default()), &["an SQLite database is lost"]);
+        check(&plan_with(&package, &[], &Settings::default()), &["a database outside a volume is lost"]);
+    }
+}
+
+fn server_with(dependencies: &str, files: Project<'_>) -> String {
+    plan(&package(dependencies, json!({ "start": "node server.js" })), files)
+}
+
+#[test]
+fn sqlite_is_kept_wherever_the_code_names_it() {
+    for (line, wanted) in [
+        ("process.env.DB_FILE || '/etc/todos/a.db'", [r#""DB_FILE": "/app/sqlite/a.db""#, "!ln -s"]),
+        ("new Database('./var/db/a.db')", [r#"{"data": "/app/var/db"}"#, "!ln -s"]),
+        ("new Database('/data/a.sqlite')", [r#"{"data": "/data"}"#, "!ln -s"]),
+        ("new Database('a.db')", [r#"{"data": "/app/sqlite"}"#, "ln -s /app/sqlite/a.db a.db"]),
+        (
+            "open(path.join(__dirname, 'a.db'))",
+            ["/app/sqlite/src-a.db src/a.db", "!is lost with each deploy;"],
+        ),
+        ("open(path.join(__dirname, '..', 'data', 'a.db'))", [r#"{"data": "/app/data"}"#, "!ln -s"]),
+        ("open(path.join(folder, 'a.db'))", ["volumes: {}", "is lost with each deploy;"]),
+        ("open(folder + '/a.db')", ["volumes: {}", "is lost with each deploy;"]),
+        ("open('a;b.db')", ["volumes: {}", "!a;b"]),
+    ] {
+        let code = format!("require('sqlite3')\n{line}");
+        check(&server_with("sqlite3", &[("src/db.js", &code)]), &wanted);
+    }
+}
+
+#[test]
+fn sqlite_file_of_the_project_stays_content_unless_the_app_writes() {
+    let reader = ("db.js", "sqlite.open('cities.db')");
+    let writer = ("db.js", "sqlite.open('cities.db').run('INSERT INTO cities')");
+    check(&server_with("sqlite3", &[reader, ("cities.db", "")]), &["volumes: {}"]);
+    check(&server_with("sqlite3", &[writer, ("cities.db", "")]), &["mv cities.db /app/sqlite/cities.db"]);
+
+    let package = package("sqlite3", json!({ "start": "node server.js" }));
+    let deployed = Settings { deployed: Some(DeployedImage::default()), ..Settings::default() };
+    check(&plan_with(&package, &[writer, ("cities.db", "")], &deployed), &["volumes: {}"]);
+}
+
+#[test]
+fn sqlite_of_prisma_and_drizzle_is_kept_and_migrated() {
+    let migration = ("prisma/migrations/1/migration.sql", "");
+    let by_variable =
+        ("prisma/schema.prisma", "datasource db {\nprovider = \"sqlite\"\nurl = env(\"DATABASE_URL\")\n}");
+    let wanted =
+        [r#""DATABASE_URL": "file:/app/sqlite/app.db""#, "prisma migrate deploy", "required_variables: {}"];
+    check(&server_with("prisma", &[by_variable, migration]), &wanted);
+
+    let by_path =
+        ("prisma/schema.prisma", "datasource db {\nprovider = \"sqlite\"\nurl = \"file:./dev.db\"\n}");
+    check(&server_with("prisma", &[by_path, migration]), &["ln -s /app/sqlite/prisma-dev.db prisma/dev.db"]);
+
+    let turso = ("drizzle.config.ts", "dialect: \"turso\",\nurl: env.DATABASE_URL");
+    let local = (".env.example", "DATABASE_URL=file:dev.db");
+    let hosted = (".env.example", "DATABASE_URL=libsql://shop.example");
+    check(&server_with("drizzle-kit", &[turso, local]), &[r#""DATABASE_URL": "file:/app/sqlite/dev.db""#]);
+    check(
+        &server_with("drizzle-kit", &[turso, hosted]),
+        &[r#"required_variables: {"DATABASE_URL"}"#, "volumes: {}"],
+    );
+}
+
+#[test]
+fn postgres_is_found_by_the_parts_of_its_address() {
+    let pool = ("src/db/pool.js", "new Pool({ host: process.env.DB_HOST, password: process.env.DB_PASS })");
+    check(&server_with("pg", &[pool]), &[r#"postgres_parts: {"DB_HOST": Host, "DB_PASS": Password}"#]);
+    check(&server_with("pg mysql2", &[pool]), &["postgres_parts: {}"]);
+    check(&server_with("pg", &[("src/db.js", "process.env.DATABASE_URL")]), &[r#"Some("DATABASE_URL")"#]);
+}
+
+#[test]
+fn schema_of_variables_names_the_required_ones() {
+    let schema = "AUTH_SECRET: z.string(),\nAPI_KEY: z\n.string(),\nLEVEL: z\n.string()\n.default('info'),\n\
+                  DSN: z.url().optional(),\nPORT: z.number(),\nOTHER: process.env.OTHER,";
+    check(&server_with("next-auth", &[("src/env.js", schema)]), &[r#"required_variables: {"API_KEY"}"#]);
+}
+
+#[test]
+fn migration_is_taken_out_of_a_sequence_of_scripts() {
+    let scripts =
+        json!({ "build": "run-s db:up compile", "db:up": "drizzle-kit migrate", "compile": "next build" });
+    check(
+        &plan(&package("next", scripts), &[]),
+        &["the build runs `npm run compile`", "is left out of the build"],
+    );
+}
+
+#[test]
+fn development_dependency_that_the_server_loads_stays() {
+    let package =
+        r#"{"scripts":{"start":"node index.js"},"devDependencies":{"ts-node":"9","@types/koa":"2"}}"#;
+    check(&plan(package, &[("index.js", "require('ts-node/register')")]), &["!--omit"]);
+    check(&plan(package, &[("index.js", "require('koa')")]), &["--omit"]);
+}
+
+#[test]
+fn old_image_can_install_from_the_archive_of_debian() {
+    check(&server_with("prisma", &[(".nvmrc", "16.18.0")]), &["archive.debian.org"]);
+    check(&server_with("prisma", &[]), &["apt-get update", "!archive.debian.org"]);
+}
+
+#[test]
+fn uploads_and_the_sqlite_of_node_itself_are_kept() {
+    let code = "require('node:sqlite')\nnew DatabaseSync('data/notes.db')\nmulter({ dest: 'uploads/' })";
+    check(
+        &server_with("multer", &[("server.js", code)]),
+        &[r#"{"data": "/app/data", "uploads": "/app/uploads"}"#],
+    );
+
+    for (line, wanted) in [
+        ("cb(null, path.join(__dirname, '../public/uploads'))", r#"{"uploads": "/app/public/uploads"}"#),
+        ("cb(null, path.join(root, 'uploads'))", "saves uploads in uploads, which each deploy empties"),
+        ("app.use('/uploads', router)", "volumes: {}"),
+    ] {
+        check(&server_with("multer", &[("routes/files.js", line)]), &[wanted]);
+    }
+}
+
+#[test]
+fn file_of_variables_that_the_start_needs_exists() {
+    let start = package("express", json!({ "start": "node --env-file=.env index.js" }));
+    check(&plan(&start, &[]), &["RUN touch .env\n"]);
+    check(&server_with("express", &[]), &["!touch"]);
+}
+
+#[test]
+fn named_folder_is_served_below_its_path_too() {
+    let script = output::script(&Launch::Site(&ANY_SITE), Some("out")).unwrap();
+    let test = r#"cd "$(mktemp -d)"; trap 'rm -r "$PWD"' EXIT; mkdir out; touch out/a.js
+        echo '<script src="/shop/a.js">' > out/index.html; sh -c "$1" && ls out/shop/a.js"#;
+    let output = Command::new("sh").args(["-c", test, "sh", &script]).output().unwrap();
+    check(&String::from_utf8(output.stdout).unwrap(), &["out/shop/a.js"]);
+}
+
+#[test]
+fn tls_in_the_code_is_turned_off_or_asks_for_a_database() {
+    let heroku =
+        "new Pool({ connectionString: process.env.DATABASE_URL, ssl: { rejectUnauthorized: false } })";
+    check(&server_with("pg", &[("db.js", heroku)]), &[r#"Some("DATABASE_URL")"#, "Some(WithoutTls)"]);
+
+    let vercel = "postgres(`${process.env.POSTGRES_URL}?sslmode=require`)";
+    check(
+        &server_with("postgres", &[("db.js", vercel)]),
+        &[r#"required_variables: {"POSTGRES_URL"}"#, "demands TLS"],
+    );
+}
+
+#[test]
+fn deployed_sqlite_stays_where_it_is() {
+    let package = package("sqlite3", json!({ "start": "node server.js" }));
+    let code =
+        ("db.js", "sqlite.open(process.env.DB ?? 'file:data/a.db').run('INSERT')\nsqlite.open('b.db')");
+    let label = "data/a.db:DB:file:,b.db:link";
+    check(&plan(&package, &[code]), &[&format!(" holdfast.sqlite={label}\n")]);
+
+    // A developer's own database has appeared, or the code no longer shows the paths.
+    let labels =
+        [("holdfast.sqlite".to_owned(), format!("{label},c;d.db:link,e.db:A:$x,/a.db:directory"))].into();
+    let deployed = Settings {
+        deployed: Some(DeployedImage { labels, ..DeployedImage::default() }),
+        ..Settings::default()
+    };
+    for files in [&[code, ("data/a.db", "")][..], &[]] {
+        let wanted = [
+            r#"env: {"DB": "file:/app/sqlite/a.db"}"#,
+            "ln -s /app/sqlite/b.db",
+            r#"{"data": "/app/sqlite"}"#,
+            "!c;d",
+        ];
+        check(&plan_with(&package, files, &deployed), &wanted);
     }
 }

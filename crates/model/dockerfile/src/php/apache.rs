@@ -14,7 +14,12 @@ pub(super) const WORKERS: u32 = 12;
 const EDGE_ADDRESSES: &str = "10.255.255.255 fd68:6f6c:6465::1";
 
 /// The files of a project that are not for visitors, although they lie beside its scripts.
-const PRIVATE_FILES: &str = r"(?i)^/(node_modules/|(composer|auth|app|package|package-lock)\.json$|Procfile$|Dockerfile$)|\.(lock|toml|ya?ml|ini|inc|env|log|sql|db|sqlite3?)(-wal|-shm|-journal)?$";
+const PRIVATE_FILES: [&str; 4] = [
+    r"^/(node_modules/|(app|package|package-lock)\.json$|Procfile$|Dockerfile$)",
+    r"/((composer|auth)\.json|error_log|id_(rsa|dsa|ecdsa|ed25519))$",
+    r"\.(lock|toml|ya?ml|ini|inc|env|key|log|sql|db|sqlite3?)(-wal|-shm|-journal|\.(gz|bz2|xz|zip|[0-9]+))?$",
+    r"(\.(bak|old|orig|swp)|~)$",
+];
 
 /// These lines follow Debian's `php.ini` for production. The limit of uploads is that of the edge.
 const PHP_INI: &str = "\
@@ -57,7 +62,9 @@ pub(super) fn server_instructions(
         rules += "FallbackResource /index.php\n";
     }
     if root == "." {
-        rules += &format!("RedirectMatch 404 {PRIVATE_FILES}\n");
+        for pattern in PRIVATE_FILES {
+            rules += &format!("RedirectMatch 404 (?i){pattern}\n");
+        }
         if let Some(composer) = composer {
             rules += &format!("RedirectMatch 404 ^/{}/\n", composer.vendor_dir());
         }

@@ -1,7 +1,11 @@
 //! What a recognised app adds to its image and to its manifest.
 
 use super::{history::DatabaseKind, start::StartCommand};
-use crate::{generated::Needs, settings::SettingKey, source::Source};
+use crate::{
+    generated::{Needs, OwnImage},
+    settings::SettingKey,
+    source::Source,
+};
 
 pub(super) struct App {
     pub framework: &'static str,
@@ -16,6 +20,7 @@ pub(super) struct App {
     pub instructions: String,
     pub notes: Vec<String>,
     pub needs: Needs,
+    pub own_image: OwnImage,
     /// The database that later builds must give it again.
     pub database: Option<DatabaseKind>,
 }
@@ -31,6 +36,7 @@ impl App {
             instructions: String::new(),
             notes: Vec::new(),
             needs: Needs::default(),
+            own_image: OwnImage::default(),
             database: None,
         }
     }

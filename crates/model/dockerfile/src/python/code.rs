@@ -1,5 +1,7 @@
 //! Reads facts out of Python code without running it: assignments, and the variables of the environment that it reads.
 
+use crate::syntax::is_variable_name;
+
 /// A statement, on one line and without its comments.
 pub(super) struct Statement {
     pub text: String,
@@ -63,7 +65,15 @@ impl Code {
 
     fn push(&mut self, line: &str) {
         let text = line.trim();
-        if !text.is_empty() {
+
+        // A script's block may stand on the line of its condition.
+        if text.starts_with("if __name__")
+            && let Some((condition, block)) = text.split_once(':')
+            && !block.trim().is_empty()
+        {
+            self.statements.push(Statement { text: format!("{condition}:"), is_top_level: true });
+            self.statements.push(Statement { text: block.trim().to_owned(), is_top_level: false });
+        } else if !text.is_empty() {
             let is_top_level = !line.starts_with(char::is_whitespace);
             self.statements.push(Statement { text: text.to_owned(), is_top_level });
         }
@@ -108,6 +118,12 @@ impl Statement {
     /// The contents of its strings.
     pub fn strings(&self) -> impl Iterator<Item = &str> {
         self.text.split(['"', '\'']).skip(1).step_by(2)
+    }
+
+    /// Whether it assigns a list that has only strings, which may be formatted ones.
+    pub fn is_list_of_strings(&self) -> bool {
+        let between_strings: String = self.value().split(['"', '\'']).step_by(2).collect();
+        between_strings.starts_with('[') && between_strings.chars().all(|char| "[], f".contains(char))
     }
 
     /// Knows `os.environ`, `os.getenv`, django-environ, python-decouple, and a project's own functions with such names.
@@ -181,11 +197,6 @@ fn string_length(text: &str) -> usize {
 
 fn is_name_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || char == '_' || char == '.'
-}
-
-fn is_variable_name(name: &str) -> bool {
-    name.starts_with(|char: char| char.is_ascii_uppercase())
-        && name.chars().all(|char| char.is_ascii_uppercase() || char.is_ascii_digit() || char == '_')
 }
 
 /// Whether the text can be the name of a module or an attribute, as in `shop.settings`.

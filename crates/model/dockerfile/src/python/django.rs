@@ -3,17 +3,24 @@
 use super::{
     app::{App, given_command},
     build::{Steps, is_migration},
-    code::{Code, is_dotted_name},
+    code::{Code, is_dotted_name, is_loopback},
     dependencies::Dependencies,
     django_project::Project,
     django_settings::{
-        self, DATA_DIRECTORY, HOOK, MIGRATE_AT_START, SQLITE_IN_VOLUME, WITHOUT_COMPRESSION, with_module,
+        self, DATA_DIRECTORY, HOOK, MEDIA_IN_VOLUME, MEDIA_MIDDLEWARE, MIGRATE_AT_START, SERVE_MEDIA,
+        SQLITE_IN_VOLUME, WITHOUT_COMPRESSION, with_module,
     },
     frameworks::{GUNICORN, UVICORN},
     history::{DatabaseKind, is_deployed_command, is_from_first_template},
     variables,
 };
-use crate::{error::GenerateError, folder::resolve, source::Source};
+use crate::{
+    code_files,
+    error::GenerateError,
+    folder::resolve,
+    generated::OwnImage,
+    source::{Source, lines},
+};
 
 /// The modules of Django's apps that are searched for a variable with the site's address.
 const REQUEST_MODULES: [&str; 2] = ["context_processors.py", "middleware.py"];
@@ -21,16 +28,50 @@ const REQUEST_MODULES: [&str; 2] = ["context_processors.py", "middleware.py"];
 /// The name under which the image has [`MIGRATE_AT_START`].
 const MIGRATING_MODULE: &str = "holdfast_migrate";
 
+/// The variable in which an app gets its database, if its settings read no URL.
+const DATABASE_URL: &str = "DATABASE_URL";
+/// The hosts under which a developer reaches PostgreSQL: its socket, or a service of a Compose file.
+const LOCAL_HOSTS: [&str; 4] = ["", "db", "database", "postgres"];
+/// The endings of host names that belong to a developer's machine or to another platform.
+const FOREIGN_HOSTS: [&str; 7] = [
+    "0.0.0.0",
+    "[::1]",
+    ".fly.dev",
+    ".herokuapp.com",
+    ".onrender.com",
+    ".railway.app",
+    ".pythonanywhere.com",
+];
+/// The packages with which an app keeps its uploads at another service.
+const REMOTE_STORAGES: [&str; 3] = ["django-storages", "cloudinary", "django-cloudinary-storage"];
+/// The texts by which code stores uploads.
+const UPLOAD_SIGNS: [&str; 4] = ["FileField(", "ImageField(", "FileSystemStorage(", "default_storage.save("];
+/// Older releases damage their tables in the migrations of SQLite 3.26 and later (Django's ticket 29182).
+const OLDEST_FOR_SQLITE: &str = "2.1.5";
+/// Older releases do not start on Python 3.7 and later (Django's notes on release 1.11.17).
+const OLDEST_FOR_PYTHON: &str = "1.11.17";
+
 /// Where the app keeps its data.
 enum Database {
     /// The settings have none, or the app was deployed before Holdfast looked after it.
     Unmanaged,
-    /// The settings read a URL from this variable.
+    /// The URL in this variable names the server.
     Postgres(String),
     /// The settings name an SQLite file, which moves to a volume.
     Sqlite,
     /// The settings name a server in another way.
     External,
+}
+
+/// What becomes of the files that visitors upload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Media {
+    /// The app has none, keeps them elsewhere, or was deployed before Holdfast looked after them.
+    Unmanaged,
+    /// They move to a volume.
+    Kept,
+    /// They move to a volume, and the project's URLs publish them.
+    Served,
 }
 
 /// Returns `None` if the project is not Django's.
@@ -52,13 +93,19 @@ pub(super) fn detect(
     let database =
         if is_old_app { Database::Unmanaged } else { choose_database(source, &project, dependencies) };
 
-    let django = Django { source, dependencies, steps, project, database };
+    let media = if is_old_app { Media::Unmanaged } else { choose_media(source, &project, dependencies) };
+
+    let django = Django { source, dependencies, steps, project, database, media };
+    if source.settings.deployed.is_none() {
+        django.check_version()?;
+    }
     let mut app = django.app()?;
     django.add_settings(&mut app);
     if !is_old_app {
         django.add_needs(&mut app);
     }
     django.add_notes(&mut app);
+    app.own_image = django.own_image();
     Ok(Some(app))
 }
 
@@ -72,11 +119,46 @@ fn choose_database(source: &Source<'_>, project: &Project, dependencies: &Depend
         Database::Postgres(variable)
     } else if settings.contains("sqlite") {
         Database::Sqlite
+    } else if expects_own_postgres(settings, dependencies) {
+        Database::Postgres(DATABASE_URL.to_owned())
     } else if settings.contains("DATABASES") {
         Database::External
     } else {
         Database::Unmanaged
     }
+}
+
+fn choose_media(source: &Source<'_>, project: &Project, dependencies: &Dependencies) -> Media {
+    if project.settings.assignment("MEDIA_ROOT").is_none()
+        || REMOTE_STORAGES.iter().any(|name| dependencies.has(name))
+    {
+        return Media::Unmanaged;
+    }
+
+    let files = code_files::scripts(source, ".py");
+    let mut code = files.iter().flat_map(|file| lines(&file.text));
+    if !dependencies.has("wagtail") && !code.any(|line| UPLOAD_SIGNS.iter().any(|sign| line.contains(sign))) {
+        return Media::Unmanaged;
+    }
+
+    let mut url_files = files.iter().filter(|file| file.path.ends_with("urls.py"));
+    let is_public = url_files.any(|file| {
+        let code: String = lines(&file.text).flat_map(str::split_whitespace).collect();
+        code.contains("static(settings.MEDIA_URL")
+    });
+    if is_public { Media::Served } else { Media::Kept }
+}
+
+/// Whether the settings take the address of PostgreSQL from variables, or name a server beside the app.
+fn expects_own_postgres(settings: &Code, dependencies: &Dependencies) -> bool {
+    let Some(databases) = settings.assignment("DATABASES") else { return false };
+    if !variables::has_postgres_driver(dependencies) || !databases.text.contains("backends.postgresql") {
+        return false;
+    }
+
+    let host = databases.strings().skip_while(|text| *text != "HOST").nth(1).unwrap_or_default();
+    let is_local = is_loopback(host) || LOCAL_HOSTS.contains(&host);
+    is_local || !variables::postgres_variables(settings, dependencies).is_empty()
 }
 
 struct Django<'a> {
@@ -85,9 +167,62 @@ struct Django<'a> {
     steps: &'a Steps,
     project: Project,
     database: Database,
+    media: Media,
 }
 
 impl Django<'_> {
+    /// Refuses a release of Django that the image cannot run. A declared version of Python may have an older image.
+    fn check_version(&self) -> Result<(), GenerateError> {
+        let has_own_python = self.source.settings.version.is_some()
+            || !self.source.existing_paths(".python-version runtime.txt").is_empty();
+        let oldest =
+            if matches!(self.database, Database::Sqlite) { OLDEST_FOR_SQLITE } else { OLDEST_FOR_PYTHON };
+        if !has_own_python && self.dependencies.is_older("django", oldest) {
+            return Err(GenerateError::OutdatedDjango { pin: self.dependencies.describe("django"), oldest });
+        }
+        Ok(())
+    }
+
+    /// What the settings do in an image without the additions.
+    fn own_image(&self) -> OwnImage {
+        let Project { default_module, module, settings, .. } = &self.project;
+        let mut own =
+            OwnImage { has_sqlite: matches!(self.database, Database::Sqlite), ..OwnImage::default() };
+        let file = self.project.module_path(self.source, module).unwrap_or(default_module.clone());
+
+        let statements: Vec<_> =
+            settings.statements.iter().filter(|it| it.text.contains("ALLOWED_HOSTS")).collect();
+        let mut allows_all = statements.iter().any(|statement| statement.strings().any(|text| text == "*"));
+        for read in statements.iter().flat_map(|statement| statement.variable_reads()) {
+            if read.name.ends_with("HOSTS") {
+                own.env.insert(read.name, "*".into());
+                allows_all = true;
+            }
+        }
+
+        // A name that is not a string may be read from a variable elsewhere.
+        let has_only_literals = statements.iter().all(|it| it.is_top_level && it.is_list_of_strings());
+        let mut hosts = statements.iter().flat_map(|statement| statement.strings());
+        let is_for_elsewhere =
+            hosts.all(|host| is_loopback(host) || FOREIGN_HOSTS.iter().any(|it| host.ends_with(it)));
+        if !allows_all && has_only_literals && is_for_elsewhere && !statements.is_empty() {
+            own.fault = Some(format!(
+                "ALLOWED_HOSTS in {file} lacks the app's address, so each visitor gets an error"
+            ));
+        }
+
+        let is_fixed = settings.assignment("DATABASES").is_some_and(|it| it.variable_reads().is_empty());
+        if own.has_sqlite && is_fixed && !settings.contains("DATABASE_URL") {
+            own.data_loss = Some(format!("each deploy loses the SQLite database of {file}"));
+        }
+
+        let debug_assignment = debug_off(settings);
+        if let Some((name, value)) = debug_assignment.as_ref().and_then(|it| it.split_once('=')) {
+            own.env.insert(name.into(), value.into());
+        }
+        own
+    }
+
     /// The app with its start command.
     fn app(&self) -> Result<App, GenerateError> {
         let production = self.server_command();
@@ -215,8 +350,17 @@ impl Django<'_> {
             }
             Database::Unmanaged | Database::External => {}
         }
-        let mut write = django_settings::settings_instruction(&self.project.module, &additions);
+        if self.media != Media::Unmanaged {
+            additions.push(MEDIA_IN_VOLUME.to_owned());
+        }
+        if self.media == Media::Served {
+            additions.push(SERVE_MEDIA.to_owned());
+        }
 
+        let mut write = django_settings::settings_instruction(&self.project.module, &additions);
+        if self.media == Media::Served {
+            write = with_module(&write, "holdfast_media", MEDIA_MIDDLEWARE);
+        }
         if app.start.server.contains(MIGRATING_MODULE) {
             write = with_module(&write, MIGRATING_MODULE, MIGRATE_AT_START);
         }
@@ -240,11 +384,14 @@ impl Django<'_> {
     fn add_needs(&self, app: &mut App) {
         let settings = &self.project.settings;
         match &self.database {
-            Database::Postgres(variable) => app.needs.postgres_variable = Some(variable.clone()),
-            Database::Sqlite => {
-                app.needs.volumes.insert("data".into(), DATA_DIRECTORY.into());
+            Database::Postgres(variable) => {
+                app.needs.postgres_variable = Some(variable.clone());
+                app.needs.postgres_parts = variables::postgres_variables(settings, self.dependencies);
             }
-            Database::Unmanaged | Database::External => {}
+            Database::Sqlite | Database::Unmanaged | Database::External => {}
+        }
+        if matches!(self.database, Database::Sqlite) || self.media != Media::Unmanaged {
+            app.needs.volumes.insert("data".into(), DATA_DIRECTORY.into());
         }
         if matches!(self.database, Database::Postgres(_) | Database::External) {
             app.needs.release_command = Some(self.migration_command());
@@ -253,6 +400,15 @@ impl Django<'_> {
         // The variable `SECRET_KEY` replaces a key that the settings take from no variable.
         let key_variable = variables::secret_key_variable(settings);
         app.needs.generated_secrets.insert(key_variable.unwrap_or("SECRET_KEY".into()));
+
+        // A cache in Redis whose variable is missing fails each request that uses it.
+        if let Some(caches) = settings.assignment("CACHES")
+            && caches.is_top_level
+            && caches.text.contains("RedisCache")
+        {
+            let reads = caches.variable_reads().into_iter().filter(|read| read.default.is_none());
+            app.needs.required_variables.extend(reads.map(|read| read.name).take(1));
+        }
 
         variables::add_addresses(settings, &mut app.needs);
         variables::add_addresses(&self.request_code(), &mut app.needs);
@@ -285,19 +441,31 @@ impl Django<'_> {
                 "the settings are {module}, and not {default_module}; the variable DJANGO_SETTINGS_MODULE names others"
             ));
         }
+        let media_note = match self.media {
+            Media::Served => format!("uploads need a volume at {DATA_DIRECTORY}, and are public below MEDIA_URL, as in urls.py"),
+            Media::Kept => format!("uploads need a volume at {DATA_DIRECTORY}; only the app's own views serve them"),
+            Media::Unmanaged => "uploads in MEDIA_ROOT are lost with each deploy unless it is in a volume, and Django does not \
+                                 serve them with DEBUG off"
+                .to_owned(),
+        };
         if settings.contains("MEDIA_ROOT") && !self.dependencies.has("django-storages") {
-            app.notes.push(
-                "uploads in MEDIA_ROOT are lost with each deploy unless it is in a volume, and Django does not serve \
-                 them with DEBUG off"
-                    .into(),
-            );
+            app.notes.push(media_note);
         }
 
         match self.database {
-            Database::Sqlite => app.notes.push(format!(
-                "the SQLite database needs a volume at {DATA_DIRECTORY}, and is migrated at each start; \
-                 tasks, other processes and further instances of web do not share it"
-            )),
+            Database::Sqlite => {
+                app.notes.push(format!(
+                    "the SQLite database needs a volume at {DATA_DIRECTORY}, and is migrated at each start; further \
+                     instances of web do not share it"
+                ));
+                if variables::reads_database_url(settings) {
+                    app.notes.push(
+                        "if the app gets DATABASE_URL, it uses that database instead, and no rows follow from SQLite; \
+                         `manage.py dumpdata` and `loaddata` move them"
+                            .into(),
+                    );
+                }
+            }
             Database::External => {
                 app.notes.push("the settings name a database server, which Holdfast does not create".into());
             }

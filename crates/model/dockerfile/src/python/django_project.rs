@@ -56,7 +56,8 @@ impl Project {
     /// Reads the project with the settings that `manage.py` names.
     pub fn read(source: &Source<'_>, directory: String) -> Result<Self, GenerateError> {
         let manage = Code::parse(&source.text(&resolve(&directory, "manage.py"))?);
-        let module = named_settings(&manage).ok_or(GenerateError::NoDjangoSettings)?;
+        let module = named_settings(&manage).or_else(|| settings_beside_wsgi(source, &directory));
+        let module = module.ok_or(GenerateError::NoDjangoSettings)?;
 
         let mut project =
             Self { directory, default_module: module.clone(), module, settings: Code::default() };
@@ -81,7 +82,10 @@ impl Project {
             _ => None,
         };
         if let Some(parent) = parent {
-            let modules = PRODUCTION_NAMES.map(|name| format!("{parent}.{name}"));
+            let mut modules = Vec::from(PRODUCTION_NAMES.map(|name| format!("{parent}.{name}")));
+            if is_empty {
+                modules.push(format!("{parent}.base"));
+            }
             if let Some(module) =
                 modules.into_iter().find(|module| self.module_path(source, module).is_some())
             {
@@ -147,6 +151,20 @@ fn named_settings(code: &Code) -> Option<String> {
         }
     }
     None
+}
+
+/// The settings of the only package that has a `wsgi.py`, for a `manage.py` that computes their name or expects a variable.
+fn settings_beside_wsgi(source: &Source<'_>, directory: &str) -> Option<String> {
+    let mut modules = Vec::new();
+    for path in source.children(&resolve(directory, "."), "") {
+        let has_settings =
+            source.has(&format!("{path}/settings.py")) || source.has(&format!("{path}/settings"));
+        if has_settings && source.has(&format!("{path}/wsgi.py")) {
+            modules.push(format!("{}.settings", path.rsplit('/').next()?));
+        }
+    }
+    modules.retain(|module| is_dotted_name(module));
+    if modules.len() == 1 { modules.pop() } else { None }
 }
 
 /// The modules from which code in `package` imports everything.

@@ -42,15 +42,48 @@ pub(super) const SQLITE_IN_VOLUME: &str = r#"for _database in globals().get("DAT
             import shutil
             os.rename(shutil.copyfile(_file, _database["NAME"] + ".new"), _database["NAME"])"#;
 
-/// Some settings read the URL only on their former platform, and would otherwise write to a file that is lost. Others
-/// demand TLS, which a database beside the app does not offer. The name of such a host has no dot.
+/// Moves the uploads from the image to the volume. The project's own files there, such as a default picture, follow once.
+pub(super) const MEDIA_IN_VOLUME: &str = r#"_media = os.path.abspath(globals().get("MEDIA_ROOT") or "/")
+_folder = _media
+while not os.path.ismount(_folder):
+    _folder = os.path.dirname(_folder)
+if _media not in ("/", "/app") and _folder == "/" and os.path.ismount("/var/lib/django"):
+    MEDIA_ROOT = type(MEDIA_ROOT)("/var/lib/django/media")
+    if os.path.isdir(_media) and not os.path.exists(MEDIA_ROOT):
+        import subprocess
+        subprocess.call(["cp", "-rnT", _media, str(MEDIA_ROOT)])"#;
+
+/// Django's `static` serves uploads only while `DEBUG` is on, so this middleware takes its place.
+pub(super) const SERVE_MEDIA: &str =
+    r#"MIDDLEWARE = [*globals().get("MIDDLEWARE", []), "holdfast_media.middleware"]"#;
+
+/// The module of that middleware. The sandbox keeps the scripts of an uploaded page away from the app's cookies.
+pub(super) const MEDIA_MIDDLEWARE: &str = r#"from django.conf import settings
+from django.views.static import serve
+def middleware(get_response):
+    def respond(request):
+        prefix = settings.MEDIA_URL
+        if not settings.MEDIA_ROOT or prefix in ("", "/") or not request.path.startswith(prefix):
+            return get_response(request)
+        response = serve(request, request.path[len(prefix):], document_root=settings.MEDIA_ROOT)
+        response["X-Content-Type-Options"] = "nosniff"
+        if response.get("Content-Type") != "application/pdf":
+            response["Content-Security-Policy"] = "sandbox"
+        return response
+    return respond"#;
+
+/// Some settings read the URL only on their former platform, and would otherwise write to a file that is lost, or to the
+/// server on their author's machine. Others demand TLS, which a database beside the app does not offer. The name of such a
+/// host has no dot.
 const POSTGRES: &str = r#"from urllib.parse import unquote as _unquote, urlsplit as _urlsplit
 DATABASES = globals().get("DATABASES") or {"default": {}}
 _url = _urlsplit(os.environ.get("VARIABLE", ""))
 if _url.scheme.startswith("postgres") and "sqlite" in DATABASES["default"].get("ENGINE", "sqlite"):
-    DATABASES["default"] = {"ENGINE": "django.db.backends.postgresql", "NAME": _unquote(_url.path[1:]),
-                            "USER": _unquote(_url.username or ""), "PASSWORD": _unquote(_url.password or ""),
-                            "HOST": _url.hostname, "PORT": _url.port or ""}
+    DATABASES["default"] = {"ENGINE": "django.db.backends.postgresql"}
+_host = str(DATABASES["default"].get("HOST") or "")
+if _url.scheme.startswith("postgres") and _url.hostname and ("." not in _host or _host == "127.0.0.1"):
+    DATABASES["default"].update(NAME=_unquote(_url.path[1:]), HOST=_url.hostname, PORT=_url.port or "",
+                                USER=_unquote(_url.username or ""), PASSWORD=_unquote(_url.password or ""))
 if _url.hostname and "." not in _url.hostname and ":" not in _url.hostname and "sslmode" not in _url.query:
     if DATABASES["default"].get("OPTIONS", {}).get("sslmode") == "require":
         DATABASES["default"]["OPTIONS"]["sslmode"] = "prefer""#;

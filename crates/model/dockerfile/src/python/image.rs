@@ -107,6 +107,7 @@ ENV PORT={port} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
         self.notes.append(&mut app.notes);
         let mut generated = self.finish(&format!("a {} app", app.framework), &stages, app.evidence);
         generated.start = Start::Command(script);
+        generated.own_image = app.own_image;
         generated.needs = app.needs;
         generated.needs.build_reads_variables =
             self.steps.build.iter().any(|step| step.contains("manage.py"));
@@ -172,6 +173,7 @@ ENV PORT={port} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
             tools.push("gettext");
         }
         let system = debian_instruction(dependencies, self.version.wheels, &tools);
+        let system = PYTHON.fit_installations(&self.version.number, &system);
 
         let mut node_stage = String::new();
         let mut add_node = String::new();

@@ -15,6 +15,7 @@ mod django_project;
 mod django_settings;
 mod frameworks;
 mod other_apps;
+mod sqlite;
 mod start;
 mod variables;
 

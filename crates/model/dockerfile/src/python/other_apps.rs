@@ -6,15 +6,20 @@ use super::{
     dependencies::Dependencies,
     frameworks::{FoundApp, app_in_file, find_apps},
     history::{DatabaseKind, is_deployed_command, is_from_first_template},
+    sqlite::hook_instruction,
     start::{StartCommand, has_other_main_steps},
     variables,
 };
 use crate::{
+    code_files::{self, File},
     error::GenerateError,
     folder::resolve,
+    postgres::{TLS_NOTE, UrlForm, demands_tls},
     settings::{Answer, Choice, Question, SettingKey},
     source::Source,
+    sqlite,
     syntax::is_word,
+    uploads,
 };
 
 /// The modules in which an app usually reads its variables, in the project's folder or beside the app.
@@ -132,26 +137,69 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
     append_settings(source, &path, &mut code);
     app.evidence.push(path);
 
-    // An app that has begun without PostgreSQL has its data elsewhere.
-    let is_new = source.settings.deployed.is_none();
-    if is_new || DatabaseKind::Postgres.is_deployed(source.settings) {
-        app.needs.postgres_variable = variables::postgres_variable(&code, dependencies);
-    }
-    if app.needs.postgres_variable.is_some() {
-        app.database = Some(DatabaseKind::Postgres);
+    let files = code_files::scripts(source, ".py");
+    add_database(source, dependencies, &files, app);
+    if app.database.is_some() {
         let module = served_module(source, &app.start.server).unwrap_or(&module);
         app.needs.release_command = migration_command(source, dependencies, module);
-    } else if code.contains("sqlite") {
-        app.notes.push("an SQLite database is lost with each deploy unless it is in a volume".into());
     }
 
     if !is_from_first_template(source.settings) {
         if let Some(name) = variables::secret_key_variable(&code) {
             app.needs.generated_secrets.insert(name);
         }
+        uploads::keep(source, &files, "/app", &mut app.needs, &mut app.notes);
         variables::add_addresses(&code, &mut app.needs);
         variables::add_required(&code, &mut app.needs);
     }
+}
+
+/// Gives the app PostgreSQL if it can be led there, and otherwise keeps its SQLite databases.
+fn add_database(source: &Source<'_>, dependencies: &Dependencies, files: &[File], app: &mut App) {
+    let mut code = Code::default();
+    for file in files {
+        code.append(&file.text);
+    }
+
+    // An app that has begun without PostgreSQL has its data elsewhere.
+    let is_new = source.settings.deployed.is_none();
+    if is_new || DatabaseKind::Postgres.is_deployed(source.settings) {
+        app.needs.postgres_variable = variables::postgres_variable(&code, dependencies);
+        app.needs.postgres_parts = variables::postgres_variables(&code, dependencies);
+    }
+    if is_new
+        && demands_tls(files)
+        && let Some(variable) = app.needs.postgres_variable.take()
+    {
+        app.needs.postgres_parts.clear();
+        app.needs.required_variables.insert(variable);
+        app.notes.push(TLS_NOTE.into());
+        return;
+    }
+    if app.needs.postgres_variable.is_some() || !app.needs.postgres_parts.is_empty() {
+        app.database = Some(DatabaseKind::Postgres);
+        app.needs.postgres_url_form = variables::sqlalchemy_driver(&code, dependencies).map(UrlForm::Driver);
+        return;
+    }
+
+    let is_kept = DatabaseKind::Sqlite.is_deployed(source.settings);
+    if !is_kept && !code.contains("sqlite") && !code.contains("SqliteDatabase") {
+        return;
+    }
+    app.own_image.has_sqlite = true;
+    if !is_kept && (is_from_first_template(source.settings) || !sqlite::is_written(files)) {
+        app.notes.push(sqlite::LOSS_NOTE.into());
+        return;
+    }
+
+    app.database = Some(DatabaseKind::Sqlite);
+    app.instructions += &hook_instruction();
+    app.needs.volumes.insert(sqlite::VOLUME.into(), sqlite::DIRECTORY.into());
+    app.notes.push(format!(
+        "the SQLite databases that the app opens in its folder need a volume at {}; a database file of the project is \
+         copied there only once",
+        sqlite::DIRECTORY
+    ));
 }
 
 fn append_settings(source: &Source<'_>, app_path: &str, code: &mut Code) {

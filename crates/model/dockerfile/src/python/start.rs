@@ -293,7 +293,12 @@ fn development_run(code: &Code) -> Option<&str> {
         let is_watcher = text.starts_with("uvicorn.run(") && text.contains("reload=True");
         let is_local_uvicorn =
             text.starts_with("uvicorn.run(") && (!text.contains("host") || is_loopback(text));
-        if (is_framework_server && !code.contains("Sanic(")) || is_watcher || is_local_uvicorn {
+        let is_debugger =
+            text.contains(".run(") && text.contains("debug=True") && !text.starts_with("asyncio");
+        if ((is_framework_server || is_debugger) && !code.contains("Sanic("))
+            || is_watcher
+            || is_local_uvicorn
+        {
             return Some(text);
         }
     }

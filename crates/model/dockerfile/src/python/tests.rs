@@ -343,3 +343,135 @@ fn old_package_is_compiled_without_the_new_errors_of_gcc() {
         &[" gcc ", "-Wno-error=incompatible-pointer-types"],
     );
 }
+
+#[test]
+fn settings_are_found_beside_wsgi_if_manage_py_names_none() {
+    let manage = ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', module)");
+    let wsgi = ("shop/wsgi.py", "");
+    check(&plan(&[manage, DJANGO, wsgi, SQLITE]), &["from shop.settings import"]);
+
+    let package =
+        [manage, DJANGO, wsgi, ("shop/settings/__init__.py", ""), ("shop/settings/base.py", "A = 1")];
+    check(&plan(&package), &["from shop.settings.base import"]);
+    check(&plan(&[manage, DJANGO, SQLITE]), &["error: manage.py names no module"]);
+}
+
+#[test]
+fn django_gets_postgres_unless_its_settings_name_a_real_server() {
+    for (host, wanted) in [
+        ("os.environ['PGHOST']", [r#"postgres_parts: {"PGHOST": Host}"#, "required_variables: {}"]),
+        ("'localhost'", [r#"Some("DATABASE_URL")"#, r#"DATABASES["default"].update("#]),
+        ("'db.example.com'", ["postgres_variable: None", "which Holdfast does not create"]),
+    ] {
+        let settings = format!(
+            "DATABASES = {{'default': {{'ENGINE': 'django.db.backends.postgresql', 'HOST': {host}}}}}"
+        );
+        check(&plan(&[MANAGE, WITH_DRIVER, ("shop/settings.py", &settings)]), &wanted);
+    }
+}
+
+#[test]
+fn outdated_django_is_refused_with_the_way_on() {
+    let old = ("requirements.txt", "django==2.0.1");
+    check(&plan(&[MANAGE, old, SQLITE]), &["error: django==2.0.1", "2.1.5 or later"]);
+    check(&plan(&[MANAGE, old, SQLITE, (".python-version", "3.6.8")]), &["!error: django"]);
+    check(&plan(&[MANAGE, old]), &["!error: django"]);
+}
+
+#[test]
+fn database_is_found_in_any_module() {
+    let requirements = ("requirements.txt", "flask\npsycopg2-binary\nflask-migrate");
+    let config = ("conf/dev.py", "URI = f'{os.environ[\"DBUSER\"]}@{os.environ[\"DBHOST\"]}'");
+    let wanted = [r#"{"DBHOST": Host, "DBUSER": User}"#, "flask db upgrade"];
+    check(&plan(&[requirements, APP, config, ("migrations/env.py", "")]), &wanted);
+
+    let environment = [requirements, APP, ("env/pyvenv.cfg", ""), ("env/lib/a.py", config.1)];
+    check(&plan(&environment), &["postgres_parts: {}"]);
+}
+
+#[test]
+fn fields_of_pydantic_settings_are_variables() {
+    let requirements = ("requirements.txt", "fastapi\nasyncpg");
+    let app = ("main.py", "app = FastAPI()");
+    let config = "class Settings(BaseSettings):\n  database_url: str\n  secret_key: str = 'x'\n  api_key: str\n  \
+                  level: int = 1\nclass Item(BaseModel):\n  title: str";
+    let wanted = [
+        r#"Some("DATABASE_URL")"#,
+        r#"generated_secrets: {"SECRET_KEY"}"#,
+        r#"required_variables: {"API_KEY"}"#,
+    ];
+    check(&plan(&[requirements, app, ("config.py", config)]), &wanted);
+}
+
+#[test]
+fn sqlite_gets_a_volume_if_the_app_writes_to_it() {
+    let reader = ("shop/db.py", "sqlite3.connect('a.db')");
+    let writer = ("shop/db.py", "sqlite3.connect('a.db').commit()");
+    check(&plan(&[FLASK, APP, reader]), &["volumes: {}", "is lost with each deploy"]);
+
+    let kept = [r#"{"data": "/app/sqlite"}"#, "sitecustomize.py"];
+    check(&plan(&[FLASK, APP, writer]), &kept);
+
+    // An app that has its rows in the volume keeps the hook, whatever is recognised later.
+    let deployed = deployed_from(&generate(&[FLASK, APP, writer], &Settings::default()).dockerfile);
+    check(&plan_with(&[FLASK, APP], &deployed), &kept);
+    check(
+        &plan_with(&[FLASK, APP, writer], &deployed_by_first_template(&[])),
+        &["volumes: {}", "!sitecustomize"],
+    );
+}
+
+#[test]
+fn development_server_on_the_line_of_its_condition_is_replaced() {
+    let app = ("app.py", "app = Flask(__name__)\nif __name__ == '__main__': app.run(debug=True)");
+    check(&plan(&[FLASK, app, ("Procfile", "web: python app.py")]), &["starts with `gunicorn"]);
+}
+
+#[test]
+fn url_names_the_driver_that_sqlalchemy_would_not_choose() {
+    for (requirements, call, wanted) in [
+        ("sqlalchemy\nasyncpg", "create_async_engine", r#"Driver("asyncpg")"#),
+        ("sqlalchemy\npsycopg2-binary", "create_engine", r#"Driver("psycopg2")"#),
+        ("sqlalchemy==2.0.30\npsycopg2-binary", "create_engine", "postgres_url_form: None"),
+        ("sqlalchemy\npsycopg2-binary", "psycopg2.connect", "postgres_url_form: None"),
+    ] {
+        let database = format!("{call}(os.environ['DATABASE_URL'])");
+        check(&plan(&[("requirements.txt", requirements), APP, ("db.py", &database)]), &[wanted]);
+    }
+}
+
+#[test]
+fn folder_of_uploads_is_a_volume() {
+    for (line, wanted) in [
+        ("app.config['UPLOAD_FOLDER'] = 'static/uploads'", r#""uploads": "/app/static/uploads""#),
+        (
+            "UPLOAD_DIR = os.path.join(app.root_path, 'static', 'uploads')",
+            r#""uploads": "/app/shop/static/uploads""#,
+        ),
+        ("UPLOAD_DIR = '/tmp/uploads'", "volumes: {}"),
+    ] {
+        check(&plan(&[FLASK, APP, ("shop/files.py", line)]), &[wanted]);
+    }
+}
+
+#[test]
+fn uploads_of_django_are_kept_and_are_public_only_if_its_urls_say_so() {
+    let settings = ("shop/settings.py", "MEDIA_ROOT = BASE_DIR / 'media'");
+    let model = ("blog/models.py", "picture = models.ImageField()");
+    let urls =
+        ("shop/urls.py", "urlpatterns += static(\n  settings.MEDIA_URL, document_root=settings.MEDIA_ROOT)");
+
+    check(&plan(&[MANAGE, DJANGO, settings, urls]), &["volumes: {}", "!holdfast_media"]);
+    check(&plan(&[MANAGE, DJANGO, settings, model]), &[r#"{"data": "/var/lib/django"}"#, "!holdfast_media"]);
+    check(
+        &plan(&[MANAGE, DJANGO, settings, model, urls]),
+        &["holdfast_media.middleware", "holdfast_media.py"],
+    );
+}
+
+#[test]
+fn app_that_demands_tls_gets_no_database_without_it() {
+    let database = ("db.py", "psycopg2.connect(os.environ['DATABASE_URL'], sslmode='require')");
+    let wanted = ["postgres_variable: None", r#"required_variables: {"DATABASE_URL"}"#, "demands TLS"];
+    check(&plan(&[("requirements.txt", "flask\npsycopg2"), APP, database]), &wanted);
+}

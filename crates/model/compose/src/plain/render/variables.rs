@@ -17,6 +17,8 @@ const REFERENCES_MAX: usize = 8;
 pub(super) const VARIABLES_MAX: usize = 256;
 /// The bytes of their values together.
 pub(super) const VALUE_BYTES_MAX: usize = 32 << 10;
+/// The bytes of a value that a reference copies. Each variable of each service could copy the same large one.
+const COPIED_BYTES_MAX: usize = 512;
 /// The variables that name a version, which the build has taken.
 const VERSION_VARIABLES: [&str; 5] =
     ["NODE_VERSION", "PYTHON_VERSION", "GO_VERSION", "RUSTUP_TOOLCHAIN", "HUGO_VERSION"];
@@ -159,6 +161,7 @@ impl<'a> Blueprint<'a> {
         if let Some(name) = source.text_of("envVarKey") {
             let entries = self.entries(process.node);
             return match entries.iter().rfind(|entry| entry.text_of("key") == Some(name)) {
+                Some(entry) if entry.text_of("value").is_some_and(|it| it.len() > COPIED_BYTES_MAX) => None,
                 Some(entry) => Some(self.value(app, entry, references_left.checked_sub(1)?)),
                 None => address(app, process, name),
             };
@@ -172,7 +175,7 @@ impl<'a> Blueprint<'a> {
             Part::Host => process.name.to_string(),
             Part::Port => port?.to_string(),
             Part::HostAndPort => format!("{}:{}", process.name, port?),
-            Part::Url | Part::User | Part::Password | Part::Database => return None,
+            Part::Url | Part::UrlAs(_) | Part::User | Part::Password | Part::Database => return None,
         };
         Some(Value::Expression(text))
     }

@@ -200,6 +200,19 @@ fn netlify_toml_counts_only_for_a_static_site() {
 }
 
 #[test]
+fn version_in_netlify_toml_counts_only_for_its_own_tool() {
+    let site = ("package.json", r#"{ "scripts": { "build": "a" } }"#);
+    let for_hugo = ("netlify.toml", "[build]\npublish = \"public\"\nenvironment.HUGO_VERSION = \"0.140.0\"");
+    let for_node = ("netlify.toml", "[build]\npublish = \"public\"\nenvironment.NODE_VERSION = \"22\"");
+    check(&output(&[site, for_hugo]), &["no configuration of Hugo"]);
+    check(&output(&[site, for_node]), &["Node.js 22"]);
+    check(
+        &output(&[("hugo.toml", ""), for_node]),
+        &["a Hugo site", "not used: build.environment.NODE_VERSION"],
+    );
+}
+
+#[test]
 fn files_of_several_platforms_are_a_question() {
     let render =
         ("render.yaml", "services: [{ type: web, name: a, runtime: node, startCommand: node server.js }]");

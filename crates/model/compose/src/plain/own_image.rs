@@ -1,0 +1,130 @@
+//! What an app with its own Dockerfile needs. A template reads the project's code for that, although it builds nothing.
+
+use super::{
+    app::{App, Recipe, Value, Variable},
+    example_variables::RANDOM_SECRETS,
+    generation,
+    own_dockerfile::Stage,
+};
+use crate::{
+    Settings, Translator,
+    passwords::{has_word, is_password_name},
+    yaml::At,
+};
+use holdfast_dockerfile::{Generated, Needs, resolve};
+
+/// The languages whose templates find needs in the code. Those of PHP depend on the layout of its image.
+const LANGUAGES: &str = "python node go rust";
+/// The volumes that one Dockerfile can declare.
+const VOLUMES_MAX: usize = 4;
+/// The names of directories that a `VOLUME` shares with other containers or keeps out of the image, and that hold no data.
+const NO_DATA_DIRECTORIES: &str =
+    "tmp run log logs cache static staticfiles assets public html www dist node_modules vendor sys";
+
+/// What a template makes of the context of a user's own Dockerfile.
+pub(super) fn recognise(translator: &Translator<'_>, context: &str) -> Option<Generated> {
+    let generated = generation::generate(translator, context, &Settings::default()).ok()?;
+    let language = generation::language_of(&generated.dockerfile)?;
+    if has_word(LANGUAGES, &language) { Some(generated) } else { None }
+}
+
+/// Adds what the user's own images need, as far as no file has said otherwise.
+pub(super) fn add_needs(translator: &mut Translator<'_>, app: &mut App) {
+    for index in 0..app.builds.len() {
+        let build = &app.builds[index];
+        let Recipe::Dockerfile { path, target } = &build.recipe else { continue };
+        if build.generated.is_some() {
+            continue;
+        }
+
+        let at = At::new(path, "");
+        let stage = Stage::read(&build.dockerfile, target.as_deref());
+        let recognised = recognise(translator, &build.context);
+
+        replace_public_secrets(translator, app, index, &stage, &at);
+        add_declared_volumes(translator, app, index, &stage, &at);
+        if let Some(generated) = recognised {
+            generation::add_needs(translator, app, index, &needs_in(&generated, &stage));
+            note_migrations(translator, app, index, &generated, &at);
+        }
+    }
+}
+
+/// The needs that do not depend on the template's image, without those that the Dockerfile sets.
+fn needs_in(generated: &Generated, stage: &Stage) -> Needs {
+    let mut needs = generated.needs.clone();
+    needs.release_command = None;
+    needs.volumes.clear();
+    needs.build_reads_variables = false;
+
+    needs.env.retain(|_, value| value.contains("${") || value == "true");
+    needs.env.extend(generated.own_image.env.clone());
+    needs.env.retain(|name, _| !stage.env.contains_key(name));
+    needs.required_variables.retain(|name| !stage.env.contains_key(name) && !needs.env.contains_key(name));
+
+    // An image that names its database has chosen it.
+    let mut database_variables = needs.postgres_parts.keys().chain(&needs.postgres_variable);
+    if database_variables.any(|name| stage.env.contains_key(name)) {
+        needs.postgres_variable = None;
+        needs.postgres_parts.clear();
+    }
+    needs
+}
+
+/// Everyone who has the project knows a secret that its Dockerfile sets. Many set one only for the steps of their build.
+fn replace_public_secrets(
+    translator: &mut Translator<'_>,
+    app: &mut App,
+    index: usize,
+    stage: &Stage,
+    at: &At,
+) {
+    for (name, value) in &stage.env {
+        if value.is_empty() || value.contains('$') || app.value_for(index, name).is_some() {
+            continue;
+        }
+
+        if has_word(RANDOM_SECRETS, name) {
+            app.add_default(index, &Variable::new(name, Value::generated(name), at));
+            translator.note(at, format!("the app gets a random {name} in the place of the one in this file"));
+        } else if is_password_name(name) && name.contains("PASS") && !translator.has_value(name) {
+            let text = format!(
+                "everyone who has this file knows its {name}; choose another with: holdfast secrets set {name}"
+            );
+            translator.note(at, text);
+        }
+    }
+}
+
+/// Gives the app a volume for each `VOLUME` that holds data, as Docker does.
+fn add_declared_volumes(translator: &Translator<'_>, app: &mut App, index: usize, stage: &Stage, at: &At) {
+    let working_dir = stage.working_dir.as_deref().unwrap_or("/");
+    for path in stage.volumes.iter().take(VOLUMES_MAX) {
+        let path = resolve(working_dir, path);
+        let name = path.rsplit('/').next().unwrap_or_default();
+
+        // A volume above the code would hide each later release.
+        let has_code = format!("{working_dir}/").starts_with(&format!("{path}/")) || path == "/";
+        let is_data =
+            !has_word(NO_DATA_DIRECTORIES, name) && !path.starts_with("/var/log/") && !path.contains('$');
+        if is_data && !has_code && translator.may_add_volume(&path) {
+            app.add_inferred_volume(index, name, &path, at);
+        }
+    }
+}
+
+/// Says so if the app gets an empty database, and nothing is known to create its tables.
+fn note_migrations(translator: &mut Translator<'_>, app: &App, index: usize, generated: &Generated, at: &At) {
+    let Some(script) = &generated.needs.release_command else { return };
+    let has_task = app.workloads.iter().any(|it| it.is_task() && app.build_index_of(it) == Some(index));
+    let dockerfile = &app.builds[index].dockerfile;
+    let may_migrate =
+        dockerfile.contains("migrat") || dockerfile.contains("upgrade") || dockerfile.contains(".sh");
+
+    if app.first_database().is_some() && !has_task && !may_migrate {
+        let text = format!(
+            "nothing migrates the database; to do that in each deploy, add this line to a Procfile: release: {script}"
+        );
+        translator.note(at, text);
+    }
+}

@@ -1,0 +1,132 @@
+use super::{
+    DOCKERFILE, PACKAGE, SERVER, deployed_from, offered_files, output, output_of_named, output_with,
+    with_values,
+};
+use crate::tests::check;
+
+const MANAGE: (&str, &str) =
+    ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
+const DJANGO: (&str, &str) = ("requirements.txt", "django\ngunicorn\npsycopg");
+const POSTGRES_SETTINGS: (&str, &str) = (
+    "shop/settings.py",
+    "DATABASES = {'default': {'ENGINE': 'django.db.backends.postgresql', 'HOST': os.environ['DB_HOST'], \
+     'PASSWORD': os.environ['DB_PASSWORD']}}",
+);
+
+#[test]
+fn parts_of_an_address_lead_to_the_database_with_either_dockerfile() {
+    let wanted = ["[databases.db]", r#"DB_HOST = "db""#, "DB_PASSWORD = \"${secrets.", "!needs a value"];
+    check(&output(&[MANAGE, DJANGO, POSTGRES_SETTINGS]), &wanted);
+
+    let text = output(&[DOCKERFILE, MANAGE, DJANGO, POSTGRES_SETTINGS]);
+    check(&text, &wanted);
+    check(&text, &[r#"FORWARDED_ALLOW_IPS = "*""#, "release: python manage.py migrate"]);
+}
+
+#[test]
+fn host_that_the_user_has_set_replaces_the_database() {
+    let project = [MANAGE, DJANGO, POSTGRES_SETTINGS];
+    let text = output_with(&project, |input| input.deployed = with_values(&["DB_HOST", "DB_PASSWORD"]));
+    check(&text, &["![databases", "!needs a value", "!DATABASE_URL"]);
+}
+
+#[test]
+fn django_that_would_refuse_visitors_or_lose_its_rows_is_a_question() {
+    for settings in
+        ["ALLOWED_HOSTS = [f'{NAME}.fly.dev']", "ALLOWED_HOSTS = []", "DATABASES = {'ENGINE': 'sqlite3'}"]
+    {
+        let project = [DOCKERFILE, MANAGE, DJANGO, ("shop/settings.py", settings)];
+        assert_eq!(offered_files(&project), ["manage.py", "Dockerfile"], "{settings}");
+        check(&output_of_named(&project, &["Dockerfile"]), &["!error: ", "before the app has visitors"]);
+    }
+
+    for settings in
+        ["ALLOWED_HOSTS = ['*']", "ALLOWED_HOSTS = ['shop.example.com']", "ALLOWED_HOSTS = [HOST]"]
+    {
+        check(&output(&[DOCKERFILE, MANAGE, DJANGO, ("shop/settings.py", settings)]), &["!error: "]);
+    }
+    let by_variable = ("shop/settings.py", "ALLOWED_HOSTS = os.getenv('SHOP_HOSTS', '').split(',')");
+    check(&output(&[DOCKERFILE, MANAGE, DJANGO, by_variable]), &[r#"SHOP_HOSTS = "*""#]);
+}
+
+#[test]
+fn dockerfile_that_needs_an_earlier_build_is_a_question() {
+    let dockerfile = ("Dockerfile", "FROM a\nCOPY dist/api api\nCOPY --from=b build c");
+    assert_eq!(offered_files(&[dockerfile, PACKAGE, SERVER])[0], "package.json");
+    check(&output(&[dockerfile, ("dist/api/main.js", "")]), &["!error: "]);
+}
+
+#[test]
+fn debugger_of_flask_is_a_question() {
+    let dockerfile = ("Dockerfile", "FROM a\nCMD [\"python\", \"app.py\"]");
+    let app = ("app.py", "app = Flask(__name__)\nif __name__ == '__main__':\n    app.run(debug = True)");
+    check(
+        &output(&[dockerfile, app, ("requirements.txt", "flask")]),
+        &["Flask's debugger", "-f requirements.txt"],
+    );
+}
+
+#[test]
+fn secret_in_a_dockerfile_is_replaced() {
+    let dockerfile = ("Dockerfile", "FROM a\nENV SECRET_KEY \"for the build\"\nENV ADMIN_PASSWORD=changeme");
+    let wanted = [r#"generate = ["SECRET_KEY"]"#, "holdfast secrets set ADMIN_PASSWORD", "!changeme"];
+    check(&output(&[dockerfile]), &wanted);
+}
+
+#[test]
+fn declared_volumes_keep_data_and_hide_no_code() {
+    let dockerfile = (
+        "Dockerfile",
+        "FROM a\nWORKDIR /srv/app\nVOLUME [\"data\", \"/tmp\", \"/srv\", \"/srv/app/static\"]",
+    );
+    let text = output(&[dockerfile]);
+    check(&text, &[r#"path = "/srv/app/data""#]);
+    assert_eq!(text.matches("[[volumes]]").count(), 1, "{text}");
+
+    check(
+        &output_with(&[dockerfile], |input| input.deployed = deployed_from("Dockerfile")),
+        &["![[volumes]]"],
+    );
+}
+
+#[test]
+fn ignored_folders_of_data_become_volumes() {
+    let ignore = (".gitignore", "/data/\npublic/uploads/*");
+    check(&output(&[PACKAGE, SERVER, ignore]), &[r#"path = "/app/data""#, r#"path = "/app/public/uploads""#]);
+    check(&output(&[PACKAGE, SERVER, ignore, ("data/sales.csv", "")]), &["!/app/data"]);
+    check(&output(&[("index.html", ""), ignore]), &["![[volumes]]"]);
+    check(&output(&[DOCKERFILE, ignore]), &["![[volumes]]", "seems to write to data"]);
+}
+
+#[test]
+fn committed_variables_for_browsers_reach_the_build() {
+    let vite = ("package.json", r#"{"scripts":{"build":"vite build"},"devDependencies":{"vite":"8"}}"#);
+    let variables = (".env", "VITE_API=https://api.example\nVITE_LOCAL=http://localhost:1\nTOKEN=hidden");
+    let wanted = [r#"VITE_API = "https://api.example""#, "!VITE_LOCAL", "!hidden"];
+    check(&output(&[vite, variables, (".gitignore", ".env.local")]), &wanted);
+    check(&output(&[vite, variables, (".gitignore", ".env*")]), &["!api.example"]);
+    check(&output(&[vite, variables]), &["!api.example"]);
+}
+
+#[test]
+fn missing_variable_for_browsers_is_not_advised_as_a_secret() {
+    let schema =
+        ("env.js", "NEXT_PUBLIC_MAP: z.string(),\nNEXT_PUBLIC_APP_URL: z.url(),\nAPI_KEY: z.string(),");
+    let advice = "holdfast vars set NEXT_PUBLIC_MAP=VALUE && holdfast secrets set API_KEY";
+    check(&output(&[PACKAGE, SERVER, schema]), &[advice, r#"NEXT_PUBLIC_APP_URL = "${routes.web.url}""#]);
+}
+
+#[test]
+fn example_of_a_postgres_url_gives_the_app_a_database_with_its_driver() {
+    let example = (".env.example", "DATABASE_URL=postgresql+asyncpg://shop:shop@localhost/shop");
+    let wanted = [
+        "[databases.db]",
+        r#"DATABASE_URL = "postgresql+asyncpg://${secrets."#,
+        "db in DATABASE_URL",
+        "!required",
+    ];
+    check(&output(&[DOCKERFILE, example]), &wanted);
+
+    let text = output_with(&[DOCKERFILE, example], |input| input.deployed = with_values(&["DATABASE_URL"]));
+    check(&text, &["![databases", "!asyncpg"]);
+}

@@ -1,0 +1,97 @@
+//! The folders in which an app keeps what its visitors store, as its `.gitignore` shows.
+
+use super::{
+    app::{App, Build, Recipe, Role},
+    generation::language_of,
+    own_dockerfile::Stage,
+    own_image,
+};
+use crate::{FILE_NAMES, Translator, yaml::At};
+use holdfast_dockerfile::resolve;
+
+/// A project that keeps one of these out of its repository writes to it.
+const FOLDERS: [&str; 5] = ["data", "uploads", "public/uploads", "static/uploads", "app/static/uploads"];
+/// The endings of the files that such a folder may have on a developer's machine without being content of the app.
+const DATABASE_ENDINGS: [&str; 5] = [".db", ".sqlite", ".sqlite3", "-wal", "-shm"];
+
+/// Gives a website a volume for each such folder, and warns of an SQLite database that has none.
+pub(super) fn add_volumes(translator: &mut Translator<'_>, app: &mut App) {
+    let Some(index) = app.build_index_of(&app.workloads[0]) else { return };
+    let build = &app.builds[index];
+    if build.is_site() || app.workloads[0].role != Role::Website {
+        return;
+    }
+
+    let at = build.at.clone();
+    let context = build.context.clone();
+    let is_own = build.generated.is_none();
+    let directory = directory_in_image(build);
+
+    for folder in written_folders(translator, build) {
+        match &directory {
+            Some(directory) if translator.may_add_volume(&resolve(directory, folder)) => {
+                let name = folder.rsplit('/').next().unwrap_or(folder);
+                app.add_inferred_volume(index, name, &resolve(directory, folder), &at);
+            }
+            Some(_) => {}
+            None => note_loss(translator, app, &at, &format!("the app seems to write to {folder}")),
+        }
+    }
+
+    if is_own && own_image::recognise(translator, &context).is_some_and(|it| it.own_image.has_sqlite) {
+        note_loss(translator, app, &at, "the app uses SQLite");
+    }
+}
+
+/// The directory of the image that has the project's files, if that is known.
+fn directory_in_image(build: &Build) -> Option<String> {
+    let target = if let Recipe::Dockerfile { target, .. } = &build.recipe { target.as_deref() } else { None };
+    Stage::read(&build.dockerfile, target).working_dir
+}
+
+fn written_folders(translator: &mut Translator<'_>, build: &Build) -> Vec<&'static str> {
+    let rules = translator.optional_text(&resolve(&build.context, ".gitignore"));
+
+    let mut folders = Vec::new();
+    for line in rules.lines() {
+        let path = line.trim().trim_end_matches(['*', '/']).trim_start_matches('/');
+        let Some(folder) = FOLDERS.into_iter().find(|folder| *folder == path) else { continue };
+        if !folders.contains(&folder) && (folder != "data" || is_data_of_app(translator, build)) {
+            folders.push(folder);
+        }
+    }
+    folders
+}
+
+/// A folder `data` may also hold what a build generates, what a dashboard shows, or the files of a developer's database.
+fn is_data_of_app(translator: &mut Translator<'_>, build: &Build) -> bool {
+    let has_build = build.generated.as_ref().is_some_and(|it| it.build_command.is_some());
+    if has_build && language_of(&build.dockerfile).as_deref() == Some("node") {
+        return false;
+    }
+
+    for name in FILE_NAMES {
+        let compose_file = translator.optional_text(&resolve(&build.context, name));
+        let mut mounts = compose_file.lines().filter(|line| line.contains("./data"));
+        if mounts.any(|line| line.contains(":/var/lib/") || line.contains(":/data/db")) {
+            return false;
+        }
+    }
+
+    let names = translator.names_in(&resolve(&build.context, "data"));
+    let is_deployed = translator.input.deployed.mounts.iter().any(|(_, _, path)| path.ends_with("/data"));
+    is_deployed
+        || names
+            .iter()
+            .all(|name| name.starts_with('.') || DATABASE_ENDINGS.iter().any(|it| name.ends_with(it)))
+}
+
+fn note_loss(translator: &mut Translator<'_>, app: &App, at: &At, reason: &str) {
+    if app.volumes.is_empty() && app.first_database().is_none() {
+        let text = format!(
+            "{reason}, and files outside a volume are lost with each deploy; run `holdfast init`, and add a volume for \
+             their directory to holdfast.toml"
+        );
+        translator.note(at, text);
+    }
+}

@@ -1,0 +1,93 @@
+//! Finds the folder into which an app in Python or JavaScript saves the files of its visitors.
+
+use crate::{
+    code_files::File,
+    folder::resolve,
+    generated::Needs,
+    source::{Source, lines},
+    syntax::is_word,
+};
+
+/// The name of the volume.
+const VOLUME: &str = "uploads";
+/// The usual names of the folder.
+const FOLDER_NAMES: [&str; 4] = ["uploads", "upload", "uploaded_files", "uploaded"];
+/// The texts of a line that says where uploads go, in lower case.
+const SETTINGS: [&str; 8] = [
+    "upload_folder",
+    "upload_dir",
+    "upload_path",
+    "uploaddir",
+    "uploadpath",
+    "uploadsdir",
+    "dest",
+    "cb(null",
+];
+/// The texts by which a path begins at the directory of its own file.
+const OWN_DIRECTORY_SIGNS: [&str; 3] = ["__dirname", "__file__", "root_path"];
+
+/// Gives the app a volume for its uploads, or else warns of them. `app_directory` is the app's path in the image.
+pub(crate) fn keep(
+    source: &Source<'_>,
+    files: &[File],
+    app_directory: &str,
+    needs: &mut Needs,
+    notes: &mut Vec<String>,
+) {
+    let mut folders =
+        files.iter().flat_map(|file| lines(&file.text).filter_map(|line| folder_in_line(&file.path, line)));
+    let Some(folder) = folders.next() else { return };
+
+    // A volume would hide later changes of code. A path whose beginning is unknown counts if the project has its place.
+    let has_code = files.iter().any(|file| file.path.starts_with(&format!("{}/", folder.path)));
+    if !has_code && (folder.is_certain || source.has(&folder.path)) {
+        needs.volumes.entry(VOLUME.into()).or_insert(resolve(app_directory, &folder.path));
+    } else {
+        notes.push(format!(
+            "the app saves uploads in {}, which each deploy empties; run `holdfast init`, and add a volume for that folder \
+             to holdfast.toml",
+            folder.path
+        ));
+    }
+}
+
+struct UploadFolder {
+    /// Its path relative to the app.
+    path: String,
+    /// Whether the code shows where that path begins.
+    is_certain: bool,
+}
+
+fn folder_in_line(file_path: &str, line: &str) -> Option<UploadFolder> {
+    let lowercase = line.to_ascii_lowercase();
+    if !SETTINGS.iter().any(|setting| lowercase.contains(setting)) {
+        return None;
+    }
+
+    // The strings after the setting are the parts of the path. The name of a variable or a key is none.
+    let strings = line.split(['"', '\'', '`']).skip(1).step_by(2);
+    let parts: Vec<&str> =
+        strings.filter(|text| text.chars().any(|char| !char.is_ascii_uppercase() && char != '_')).collect();
+    let path = resolve("", &parts.join("/"));
+    if !FOLDER_NAMES.contains(&path.rsplit('/').next()?) {
+        return None;
+    }
+
+    // TypeScript runs from another directory than that of its source.
+    let is_beside_file = OWN_DIRECTORY_SIGNS.iter().any(|sign| line.contains(sign));
+    let is_joined = line.contains("join(") || line.contains(" / ") || line.contains('+');
+    let has_other_start =
+        is_joined && !line.contains("join('") && !line.contains("join(\"") && !line.contains("cwd()");
+    let (path, is_certain) = if is_beside_file {
+        let is_nested = line.matches("dirname").count() > 1 || line.contains("parent.parent");
+        (
+            resolve(&resolve(file_path, ".."), path.trim_start_matches('/')),
+            !file_path.ends_with(".ts") && !is_nested,
+        )
+    } else {
+        (path, !has_other_start)
+    };
+
+    let is_inside = is_word(&path) && !path.starts_with('/') && !path.starts_with("..");
+    if is_inside { Some(UploadFolder { path, is_certain }) } else { None }
+}
