@@ -47,7 +47,7 @@ pub fn translate_found(input: &Input<'_>) -> Outcome {
         Some(stack) => finder.choose(&stack),
         None if input.files.is_empty() => finder.choose_without_compose(),
         // The errors of the translation say why the files have no services.
-        None => translate(input),
+        None => translate(input).map_err(|errors| finder.with_other_files(errors)),
     }
 }
 
@@ -336,6 +336,18 @@ impl<'a> Finder<'a> {
         let builds_one_service = stack.apps().iter().filter(|app| app.is_built()).count() <= 1;
         if builds_one_service && (self.listing.dockerfile().is_some() || self.listing.has("Procfile")) {
             errors.push(self.question(stack, reason));
+        }
+        errors
+    }
+
+    /// Adds a question to the errors of Compose files without a service, if the folder has a Dockerfile or the like.
+    fn with_other_files(&self, mut errors: Vec<Message>) -> Vec<Message> {
+        if self.beside() == Beside::Instructions {
+            let question =
+                self.app_alternatives().question("the app can also be deployed without this file".to_owned());
+            if !question.choices.is_empty() {
+                errors.push(message_of(&At::new(&self.input.files[0].name, ""), question));
+            }
         }
         errors
     }

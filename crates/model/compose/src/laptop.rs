@@ -58,8 +58,18 @@ pub(crate) struct ServiceUse {
     pub mounts_source: bool,
     /// Whether the whole project is mounted into its own image or that of a language, so that an edit counts at once.
     pub runs_from_mount: bool,
+    /// The mounts in which it may keep data.
+    pub data_mounts: Vec<DataMount>,
     /// What shows that it runs for development, as in `runs a development server`.
     pub development_sign: Option<String>,
+}
+
+/// A mount of a named volume or of a folder, which the service may write to.
+pub(crate) struct DataMount {
+    /// The folder of the project. A named volume has none.
+    pub folder: Option<String>,
+    /// The path in the container.
+    pub target: String,
 }
 
 /// Where the image of a service comes from.
@@ -112,6 +122,7 @@ impl Stack {
                 name: name.clone(),
                 mounts_source: mounts_source(&mounted_paths, &image),
                 runs_from_mount: runs_from_mount(node, &mounted_paths, &image),
+                data_mounts: data_mounts(node),
                 image,
                 development_sign,
             });
@@ -202,6 +213,23 @@ fn mounted_paths(node: &Node) -> Vec<String> {
         }
     }
     paths
+}
+
+fn data_mounts(node: &Node) -> Vec<DataMount> {
+    let mut mounts = Vec::new();
+    for item in node.items_of("volumes") {
+        let parts: Vec<&str> = item.text().unwrap_or_default().split(':').collect();
+        let ([source, target] | [source, target, "rw"]) = parts[..] else { continue };
+
+        // A name with a dot is that of a file.
+        let is_file =
+            target.rsplit('/').next().is_some_and(|name| name.trim_start_matches('.').contains('.'));
+        let folder = if source.starts_with('.') { inside(&item.at.directory, source) } else { None };
+        if !is_file && target.starts_with('/') && (folder.is_some() || !source.contains('/')) {
+            mounts.push(DataMount { folder, target: target.to_owned() });
+        }
+    }
+    mounts
 }
 
 fn mounts_source(paths: &[String], image: &ImageUse) -> bool {

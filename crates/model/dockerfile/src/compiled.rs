@@ -83,6 +83,10 @@ impl Build<'_> {
 
         let listening = listening::detect(source, self.code, &self.env, &self.start)?;
         self.notes.extend(listening.notes);
+        if listening::takes_address_in_port(self.code) && !self.start.contains(' ') {
+            self.start = format!("PORT=:$PORT {}", self.start);
+        }
+
         let needs = needs::detect(source, self.code, &self.libraries, &mut self.notes);
         if self.serves_directory() {
             self.notes.push(

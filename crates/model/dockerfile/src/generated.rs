@@ -68,6 +68,10 @@ pub struct Needs {
     pub secret_formats: BTreeMap<String, &'static str>,
     /// The variables without which the app cannot work, and whose values only the user has.
     pub required_variables: BTreeSet<String>,
+    /// All variables that the code is seen to read.
+    pub read_variables: BTreeSet<String>,
+    /// Those that it reads without a default. The app may or may not work without them.
+    pub variables_without_default: BTreeSet<String>,
     /// Whether the build runs the app's own code, which may read the required variables.
     pub build_reads_variables: bool,
     /// The variable in which the app expects the URL of a PostgreSQL database.

@@ -18,12 +18,12 @@ mod build;
 mod database;
 mod dependencies;
 mod deployed;
-mod env_schema;
 mod installer;
 mod launch;
 mod needs;
 mod server;
 mod sqlite;
+mod variables;
 mod version;
 
 pub(crate) mod assets;
@@ -31,7 +31,6 @@ mod output;
 mod stages;
 
 use crate::{
-    code_files,
     error::GenerateError,
     folder::resolve,
     generated::{Generated, Needs, Start},
@@ -55,7 +54,6 @@ use stages::Plan;
 
 /// The names of the scripts that build a project, with the preferred one first.
 const BUILD_SCRIPTS: [&str; 4] = ["build", "heroku-postbuild", "build:prod", "build:production"];
-const CODE_ENDINGS: &str = ".js .mjs .cjs .ts";
 /// The folders that only a build writes.
 const OUTPUT_FOLDERS: [&str; 4] = ["dist", "build", "out", ".output"];
 /// The paths that show a server, or functions for another platform, beside a site.
@@ -119,8 +117,8 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
     let manager = dependencies.installer.manager;
 
     let entry_text = server::entry_text(project, framework, &start_script);
-    let code = if launch.server().is_some() { code_files::scripts(source, CODE_ENDINGS) } else { Vec::new() };
-    let mut database = Database::detect(project, &entry_text, &code)?;
+    let code = if launch.server().is_some() { server::code(project, &entry_text) } else { Vec::new() };
+    let mut database = Database::detect(project, &code)?;
     let sqlite =
         if launch.server().is_some() { Kept::plan(project, &database, &code) } else { Kept::default() };
     // A database that is not kept is a part of the image, so its migrations belong to the build.
@@ -135,7 +133,10 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
 
     let mut needs = Needs::default();
     if launch.server().is_some() {
-        needs = needs::collect(project, &database, &sqlite, &build, &start_script, &mut notes);
+        needs = needs::collect(project, &code, &database, &sqlite, &mut notes);
+        if !database.is_in_image {
+            needs::add_migrations(project, &database, &build, &start_script, &mut needs, &mut notes);
+        }
         uploads::keep(source, &code, &resolve("/app", &project.path), &mut needs, &mut notes);
         needs.build_reads_variables = framework.is_some_and(|it| it.build_runs_app)
             || (database.prisma_directory.is_some() && source.has("prisma.config.ts"));

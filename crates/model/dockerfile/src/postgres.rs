@@ -75,6 +75,7 @@ pub(crate) fn postgres_parts(names: impl IntoIterator<Item = String>) -> BTreeMa
 }
 
 fn part_of(name: &str) -> Option<PostgresPart> {
+    let name = name.strip_prefix("PROD_").unwrap_or(name);
     match PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))? {
         "HOST" | "HOSTNAME" | "SERVER" => Some(PostgresPart::Host),
         "PORT" => Some(PostgresPart::Port),

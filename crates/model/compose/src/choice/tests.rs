@@ -288,3 +288,9 @@ fn server_of_php_for_development_does_not_hide_the_app() {
         "services:\n  app: { image: 'php:8', command: 'php -S 0.0.0.0:80', volumes: ['.:/var/www'] }";
     check(&output(&[("index.php", ""), ("compose.yaml", compose)]), &["left aside", "served by Apache"]);
 }
+
+#[test]
+fn compose_file_without_an_active_service_offers_the_dockerfile() {
+    let compose = ("compose.yaml", "services:\n  app: { build: ., profiles: [web] }");
+    assert_eq!(choices(&[DOCKERFILE, compose]), ["Dockerfile"]);
+}

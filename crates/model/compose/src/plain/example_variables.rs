@@ -29,7 +29,7 @@ const FILE_NAMES: [&str; 7] = [
 ];
 /// The secrets that no other party has to know.
 pub(super) const RANDOM_SECRETS: &str = "SECRET_KEY SECRET_KEY_BASE DJANGO_SECRET_KEY FLASK_SECRET_KEY APP_SECRET SESSION_SECRET \
-    COOKIE_SECRET CSRF_SECRET JWT_SECRET JWT_SECRET_KEY JWT_ACCESS_SECRET JWT_REFRESH_SECRET ACCESS_TOKEN_SECRET \
+    COOKIE_SECRET CSRF_SECRET JWT_SECRET JWT_KEY JWT_SECRET_KEY JWT_ACCESS_SECRET JWT_REFRESH_SECRET ACCESS_TOKEN_SECRET \
     REFRESH_TOKEN_SECRET AUTH_SECRET NEXTAUTH_SECRET BETTER_AUTH_SECRET NUXT_SESSION_PASSWORD PAYLOAD_SECRET \
     ADMIN_JWT_SECRET API_TOKEN_SALT TRANSFER_TOKEN_SALT";
 /// The variables that name the app's own URL, if their example is on `localhost`.
@@ -80,9 +80,29 @@ struct Example<'a> {
 /// Adds the variables that each build's example file shows to be needed, and names the others in a note.
 pub(super) fn add(translator: &mut Translator<'_>, app: &mut App) {
     for index in 0..app.builds.len() {
-        if let Some(path) = file_of(translator, app, index) {
-            add_file(translator, app, index, &path);
+        match file_of(translator, app, index) {
+            Some(path) => add_file(translator, app, index, &path),
+            None => note_read_variables(translator, app, index),
         }
+    }
+}
+
+/// Names the variables that the code reads without a default, for a project that does not list them itself.
+fn note_read_variables(translator: &mut Translator<'_>, app: &App, index: usize) {
+    let build = &app.builds[index];
+    let Some(generated) = &build.generated else { return };
+
+    let mut names = Vec::from_iter(generated.needs.variables_without_default.iter().cloned());
+    names.retain(|name| {
+        !has_word(IGNORED, name) && app.value_for(index, name).is_none() && !translator.has_value(name)
+    });
+    if !names.is_empty() {
+        let text = format!(
+            "the code reads {} without a default; set what you need with `holdfast vars set NAME=VALUE`, or with `holdfast \
+             secrets set NAME` if it is secret",
+            listed(&names)
+        );
+        translator.note(&build.at, text);
     }
 }
 
@@ -218,12 +238,18 @@ fn can_reach_build(translator: &Translator<'_>, name: &str) -> bool {
     translator.input.folder.variable(name).is_some_and(|value| !value.is_empty())
 }
 
-/// The example file of a build. An app in a workspace may have it at the workspace's root.
+/// The example file of a build. An app in a workspace may have it at the workspace's root, and one with a frontend
+/// in the folder of its server.
 fn file_of(translator: &mut Translator<'_>, app: &App, index: usize) -> Option<String> {
     let build = &app.builds[index];
     let mut directories = vec![build.context.clone()];
     let workspace = build.generated.as_ref().and_then(|generated| generated.context.as_ref());
     directories.extend(workspace.map(|root| resolve(&build.context, root)));
+    if !build.is_site() {
+        let names = translator.names_in(&build.context);
+        let servers = names.iter().filter(|name| has_word("backend server", name));
+        directories.extend(servers.map(|name| resolve(&build.context, name)));
+    }
 
     let mut paths = directories.iter().flat_map(|directory| FILE_NAMES.map(|name| resolve(directory, name)));
     paths.find(|path| translator.exists(path))

@@ -5,6 +5,8 @@ use holdfast_dockerfile::{Generated, resolve};
 
 /// The names of a Dockerfile that a build finds by itself, in their order.
 const DOCKERFILE_NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
+/// The endings of the files of SQLite.
+const DATABASE_ENDINGS: [&str; 5] = [".db", ".sqlite", ".sqlite3", "-wal", "-shm"];
 
 impl<'a> Translator<'a> {
     /// The value of a label of the deployed image.
@@ -81,6 +83,14 @@ impl<'a> Translator<'a> {
     pub(super) fn default_dockerfile(&mut self, directory: &str) -> Option<String> {
         DOCKERFILE_NAMES.into_iter().map(|name| resolve(directory, name)).find(|path| self.exists(path))
     }
+}
+
+/// Whether a folder is missing, or has only what an app leaves there on a developer's machine.
+pub(super) fn holds_only_data(translator: &mut Translator<'_>, folder: &str) -> bool {
+    let names = translator.names_in(folder);
+    names
+        .iter()
+        .all(|name| name.starts_with('.') || DATABASE_ENDINGS.iter().any(|ending| name.ends_with(ending)))
 }
 
 /// The directory that a file is in.

@@ -33,6 +33,8 @@ enum Need {
     Postgres(&'static str, Part),
     /// The variables that `config/database.yml` reads have the address of a PostgreSQL database.
     RailsDatabase,
+    /// The variables without which `config/runtime.exs` raises an error come from the user.
+    ElixirVariables,
     /// This variable names a server that only the user can provide.
     Server { name: &'static str, kind: &'static str },
     /// This directory, below the image's working directory, outlives deploys.
@@ -101,6 +103,7 @@ const FRAMEWORKS: &[Framework] = &[
         signs: &[PHOENIX, Sign { files: "mix.exs", text: "{:postgrex," }],
         needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
     },
+    Framework { title: "Phoenix", signs: &[PHOENIX], needs: &[Need::ElixirVariables] },
     Framework {
         title: "Laravel",
         signs: &[LARAVEL],
@@ -255,6 +258,12 @@ impl OwnImage {
                     }
                 }
             }
+            Need::ElixirVariables => {
+                let text = translator.optional_text(&resolve(&self.context, "config/runtime.exs"));
+                for name in required_in_elixir(&text) {
+                    self.set(app, &name, Value::from_user(&name, "", Basis::Inferred));
+                }
+            }
             Need::Server { name, kind } => {
                 let hint = format!("the URL of a {kind} server, which you rent or run as another app");
                 self.set(app, name, Value::from_user(name, &hint, Basis::Inferred));
@@ -297,6 +306,23 @@ impl OwnImage {
 
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.starts_with('#') && !line.starts_with("//"))
+}
+
+/// The names in `System.fetch_env!("NAME")` and `System.get_env("NAME") || raise`.
+fn required_in_elixir(text: &str) -> Vec<String> {
+    let code: String = code_lines(text).flat_map(str::split_whitespace).collect();
+    let mut names = Vec::new();
+    for call in code.split("System.").skip(1) {
+        let mut pieces = call.splitn(3, '"');
+        let (Some(function), Some(name), Some(rest)) = (pieces.next(), pieces.next(), pieces.next()) else {
+            continue;
+        };
+        let raises = function == "fetch_env!(" || (function == "get_env(" && rest.starts_with(")||raise"));
+        if raises && name != "PORT" && name.parse::<SecretKey>().is_ok() {
+            names.push(name.to_owned());
+        }
+    }
+    names
 }
 
 /// The name in `ENV["NAME"]` or `ENV.fetch("NAME")`, unless it is that of a test's or a further database's variable.

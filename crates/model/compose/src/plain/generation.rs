@@ -2,11 +2,11 @@
 
 use super::{
     app::{App, Basis, Command, Image, Part, RELEASE, Recipe, Role, Value, Variable},
-    example_variables::evident_value,
+    example_variables::{RANDOM_SECRETS, evident_value},
     own_dockerfile::Stage,
     procfile,
 };
-use crate::{Message, Topic, Translator, add_message, name_of, yaml::At};
+use crate::{Message, Topic, Translator, add_message, name_of, passwords::has_word, yaml::At};
 use holdfast_dockerfile::{
     GENERATED_HEADER, GenerateError, Generated, Needs, PostgresPart, SettingKey, Settings,
     generate_dockerfile, resolve,
@@ -219,6 +219,9 @@ pub(super) fn add_needs(translator: &mut Translator<'_>, app: &mut App, index: u
             app.replace(index, &variable);
         }
         app.add_default(index, &variable);
+    }
+    for name in needs.read_variables.iter().filter(|name| has_word(RANDOM_SECRETS, name)) {
+        app.add_default(index, &Variable::new(name, Value::generated(name), &at));
     }
     for (name, path) in &needs.volumes {
         app.add_inferred_volume(index, name, path, &at);

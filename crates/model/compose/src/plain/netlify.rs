@@ -1,7 +1,7 @@
 //! The build of a static site in Netlify's `netlify.toml`.
 
 use super::{
-    app::{App, Build, Recipe, Value, Variable},
+    app::{App, Build, OWN_URL, Recipe, Value, Variable},
     document::{self, Syntax, Unused, at_path, text_at},
     folder::parent,
     generation,
@@ -13,6 +13,8 @@ use holdfast_dockerfile::{Settings, Start, generate_dockerfile, resolve};
 const VERSION_VARIABLES: [(&str, &str); 3] =
     [("hugo", HUGO_VERSION), ("node", "NODE_VERSION"), ("python", "PYTHON_VERSION")];
 const HUGO_VERSION: &str = "HUGO_VERSION";
+/// The variables in which Netlify gives a build the address of its site.
+const ADDRESS_VARIABLES: [&str; 3] = ["URL", "DEPLOY_URL", "DEPLOY_PRIME_URL"];
 /// The output folders that hold a server's files, which Netlify runs as functions.
 const SERVER_FOLDERS: &str = ".next .output .svelte-kit";
 
@@ -76,6 +78,13 @@ pub(super) fn read(translator: &mut Translator<'_>, path: &str) -> Option<App> {
         }
         let text = Value::Literal(value.text().unwrap_or_default().to_owned());
         app.set_variable(&Variable::new(name, text, &value.at));
+    }
+
+    let command = text_at(&root, "build.command").unwrap_or_default();
+    for name in ADDRESS_VARIABLES {
+        if command.contains(&format!("${name}")) || command.contains(&format!("${{{name}")) {
+            app.add_default(0, &Variable::new(name, Value::Expression(OWN_URL.to_owned()), &root.at));
+        }
     }
 
     unused.note(translator, path);

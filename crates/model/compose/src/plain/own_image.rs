@@ -3,11 +3,14 @@
 use super::{
     app::{App, Recipe, Value, Variable},
     example_variables::RANDOM_SECRETS,
+    folder::{holds_only_data, relative_to},
     generation,
     own_dockerfile::Stage,
 };
 use crate::{
-    Settings, Translator,
+    File, Input, Settings, Translator,
+    found_files::Listing,
+    laptop::{DataMount, Stack},
     passwords::{has_word, is_password_name},
     yaml::At,
 };
@@ -96,10 +99,22 @@ fn replace_public_secrets(
     }
 }
 
-/// Gives the app a volume for each `VOLUME` that holds data, as Docker does.
-fn add_declared_volumes(translator: &Translator<'_>, app: &mut App, index: usize, stage: &Stage, at: &At) {
+/// Gives the app a volume for each `VOLUME` that holds data, as Docker does, and for each such mount of the project's Compose
+/// file, although that file is not deployed.
+fn add_declared_volumes(
+    translator: &mut Translator<'_>,
+    app: &mut App,
+    index: usize,
+    stage: &Stage,
+    at: &At,
+) {
     let working_dir = stage.working_dir.as_deref().unwrap_or("/");
-    for path in stage.volumes.iter().take(VOLUMES_MAX) {
+    let mut paths = stage.volumes.clone();
+    if index == 0 && app.volumes.is_empty() {
+        paths.extend(data_paths_of_compose_file(translator));
+    }
+
+    for path in paths.iter().take(VOLUMES_MAX) {
         let path = resolve(working_dir, path);
         let name = path.rsplit('/').next().unwrap_or_default();
 
@@ -111,6 +126,32 @@ fn add_declared_volumes(translator: &Translator<'_>, app: &mut App, index: usize
             app.add_inferred_volume(index, name, &path, at);
         }
     }
+}
+
+/// The paths at which the only app of the project's Compose file has a named volume, or a folder without code.
+fn data_paths_of_compose_file(translator: &mut Translator<'_>) -> Vec<String> {
+    let listing = Listing::of(translator.input.folder, &translator.input.directory);
+    let Some(name) = listing.default_compose_files().into_iter().next() else { return Vec::new() };
+    let files = Vec::from_iter(listing.text(&name).map(|text| File { name, text }));
+    let Some(stack) = Stack::of(&Input { files, ..translator.input.clone() }) else { return Vec::new() };
+    let [service] = stack.apps()[..] else { return Vec::new() };
+    if service.mounts_source {
+        return Vec::new();
+    }
+
+    let mut paths = Vec::new();
+    for DataMount { folder, target } in &service.data_mounts {
+        let is_data = match folder {
+            Some(folder) => {
+                holds_only_data(translator, &relative_to(&resolve(&translator.input.directory, "."), folder))
+            }
+            None => true,
+        };
+        if is_data {
+            paths.push(target.clone());
+        }
+    }
+    paths
 }
 
 /// Says so if the app gets an empty database, and nothing is known to create its tables.

@@ -231,6 +231,9 @@ fn why_unfit(
     if is_development_command(script, package_scripts) {
         return Some("is a server for development");
     }
+    if script.ends_with(" --") {
+        return Some("lacks the program that it is to run");
+    }
     if script.starts_with("litefs mount") {
         return Some("needs FUSE, and apps may mount no file systems");
     }

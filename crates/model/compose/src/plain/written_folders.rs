@@ -2,6 +2,7 @@
 
 use super::{
     app::{App, Build, Recipe, Role},
+    folder::holds_only_data,
     generation::language_of,
     own_dockerfile::Stage,
     own_image,
@@ -11,8 +12,6 @@ use holdfast_dockerfile::resolve;
 
 /// A project that keeps one of these out of its repository writes to it.
 const FOLDERS: [&str; 5] = ["data", "uploads", "public/uploads", "static/uploads", "app/static/uploads"];
-/// The endings of the files that such a folder may have on a developer's machine without being content of the app.
-const DATABASE_ENDINGS: [&str; 5] = [".db", ".sqlite", ".sqlite3", "-wal", "-shm"];
 
 /// Gives a website a volume for each such folder, and warns of an SQLite database that has none.
 pub(super) fn add_volumes(translator: &mut Translator<'_>, app: &mut App) {
@@ -78,12 +77,8 @@ fn is_data_of_app(translator: &mut Translator<'_>, build: &Build) -> bool {
         }
     }
 
-    let names = translator.names_in(&resolve(&build.context, "data"));
     let is_deployed = translator.input.deployed.mounts.iter().any(|(_, _, path)| path.ends_with("/data"));
-    is_deployed
-        || names
-            .iter()
-            .all(|name| name.starts_with('.') || DATABASE_ENDINGS.iter().any(|it| name.ends_with(it)))
+    is_deployed || holds_only_data(translator, &resolve(&build.context, "data"))
 }
 
 fn note_loss(translator: &mut Translator<'_>, app: &App, at: &At, reason: &str) {

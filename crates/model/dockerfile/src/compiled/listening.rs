@@ -30,6 +30,9 @@ const ADDRESS_FIELD: &str = "Addr: ";
 /// By convention, Go's profiler listens here beside the server.
 const PROFILER_PORT: u16 = 6060;
 
+/// The strings with which programs make an address of a port.
+const COLON_FORMATS: [&str; 7] = [":", ":%s", ":%d", ":%v", ":{}", "%s:%s", "{}:{}"];
+
 const HOST_SETTINGS: &str = "HOST HOSTNAME ADDR ADDRESS BIND LISTEN";
 const LOOPBACK_HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
 
@@ -88,6 +91,15 @@ pub(super) fn detect(
             .push(format!("the program does not read PORT; {} names port {}", first.path, first.port));
     }
     Ok(listening)
+}
+
+/// Whether the program uses `PORT` as its whole address, as a default such as `:4000` shows if it adds no colon itself.
+pub(super) fn takes_address_in_port(code: &Code) -> bool {
+    let adds_colon =
+        code.values.iter().any(|value| COLON_FORMATS.contains(&value.text.trim_start_matches("0.0.0.0")));
+    let mut defaults = code.values.iter().filter(|value| reads_port_variable(value));
+    !adds_colon
+        && defaults.any(|value| value.text.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()))
 }
 
 fn reads_port_variable(value: &Value) -> bool {

@@ -151,3 +151,13 @@ fn client_is_not_started_in_the_place_of_its_server() {
     check(&output(&files), &["error: ", r#"start_command = "shopd""#]);
     check(&output(&[MODULE, MAIN, WORKER]), &[r#"CMD ["shop"]"#]);
 }
+
+#[test]
+fn port_that_is_a_whole_address_gets_its_colon() {
+    let whole = "address := getenv(\"PORT\", \":4000\")";
+    check(&with_code(whole, &Settings::default()), &["exec env PORT=:$PORT shop"]);
+    check(
+        &with_code(&format!("{whole}\naddress = \":\" + port"), &Settings::default()),
+        &[r#"CMD ["shop"]"#],
+    );
+}

@@ -33,7 +33,8 @@ const CHECKOUT_STEPS: [&str; 10] = [
     "svelte-kit sync",
 ];
 /// The beginnings of the commands that change the schema of a database.
-const MIGRATIONS: [&str; 8] = [
+const MIGRATIONS: [&str; 9] = [
+    "node-pg-migrate up",
     "prisma migrate deploy",
     "prisma db push",
     "drizzle-kit migrate",
@@ -71,6 +72,7 @@ impl Build {
             project,
             build: Self::default(),
             moves_migrations: !database.is_in_image,
+            has_database: database.has_server() || database.is_sqlite,
             phase: Phase::Install,
             steps_left: STEPS_MAX,
         };
@@ -141,7 +143,17 @@ pub(super) fn with_shell_scripts(project: &Project<'_>, command: &str) -> Result
 /// Whether a command changes the schema of a database.
 pub(super) fn is_migration(words: &[String]) -> bool {
     let command = words.join(" ") + " ";
-    MIGRATIONS.iter().any(|start| command.starts_with(&format!("{start} ")))
+    let is_typeorm = command.contains("typeorm") && command.contains(" migration:run ");
+    is_typeorm
+        || runs_migration_file(words)
+        || MIGRATIONS.iter().any(|start| command.starts_with(&format!("{start} ")))
+}
+
+/// Whether a command runs a file such as `db/migrate.ts`.
+fn runs_migration_file(words: &[String]) -> bool {
+    let [program, .., path] = words else { return false };
+    let name = path.rsplit('/').next().unwrap_or(path);
+    ["node", "tsx", "ts-node", "bun"].contains(&program.as_str()) && name.split('.').next() == Some("migrate")
 }
 
 /// A script that runs in another directory, and can stand between two `&&`.
@@ -171,6 +183,8 @@ struct Planner<'a> {
     project: &'a Project<'a>,
     build: Build,
     moves_migrations: bool,
+    /// Without a database, a file called `migrate` does something else.
+    has_database: bool,
     phase: Phase,
     steps_left: usize,
 }
@@ -277,7 +291,8 @@ impl Planner<'_> {
 
         // pnpm and Yarn run a program by its name, as in `pnpm prisma migrate deploy`.
         let program_words = if call.is_some() { &words[1..] } else { &words[..] };
-        if self.moves_migrations && is_migration(program_words) {
+        let is_for_database = self.has_database || !runs_migration_file(program_words);
+        if self.moves_migrations && is_for_database && is_migration(program_words) {
             self.build.migrations.push(in_directory(directory, &program_words.join(" ")));
             return Remainder::Steps(Vec::new());
         }

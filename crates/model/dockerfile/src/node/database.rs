@@ -1,6 +1,10 @@
 //! The database that a project expects, as its Prisma schema, its Drizzle configuration or its driver shows.
 
-use super::{env_schema::declared_variables, package::Package, project::Project};
+use super::{
+    package::Package,
+    project::Project,
+    variables::{declared_variables, reads},
+};
 use crate::{
     code_files::File,
     error::GenerateError,
@@ -8,7 +12,6 @@ use crate::{
     postgres::{PostgresPart, UrlForm, demands_tls, postgres_parts},
     source::{Source, lines, quoted_after},
     sqlite::database_path,
-    syntax::is_variable_name,
 };
 use std::collections::BTreeMap;
 
@@ -19,9 +22,12 @@ const DRIZZLE_CONFIGS: [&str; 3] = ["drizzle.config.ts", "drizzle.config.js", "d
 /// The files in which projects list their variables.
 const EXAMPLE_FILES: [&str; 4] = [".env.example", ".env.sample", ".env.template", ".example.env"];
 
+pub(super) const SERVER_DRIVERS: &str = "pg postgres pg-promise mysql mysql2 mariadb mssql mongoose mongodb";
 const POSTGRES_DRIVERS: &str = "pg postgres pg-promise";
 /// The usual names of the variable with the URL.
 const URL_VARIABLES: [&str; 4] = ["DATABASE_URL", "POSTGRES_URL", "DATABASE_URI", "DB_URL"];
+/// The variables that node-postgres reads if it is given no address.
+const DRIVER_VARIABLES: [&str; 5] = ["PGHOST", "PGPORT", "PGUSER", "PGPASSWORD", "PGDATABASE"];
 const OTHER_SQL_DRIVERS: &str = "mysql mysql2 mariadb mssql";
 /// These drivers speak to one vendor's service over HTTP, and not to a plain PostgreSQL server.
 const HOSTED_DRIVERS: &str = "@vercel/postgres @neondatabase/serverless @prisma/extension-accelerate";
@@ -71,8 +77,7 @@ pub(super) struct Schema {
 }
 
 impl Database {
-    /// `entry_text` is the code of the file that starts the server, if that is known, and `code` is that of the app.
-    pub fn detect(project: &Project<'_>, entry_text: &str, code: &[File]) -> Result<Self, GenerateError> {
+    pub fn detect(project: &Project<'_>, code: &[File]) -> Result<Self, GenerateError> {
         let mut examples = String::new();
         for name in EXAMPLE_FILES {
             examples += &(project.source.text(name)? + "\n");
@@ -86,8 +91,9 @@ impl Database {
         database.take_sqlite_example(&examples);
 
         let has_address = database.postgres_variable.is_some() || !database.other_variables.is_empty();
-        if !has_address && !database.is_sqlite && project.package.has_any(POSTGRES_DRIVERS) {
-            database.find_postgres_variables(project, entry_text, code, &examples);
+        let has_driver = project.runs_any(POSTGRES_DRIVERS) || project.runs_any(HOSTED_DRIVERS);
+        if !has_address && !database.is_sqlite && has_driver {
+            database.find_postgres_variables(project, code, &examples);
         }
         if database.schema.is_none()
             && database.postgres_variable.is_none()
@@ -99,28 +105,29 @@ impl Database {
         }
 
         // Heroku's guide turns TLS on with this option.
-        if project.package.has("pg") && code.iter().any(|file| file.text.contains("rejectUnauthorized")) {
+        if project.runs_any("pg") && code.iter().any(|file| file.text.contains("rejectUnauthorized")) {
             database.postgres_url_form = Some(UrlForm::WithoutTls);
         }
         database.demands_tls = database.postgres_variable.is_some() && demands_tls(code);
         if database.demands_tls || (project.uses_any(HOSTED_DRIVERS) && !project.uses_any(POSTGRES_DRIVERS)) {
             database.other_variables.extend(database.postgres_variable.take());
         }
-        if project.package.has_any("mongoose mongodb") {
-            let names = url_variables(&format!("{entry_text}\n{examples}"));
-            database.other_variables.extend(names.into_iter().find(|name| name.contains("MONGO")));
+        if project.runs_any("mongoose mongodb") {
+            let mut names: Vec<String> = reads(code).into_iter().map(|read| read.name).collect();
+            names.extend(url_variables(&examples));
+            database.other_variables.extend(mongo_variable(&names));
         }
         Ok(database)
     }
 
+    /// Whether the app is led to a database server.
+    pub fn has_server(&self) -> bool {
+        let has_postgres = self.postgres_variable.is_some() || !self.postgres_parts.is_empty();
+        has_postgres || (!self.is_sqlite && !self.other_variables.is_empty())
+    }
+
     /// Looks for the variables of a driver in the examples, and then in the code.
-    fn find_postgres_variables(
-        &mut self,
-        project: &Project<'_>,
-        entry_text: &str,
-        code: &[File],
-        examples: &str,
-    ) {
+    fn find_postgres_variables(&mut self, project: &Project<'_>, code: &[File], examples: &str) {
         let example =
             lines(examples).find(|line| line.contains("postgres://") || line.contains("postgresql://"));
         self.postgres_variable = url_variables(example.unwrap_or_default()).into_iter().next();
@@ -128,18 +135,17 @@ impl Database {
             return;
         }
 
-        let mut names: Vec<String> =
-            declared_variables(project.source).into_iter().map(|it| it.name).collect();
-        names.extend(read_variables(entry_text));
-        for file in code {
-            names.extend(read_variables(&file.text));
-        }
+        let mut names: Vec<String> = declared_variables(code).into_iter().map(|it| it.name).collect();
+        names.extend(reads(code).into_iter().map(|read| read.name));
 
         if let Some(name) = URL_VARIABLES.into_iter().find(|usual| names.iter().any(|name| name == usual)) {
             self.postgres_variable = Some(name.into());
         } else if !has_sqlite_driver(&project.package) && !project.package.has_any(OTHER_SQL_DRIVERS) {
             // An app with several drivers uses the same variables for each, and may default to another.
             names.extend(lines(examples).filter_map(|line| Some(line.split_once('=')?.0.to_owned())));
+            if code.iter().any(|file| file.text.contains("Pool()") || file.text.contains("pg.Client()")) {
+                names.extend(DRIVER_VARIABLES.map(str::to_owned));
+            }
             self.postgres_parts = postgres_parts(names);
         }
     }
@@ -255,17 +261,12 @@ fn has_sqlite_driver(package: &Package) -> bool {
     dependencies.keys().any(|name| name.contains("sqlite") || name.contains("libsql"))
 }
 
-/// The variables that code reads as `process.env.NAME` or `env.NAME`.
-fn read_variables(code: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    for rest in lines(code).flat_map(|line| line.split("env.").skip(1)) {
-        let name =
-            rest.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').next().unwrap_or_default();
-        if is_variable_name(name) {
-            names.push(name.to_owned());
-        }
-    }
-    names
+/// The likeliest of these variables to hold the URL of MongoDB.
+fn mongo_variable(names: &[String]) -> Option<String> {
+    let mut urls =
+        names.iter().filter(|name| name.contains("URI") || name.contains("URL") || name.contains("CONNECT"));
+    let named = urls.clone().find(|name| name.contains("MONGO") && !name.contains("TEST"));
+    named.or_else(|| urls.find(|name| name.starts_with("DB_") || name.starts_with("DATABASE_"))).cloned()
 }
 
 fn is_below(path: &str) -> bool {

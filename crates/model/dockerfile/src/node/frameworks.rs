@@ -49,6 +49,8 @@ pub(super) struct Server {
     pub files: &'static str,
     /// The source file in which projects choose their port.
     pub entry: &'static str,
+    /// Whether the build copies `package.json` into its output, for which the script `start` is written.
+    pub has_own_package: bool,
 }
 
 /// The static site of a framework.
@@ -86,11 +88,11 @@ const fn framework(title: &'static str, packages: &'static str, build: &'static 
 }
 
 const fn node(files: &'static str) -> Server {
-    Server { command: "node", takes_file: true, files, entry: "" }
+    Server { command: "node", takes_file: true, files, entry: "", has_own_package: false }
 }
 
 const fn program(command: &'static str, files: &'static str) -> Server {
-    Server { command, takes_file: false, files, entry: "" }
+    Server { command, takes_file: false, files, entry: "", has_own_package: false }
 }
 
 const fn pages(folders: &'static str, hashed_prefix: Option<&'static str>) -> Site {
@@ -231,7 +233,7 @@ const FRAMEWORKS: &[Framework] = &[
     },
     Framework {
         server_env: "LOG_LEVEL=info SESSION_DRIVER=cookie",
-        server: Some(node("build/bin/server.js build/server.js")),
+        server: Some(Server { has_own_package: true, ..node("build/bin/server.js build/server.js") }),
         ..framework("an AdonisJS", "@adonisjs/core", "node ace build")
     },
     Framework { server: Some(NITRO_SERVER), ..framework("a Nitro", "nitropack|nitro", "nitro build") },

@@ -192,6 +192,7 @@ fn with_framework(
 ) -> Result<Launch, GenerateError> {
     let declared = declared.filter(|script| framework.site.is_none() || !only_serves_files(project, script));
     let server = match (declared, &framework.server) {
+        (Some(script), Some(server)) if starts_in_output(&script, server) => Server::from_framework(server),
         (Some(script), _) => Server::from_script(project, Some(framework), script),
         (None, Some(server)) => Server::from_framework(server),
         (None, None) => return site_or_own_server(project, framework),
@@ -213,6 +214,13 @@ fn with_framework(
     } else {
         Ok(Launch::Server(server))
     }
+}
+
+/// Whether a script is meant to run in the folder that the build writes, as that of AdonisJS is.
+fn starts_in_output(script: &str, server: &frameworks::Server) -> bool {
+    let Some(file) = script.strip_prefix("node ") else { return false };
+    server.has_own_package
+        && server.files.split(' ').any(|built| built == format!("build/{}", resolve("", file)))
 }
 
 /// Decides for a project that builds a site, and that declares no script for production.

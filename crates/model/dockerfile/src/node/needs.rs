@@ -2,27 +2,27 @@
 
 use super::{
     build::{Build, in_directory, is_migration},
-    database::Database,
-    env_schema::declared_variables,
+    database::{Database, SERVER_DRIVERS},
     frameworks::LIBRARIES,
     project::Project,
     scripts,
     sqlite::Kept,
+    variables::{compiled_variables, declared_variables, reads},
 };
-use crate::{folder::resolve, generated::Needs, postgres::TLS_NOTE, source::Source, sqlite};
+use crate::{code_files::File, folder::resolve, generated::Needs, postgres::TLS_NOTE, sqlite};
 
-/// The directories in which a SvelteKit app usually reads its secrets.
-const SVELTEKIT_SERVER_DIRECTORIES: [&str; 4] = ["src", "src/lib", "src/lib/server", "src/lib/server/db"];
+/// The names of the scripts that migrate a database, with the preferred one first.
+const MIGRATION_SCRIPTS: [&str; 6] =
+    ["migrate:deploy", "db:migrate", "migrate:latest", "migrate:up", "migration:run", "migrate"];
 /// The variables that the image sets.
 const IMAGE_VARIABLES: [&str; 3] = ["NODE_ENV", "HOST", "PORT"];
 
-/// Collects the needs of a server that starts with `start_script`, and adds to `notes` what the user has to see to.
+/// Collects the needs of a server, and adds to `notes` what the user has to see to.
 pub(super) fn collect(
     project: &Project<'_>,
+    code: &[File],
     database: &Database,
     kept: &Kept,
-    build: &Build,
-    start_script: &str,
     notes: &mut Vec<String>,
 ) -> Needs {
     let mut needs = Needs {
@@ -32,19 +32,31 @@ pub(super) fn collect(
         ..kept.needs.clone()
     };
     add_libraries(project, &mut needs);
-    add_required(project.source, database, &mut needs);
-    if project.package.has("@sveltejs/kit") {
-        require_compiled_variables(project.source, &mut needs);
+    add_required(code, database, &mut needs);
+    require_compiled_variables(code, &mut needs);
+    for read in reads(code) {
+        if !read.has_default {
+            needs.variables_without_default.insert(read.name.clone());
+        }
+        needs.read_variables.insert(read.name);
     }
 
+    let driver = SERVER_DRIVERS.split(' ').find(|name| project.runs_any(name));
     if database.demands_tls {
         notes.push(TLS_NOTE.into());
+    } else if let Some(driver) = driver
+        && !database.has_server()
+        && !database.is_sqlite
+        && needs.postgres_variable.is_none()
+    {
+        notes.push(format!(
+            "the app has the driver {driver}, but no variable was found that leads it to a database, so it gets none; \
+             give it the address of one"
+        ));
     }
-    if database.is_in_image {
-        if needs.volumes.is_empty() {
-            notes.push(sqlite::LOSS_NOTE.into());
-        }
-        return needs;
+
+    if database.is_in_image && needs.volumes.is_empty() {
+        notes.push(sqlite::LOSS_NOTE.into());
     }
     if !kept.paths().is_empty() {
         notes.push(format!(
@@ -54,6 +66,18 @@ pub(super) fn collect(
         ));
     }
 
+    needs
+}
+
+/// Chooses what migrates the database in each deploy of a server that starts with `start_script`.
+pub(super) fn add_migrations(
+    project: &Project<'_>,
+    database: &Database,
+    build: &Build,
+    start_script: &str,
+    needs: &mut Needs,
+    notes: &mut Vec<String>,
+) {
     let migrates_at_start = scripts::commands(project, start_script).iter().any(|it| is_migration(&it.words));
     if !build.migrations.is_empty() {
         let script = build.migrations.join(" && ");
@@ -72,14 +96,24 @@ pub(super) fn collect(
                 in_directory(&schema.directory, schema.push),
             )),
         }
+    } else if database.has_server() && !migrates_at_start && needs.release_command.is_none() {
+        needs.release_command = migration_script(project);
     }
-    needs
+}
+
+/// The call of the project's own script for migrations. A script that needs an argument, or that writes new migrations, is
+/// for its developers.
+fn migration_script(project: &Project<'_>) -> Option<String> {
+    let name = MIGRATION_SCRIPTS.into_iter().find(|name| project.package.script(name).is_some())?;
+    let call = format!("npm run {name}");
+    let migrates = scripts::commands(project, &call).iter().any(|command| is_migration(&command.words));
+    if migrates { Some(call) } else { None }
 }
 
 /// Adds the variables that the app demands, and that get no value in another way.
-fn add_required(source: &Source<'_>, database: &Database, needs: &mut Needs) {
+fn add_required(code: &[File], database: &Database, needs: &mut Needs) {
     let mut names = database.other_variables.clone();
-    names.extend(declared_variables(source).into_iter().filter(|it| it.is_required).map(|it| it.name));
+    names.extend(declared_variables(code).into_iter().filter(|it| it.is_required).map(|it| it.name));
 
     for name in names {
         let has_value = IMAGE_VARIABLES.contains(&name.as_str())
@@ -120,25 +154,10 @@ fn add_libraries(project: &Project<'_>, needs: &mut Needs) {
 
 /// SvelteKit compiles what is imported from `$env/static/private` into the server. A build does not know the URL of a
 /// new database or a generated secret, so the user has to give such a value.
-fn require_compiled_variables(source: &Source<'_>, needs: &mut Needs) {
-    for directory in SVELTEKIT_SERVER_DIRECTORIES {
-        for path in [source.children(directory, ".ts"), source.children(directory, ".js")].concat() {
-            for name in compiled_variables(&source.text(&path).unwrap_or_default()) {
-                needs.postgres_variable.take_if(|variable| *variable == name);
-                needs.generated_secrets.remove(&name);
-                needs.required_variables.insert(name);
-            }
-        }
+fn require_compiled_variables(code: &[File], needs: &mut Needs) {
+    for name in compiled_variables(code) {
+        needs.postgres_variable.take_if(|variable| *variable == name);
+        needs.generated_secrets.remove(&name);
+        needs.required_variables.insert(name);
     }
-}
-
-fn compiled_variables(code: &str) -> Vec<String> {
-    let Some((before, _)) = code.split_once("$env/static/private") else { return Vec::new() };
-    let statement = before.rsplit("import").next().unwrap_or_default();
-    let Some((names, _)) = statement.trim_start_matches([' ', '{']).split_once('}') else {
-        return Vec::new();
-    };
-
-    // An entry may go on with `as` and another name.
-    names.split(',').filter_map(|entry| entry.split_whitespace().next()).map(str::to_owned).collect()
 }

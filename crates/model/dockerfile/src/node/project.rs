@@ -90,6 +90,15 @@ impl<'a> Project<'a> {
         self.package.has_any(names) || self.needed_members().iter().any(|it| it.package.has_any(names))
     }
 
+    /// Whether the running app may load one of the dependencies. The scripts of a root may start any of its members, or a
+    /// server in a subfolder.
+    pub fn runs_any(&self, names: &str) -> bool {
+        let mut subfolders = ["backend", "server", "api"].into_iter().filter(|name| self.source.has(name));
+        let is_below_root = self.members.iter().any(|member| member.package.has_any(names))
+            || subfolders.any(|name| self.package_at(name).is_some_and(|package| package.has_any(names)));
+        self.uses_any(names) || (self.is_root() && is_below_root)
+    }
+
     fn add_dependencies<'p>(
         &'p self,
         package: &Package,

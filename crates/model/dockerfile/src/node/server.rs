@@ -9,8 +9,14 @@ use super::{
     shell::{self, Manager},
     version,
 };
-use crate::{error::GenerateError, source::lines, syntax::PORT};
+use crate::{
+    code_files::{self, File},
+    error::GenerateError,
+    source::lines,
+    syntax::PORT,
+};
 
+const CODE_ENDINGS: &str = ".js .mjs .cjs .ts .svelte";
 /// A process without root cannot listen below this port.
 const PORT_MIN: u16 = 1024;
 /// The programs that the image has without any dependency.
@@ -48,6 +54,15 @@ pub(super) fn entry_text(project: &Project<'_>, framework: Option<&Framework>, s
     }
     let texts: Vec<String> = files.iter().filter_map(|file| project.source.text(file).ok()).collect();
     texts.join("\n")
+}
+
+/// The code of the app, with the file that starts it. That one may have no ending, as `bin/www` has none.
+pub(super) fn code(project: &Project<'_>, entry_text: &str) -> Vec<File> {
+    let mut files = code_files::scripts(project.source, CODE_ENDINGS);
+    if files.iter().all(|file| file.text != entry_text) {
+        files.push(File { path: String::new(), text: entry_text.to_owned() });
+    }
+    files
 }
 
 fn is_in_source(project: &Project<'_>, file: &str) -> bool {

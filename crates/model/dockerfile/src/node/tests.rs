@@ -532,7 +532,7 @@ fn postgres_is_found_by_the_parts_of_its_address() {
 
 #[test]
 fn schema_of_variables_names_the_required_ones() {
-    let schema = "AUTH_SECRET: z.string(),\nAPI_KEY: z\n.string(),\nLEVEL: z\n.string()\n.default('info'),\n\
+    let schema = "createEnv({\nAUTH_SECRET: z.string(),\nAPI_KEY: z\n.string(),\nLEVEL: z\n.string()\n.default('info'),\n\
                   DSN: z.url().optional(),\nPORT: z.number(),\nOTHER: process.env.OTHER,";
     check(&server_with("next-auth", &[("src/env.js", schema)]), &[r#"required_variables: {"API_KEY"}"#]);
 }
@@ -631,4 +631,58 @@ fn deployed_sqlite_stays_where_it_is() {
         ];
         check(&plan_with(&package, files, &deployed), &wanted);
     }
+}
+
+#[test]
+fn driver_decides_about_the_database() {
+    for (dependencies, code, wanted) in [
+        ("pg", "new pg.Pool()", r#""PGHOST": Host"#),
+        ("mongoose", "connect(process.env.MONGO_DB_URI)", r#"required_variables: {"MONGO_DB_URI"}"#),
+        (
+            "@neondatabase/serverless",
+            "neon(process.env.POSTGRES_URL)",
+            r#"required_variables: {"POSTGRES_URL"}"#,
+        ),
+        ("mysql2", "connect(config)", "has the driver mysql2, but no variable"),
+    ] {
+        check(&server_with(dependencies, &[("lib/db.js", code)]), &[wanted]);
+        check(
+            &plan(&package(dependencies, json!({ "start": "node bin/www" })), &[("bin/www", code)]),
+            &[wanted],
+        );
+    }
+}
+
+#[test]
+fn own_migration_runs_in_the_deploy() {
+    let database = ("db.js", "process.env.DATABASE_URL");
+    let in_build = json!({ "build": "tsx db/migrate && next build" });
+    check(
+        &plan(&package("next pg", in_build.clone()), &[database]),
+        &[r#"release_command: Some("tsx db/migrate")"#],
+    );
+    check(&plan(&package("next", in_build), &[]), &["release_command: None"]);
+
+    for (script, wanted) in
+        [("knex migrate:latest", r#"Some("npm run migrate")"#), ("knex migrate:make", "command: None")]
+    {
+        let scripts = json!({ "start": "node a.js", "migrate": script });
+        check(&plan(&package("pg", scripts), &[database]), &[wanted]);
+    }
+}
+
+#[test]
+fn start_of_adonis_is_meant_for_its_output() {
+    let scripts = json!({ "start": "node bin/server.js", "build": "node ace build" });
+    check(&plan(&package("@adonisjs/core", scripts), &[]), &["starts with `node build/bin/server.js`"]);
+}
+
+#[test]
+fn sveltekit_demands_what_any_file_imports() {
+    let page = (
+        "src/routes/pay/+page.svelte",
+        "import { a } from 'b'\nimport {\nPUBLIC_KEY as key } from '$env/static/public'",
+    );
+    let package = package("@sveltejs/kit @sveltejs/adapter-node", json!({}));
+    check(&plan(&package, &[page]), &[r#"required_variables: {"PUBLIC_KEY"}"#]);
 }

@@ -138,7 +138,12 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
     app.evidence.push(path);
 
     let files = code_files::scripts(source, ".py");
-    add_database(source, dependencies, &files, app);
+    let mut all_code = Code::default();
+    for file in &files {
+        all_code.append(&file.text);
+    }
+
+    add_database(source, dependencies, &files, &all_code, app);
     if app.database.is_some() {
         let module = served_module(source, &app.start.server).unwrap_or(&module);
         app.needs.release_command = migration_command(source, dependencies, module);
@@ -149,23 +154,25 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
             app.needs.generated_secrets.insert(name);
         }
         uploads::keep(source, &files, "/app", &mut app.needs, &mut app.notes);
+        app.needs.read_variables.extend(all_code.variable_reads().into_iter().map(|read| read.name));
         variables::add_addresses(&code, &mut app.needs);
         variables::add_required(&code, &mut app.needs);
     }
 }
 
 /// Gives the app PostgreSQL if it can be led there, and otherwise keeps its SQLite databases.
-fn add_database(source: &Source<'_>, dependencies: &Dependencies, files: &[File], app: &mut App) {
-    let mut code = Code::default();
-    for file in files {
-        code.append(&file.text);
-    }
-
+fn add_database(
+    source: &Source<'_>,
+    dependencies: &Dependencies,
+    files: &[File],
+    code: &Code,
+    app: &mut App,
+) {
     // An app that has begun without PostgreSQL has its data elsewhere.
     let is_new = source.settings.deployed.is_none();
     if is_new || DatabaseKind::Postgres.is_deployed(source.settings) {
-        app.needs.postgres_variable = variables::postgres_variable(&code, dependencies);
-        app.needs.postgres_parts = variables::postgres_variables(&code, dependencies);
+        app.needs.postgres_variable = variables::postgres_variable(code, dependencies);
+        app.needs.postgres_parts = variables::postgres_variables(code, dependencies);
     }
     if is_new
         && demands_tls(files)
@@ -178,7 +185,7 @@ fn add_database(source: &Source<'_>, dependencies: &Dependencies, files: &[File]
     }
     if app.needs.postgres_variable.is_some() || !app.needs.postgres_parts.is_empty() {
         app.database = Some(DatabaseKind::Postgres);
-        app.needs.postgres_url_form = variables::sqlalchemy_driver(&code, dependencies).map(UrlForm::Driver);
+        app.needs.postgres_url_form = variables::sqlalchemy_driver(code, dependencies).map(UrlForm::Driver);
         return;
     }
 

@@ -12,8 +12,9 @@ const FIRST_COLUMN_MINOR: u32 = 9;
 /// known to fail there. The numbers follow the release notes of the packages, and those for wheels were compared with
 /// PyPI in January 2027. A number that is too high only leads to an older Python. One that is too low leads to a build
 /// from source.
-const FIRST_RELEASES: [(&str, &str); 29] = [
+const FIRST_RELEASES: [(&str, &str); 31] = [
     ("aiohttp", "3.7 3.8 3.8.3 3.9 3.10.5 3.13"),
+    ("altair", "4 4 4.2 5.1.2 5.5 6"),
     ("asyncpg", "0.22 0.24 0.27 0.29 0.30 0.31"),
     ("brotli", "1.0.9 1.0.9 1.0.9 1.1 1.1 1.2"),
     ("celery", "4.3 5.2 5.3 5.3.5 5.5 5.6"),
@@ -41,6 +42,7 @@ const FIRST_RELEASES: [(&str, &str); 29] = [
     ("scikit-learn", "0.24 1.0.2 1.1.3 1.3.1 1.5.2 1.7.2"),
     ("scipy", "1.5.4 1.7.2 1.9.3 1.11.2 1.14.1 1.16.1"),
     ("sqlalchemy", "1.3 1.3 1.3 1.4 2.0.31 2.0.41"),
+    ("streamlit", "0.80 1.3 1.16 1.29 1.41 1.52"),
     ("uvloop", "0.15 0.16 0.17 0.18 0.21 0.22"),
 ];
 

@@ -110,8 +110,10 @@ fn committed_variables_for_browsers_reach_the_build() {
 
 #[test]
 fn missing_variable_for_browsers_is_not_advised_as_a_secret() {
-    let schema =
-        ("env.js", "NEXT_PUBLIC_MAP: z.string(),\nNEXT_PUBLIC_APP_URL: z.url(),\nAPI_KEY: z.string(),");
+    let schema = (
+        "env.js",
+        "createEnv({\nNEXT_PUBLIC_MAP: z.string(),\nNEXT_PUBLIC_APP_URL: z.url(),\nAPI_KEY: z.string(),",
+    );
     let advice = "holdfast vars set NEXT_PUBLIC_MAP=VALUE && holdfast secrets set API_KEY";
     check(&output(&[PACKAGE, SERVER, schema]), &[advice, r#"NEXT_PUBLIC_APP_URL = "${routes.web.url}""#]);
 }
@@ -129,4 +131,32 @@ fn example_of_a_postgres_url_gives_the_app_a_database_with_its_driver() {
 
     let text = output_with(&[DOCKERFILE, example], |input| input.deployed = with_values(&["DATABASE_URL"]));
     check(&text, &["![databases", "!asyncpg"]);
+}
+
+#[test]
+fn code_shows_secrets_to_generate_and_variables_to_set() {
+    let code = (
+        "server.js",
+        "sign(process.env.JWT_SECRET || 'a')\nmail(process.env.MAIL_KEY, process.env.LEVEL ?? 1)",
+    );
+    check(
+        &output(&[PACKAGE, code]),
+        &[r#"generate = ["JWT_SECRET"]"#, "reads MAIL_KEY without a default", "!LEVEL"],
+    );
+}
+
+#[test]
+fn phoenix_demands_the_variables_that_it_raises_for() {
+    let config = "a = System.get_env(\"APP_NAME\") ||\n raise \"\"\nSystem.fetch_env!(\"KEY\")\nSystem.get_env(\"POOL\") || 1";
+    let project = [DOCKERFILE, ("mix.exs", "{:phoenix, 1}"), ("config/runtime.exs", config)];
+    check(&output(&project), &["needs a value for APP_NAME, KEY;"]);
+}
+
+#[test]
+fn dockerfile_keeps_the_data_mounts_of_the_compose_file() {
+    let compose = "services:\n  app: { image: acme/shop, volumes: ['./db:/srv/db', 'logos:/srv/logos', './conf:/srv/conf', \
+                   './a.ini:/srv/a.ini'] }\n  db: { image: postgres, volumes: ['pg:/var/lib/postgresql'] }";
+    let text = output_of_named(&[DOCKERFILE, ("compose.yaml", compose), ("conf/a.php", "")], &["Dockerfile"]);
+    check(&text, &[r#"path = "/srv/db""#, r#"path = "/srv/logos""#]);
+    assert_eq!(text.matches("[[volumes]]").count(), 2, "{text}");
 }

@@ -213,6 +213,12 @@ fn version_in_netlify_toml_counts_only_for_its_own_tool() {
 }
 
 #[test]
+fn build_command_of_netlify_gets_the_address() {
+    let netlify = ("netlify.toml", "[build]\ncommand = \"hugo -b ${DEPLOY_PRIME_URL}\"");
+    check(&output(&[("hugo.toml", ""), netlify]), &[r#"DEPLOY_PRIME_URL = "${routes.web.url}""#]);
+}
+
+#[test]
 fn files_of_several_platforms_are_a_question() {
     let render =
         ("render.yaml", "services: [{ type: web, name: a, runtime: node, startCommand: node server.js }]");
