@@ -187,3 +187,11 @@ fn dir_that_is_a_link_into_git_needs_consent() {
     std::os::unix::fs::symlink(".git/modules", fixture.0.path().join("shop/site")).expect("linked");
     fixture.run("init --dir site").has_code(Code::ConfirmationRequired);
 }
+
+#[test]
+fn saved_dockerfile_has_the_build_command_of_the_platform() {
+    let render = "services: [{ type: web, name: a, runtime: node, buildCommand: node make.js, startCommand: node a.js }]";
+    let fixture = Fixture::new(&[("package.json", PACKAGE), ("a.js", ""), ("render.yaml", render)]);
+    fixture.run("init --dockerfile").success();
+    assert!(fixture.text("Dockerfile").expect("a Dockerfile").contains("node make.js"));
+}

@@ -24,7 +24,7 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{Code, SecretText, operation::PathParams, routes};
-use holdfast_compose::{Deployed, Input, Message, SettingKey, Topic, Translation};
+use holdfast_compose::{Deployed, Input, Message, SettingKey, Settings, Topic, Translation};
 use holdfast_dockerfile::{GenerateError, Generated, default_ignore, generate_dockerfile, resolve};
 use holdfast_manifest::{SettingsFile, at_origins, deployed, deployed_release};
 use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
@@ -358,7 +358,7 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     loop {
         let grants = selection.grants(&args.allow.grants())?;
         let attempt = if args.dockerfile {
-            write_dockerfile(&selection, &grants, global)
+            write_dockerfile(args, &selection, &grants, global)
         } else {
             write_manifest(args, &selection, &grants, global)
         };
@@ -472,7 +472,12 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 /// Saves the generated Dockerfile, and its ignore file unless the project has one.
-fn write_dockerfile(selection: &Selection, grants: &Grants, global: &Global) -> Result<(), Stop> {
+fn write_dockerfile(
+    args: &InitArgs,
+    selection: &Selection,
+    grants: &Grants,
+    global: &Global,
+) -> Result<(), Stop> {
     let consent = Consent::new(selection.directory(), grants);
     let settings_path = selection.settings_path();
     let mut settings = Default::default();
@@ -483,7 +488,8 @@ fn write_dockerfile(selection: &Selection, grants: &Grants, global: &Global) -> 
         settings = file.map_err(Failure::from)?.settings;
     }
 
-    let generated = generate_dockerfile(&consent, "", &settings);
+    let planned_settings = settings_of_plan(args, selection, grants, global);
+    let generated = generate_dockerfile(&consent, "", planned_settings.as_ref().unwrap_or(&settings));
     require_consent(&consent)?;
     let generated = generated.map_err(|error| not_generated(selection, error))?;
 
@@ -515,6 +521,33 @@ fn write_dockerfile(selection: &Selection, grants: &Grants, global: &Global) -> 
         format!("Wrote {} for {}", paths.join(" and "), generated.description)
     });
     Ok(())
+}
+
+/// The settings with which `apply` would generate the Dockerfile. They include the commands of a file such as
+/// `render.yaml`, and what a deployed app keeps. There are none if `apply` would ask a question first.
+fn settings_of_plan(
+    args: &InitArgs,
+    selection: &Selection,
+    grants: &Grants,
+    global: &Global,
+) -> Option<Settings> {
+    if !compose::is_wanted(selection) {
+        return None;
+    }
+    let project = open(selection, &args.compose, grants).ok()?;
+    let mut input = input_of(&project, &args.compose, global);
+    let app = holdfast_compose::app_name(&input);
+    if !project.consent.missing().is_empty() {
+        return None;
+    }
+
+    input.deployed = live_app(global, &app).unwrap_or_default();
+    let (_, loaded) = translate(&project, &input, "prod".into()).ok()?;
+    let build = loaded.builds.get(&loaded.manifest.image.reference)?;
+    if build.context != "." || build.dockerfile.is_some() || !project.consent.missing().is_empty() {
+        return None;
+    }
+    Some(Settings { deployed: input.deployed.release.and_then(|release| release.image), ..build.settings() })
 }
 
 fn not_generated(selection: &Selection, error: GenerateError) -> Stop {

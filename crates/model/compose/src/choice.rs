@@ -334,7 +334,10 @@ impl<'a> Finder<'a> {
         };
 
         let builds_one_service = stack.apps().iter().filter(|app| app.is_built()).count() <= 1;
-        if builds_one_service && (self.listing.dockerfile().is_some() || self.listing.has("Procfile")) {
+        let has_instructions = self.listing.dockerfile().is_some() || self.listing.has("Procfile");
+        let mounts_project =
+            stack.apps().iter().any(|app| app.mounts_source) && self.beside() >= Beside::Project;
+        if builds_one_service && (has_instructions || mounts_project) {
             errors.push(self.question(stack, reason));
         }
         errors

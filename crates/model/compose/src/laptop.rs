@@ -65,11 +65,14 @@ pub(crate) struct ServiceUse {
 }
 
 /// A mount of a named volume or of a folder, which the service may write to.
+#[derive(Clone)]
 pub(crate) struct DataMount {
     /// The folder of the project. A named volume has none.
     pub folder: Option<String>,
     /// The path in the container.
     pub target: String,
+    /// The variables of the service that name a path in there, with their values.
+    pub variables: BTreeMap<String, String>,
 }
 
 /// Where the image of a service comes from.
@@ -226,10 +229,26 @@ fn data_mounts(node: &Node) -> Vec<DataMount> {
             target.rsplit('/').next().is_some_and(|name| name.trim_start_matches('.').contains('.'));
         let folder = if source.starts_with('.') { inside(&item.at.directory, source) } else { None };
         if !is_file && target.starts_with('/') && (folder.is_some() || !source.contains('/')) {
-            mounts.push(DataMount { folder, target: target.to_owned() });
+            mounts.push(DataMount {
+                folder,
+                target: target.to_owned(),
+                variables: variables_below(node, target),
+            });
         }
     }
     mounts
+}
+
+fn variables_below(node: &Node, directory: &str) -> BTreeMap<String, String> {
+    let mut variables = BTreeMap::new();
+    for (name, value) in node.entries_of("environment") {
+        let text = value.text().unwrap_or_default();
+        let is_plain = text.chars().all(|char| char.is_ascii_alphanumeric() || "._-/:".contains(char));
+        if is_plain && format!("{text}/").contains(&format!("{directory}/")) {
+            variables.insert(name.clone(), text.to_owned());
+        }
+    }
+    variables
 }
 
 fn mounts_source(paths: &[String], image: &ImageUse) -> bool {

@@ -14,8 +14,8 @@ mod settings;
 mod source;
 mod sqlite;
 mod syntax;
-mod uploads;
 mod versions;
+mod written_files;
 
 mod compiled;
 mod go;

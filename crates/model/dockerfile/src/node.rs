@@ -38,7 +38,7 @@ use crate::{
     settings::{Choice, Question, SettingKey},
     source::{Source, lines},
     syntax::PORT,
-    uploads,
+    written_files,
 };
 use build::Build;
 use database::Database;
@@ -54,6 +54,8 @@ use stages::Plan;
 
 /// The names of the scripts that build a project, with the preferred one first.
 const BUILD_SCRIPTS: [&str; 4] = ["build", "heroku-postbuild", "build:prod", "build:production"];
+/// The usual folders of a frontend beside its server.
+const FRONTEND_FOLDERS: [&str; 3] = ["frontend", "client", "web"];
 /// The folders that only a build writes.
 const OUTPUT_FOLDERS: [&str; 4] = ["dist", "build", "out", ".output"];
 /// The paths that show a server, or functions for another platform, beside a site.
@@ -137,7 +139,8 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
         if !database.is_in_image {
             needs::add_migrations(project, &database, &build, &start_script, &mut needs, &mut notes);
         }
-        uploads::keep(source, &code, &resolve("/app", &project.path), &mut needs, &mut notes);
+        written_files::keep_uploads(source, &code, &resolve("/app", &project.path), &mut needs, &mut notes);
+        written_files::note_written_file(&code, &needs, &mut notes);
         needs.build_reads_variables = framework.is_some_and(|it| it.build_runs_app)
             || (database.prisma_directory.is_some() && source.has("prisma.config.ts"));
     }
@@ -173,6 +176,7 @@ fn generate_for(project: &Project<'_>) -> Result<Generated, GenerateError> {
         output_dir: output_dir.as_deref(),
         port,
         program_directories: program_directories(project, &all_scripts),
+        programs: scripts::commands(project, &all_scripts).iter().map(|it| it.program().to_owned()).collect(),
         keeps_development_dependencies,
         volume_paths: needs.volumes.values().map(String::as_str).collect(),
         sqlite: &sqlite,
@@ -256,8 +260,27 @@ fn app_build(
         (_, Some(script)) => {
             Err(ask_for_build(&format!("the build script `{script}` watches, and would never end")))
         }
-        _ => Ok(AppBuild::Nothing),
+        _ => Ok(frontend_build(project, launch).map_or(AppBuild::Nothing, AppBuild::Command)),
     }
+}
+
+/// The build of a frontend in a subfolder, whose output the server names and the project lacks.
+fn frontend_build(project: &Project<'_>, launch: &Launch) -> Option<String> {
+    let script = launch.server()?.shown_script();
+    if !project.members.is_empty() || script.contains("build") {
+        return None;
+    }
+
+    // The path may be written in parts, as in `path.join(root, "frontend", "dist")`.
+    let code = server::entry_text(project, None, &script).replace(['"', '\'', ' '], "").replace(',', "/");
+    for folder in FRONTEND_FOLDERS {
+        let mut outputs = ["dist", "build"].into_iter().map(|output| format!("{folder}/{output}"));
+        let is_missing = outputs.any(|output| code.contains(&output) && !project.source.has(&output));
+        if is_missing && project.package_at(folder).is_some_and(|package| package.script("build").is_some()) {
+            return Some(format!("npm install --prefix {folder} && npm run build --prefix {folder}"));
+        }
+    }
+    None
 }
 
 /// Refuses a project that builds nothing, but would start what only a build writes.

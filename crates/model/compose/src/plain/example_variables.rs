@@ -16,6 +16,7 @@ use crate::{
 };
 use holdfast_dockerfile::{UrlForm, is_for_browsers, resolve};
 use holdfast_types::SecretKey;
+use std::collections::BTreeSet;
 
 /// The names of the file, in their order.
 const FILE_NAMES: [&str; 7] = [
@@ -45,6 +46,8 @@ const MASKS: [&str; 5] = ["***", "xxx", "...", "<", "your"];
 const SHORT_FILE_MAX: usize = 8;
 /// The words in the name of a server's URL that production does without.
 const NOT_FOR_PRODUCTION: &str = "TEST TESTING DEV DEVELOPMENT LOCAL SHADOW E2E REPLICA";
+
+const SET_ADVICE: &str = "set what you need with `holdfast vars set NAME=VALUE`, or with `holdfast secrets set NAME` if it is secret";
 
 /// A kind of data server.
 struct ServerKind {
@@ -80,29 +83,43 @@ struct Example<'a> {
 /// Adds the variables that each build's example file shows to be needed, and names the others in a note.
 pub(super) fn add(translator: &mut Translator<'_>, app: &mut App) {
     for index in 0..app.builds.len() {
-        match file_of(translator, app, index) {
-            Some(path) => add_file(translator, app, index, &path),
-            None => note_read_variables(translator, app, index),
+        let mut unset_names = Vec::new();
+        let paths = files_of(translator, app, index);
+        for path in &paths {
+            unset_names.extend(add_file(translator, app, index, path));
         }
-    }
-}
 
-/// Names the variables that the code reads without a default, for a project that does not list them itself.
-fn note_read_variables(translator: &mut Translator<'_>, app: &App, index: usize) {
-    let build = &app.builds[index];
-    let Some(generated) = &build.generated else { return };
+        // Code may read variables of its tools and of other platforms, so a project's own list is the better one.
+        let build = &app.builds[index];
+        let read = build.generated.as_ref().map(|generated| &generated.needs.variables_without_default);
+        let mut needed = Vec::from_iter(read.into_iter().flatten().cloned());
+        if paths.is_empty() {
+            needed.retain(|name| {
+                !has_word(IGNORED, name)
+                    && app.value_for(index, name).is_none()
+                    && !translator.has_value(name)
+            });
+        } else {
+            needed.retain(|name| unset_names.contains(name));
+        }
 
-    let mut names = Vec::from_iter(generated.needs.variables_without_default.iter().cloned());
-    names.retain(|name| {
-        !has_word(IGNORED, name) && app.value_for(index, name).is_none() && !translator.has_value(name)
-    });
-    if !names.is_empty() {
-        let text = format!(
-            "the code reads {} without a default; set what you need with `holdfast vars set NAME=VALUE`, or with `holdfast \
-             secrets set NAME` if it is secret",
-            listed(&names)
-        );
-        translator.note(&build.at, text);
+        let mut seen = BTreeSet::from_iter(needed.iter().cloned());
+        unset_names.retain(|name| seen.insert(name.clone()));
+        if !needed.is_empty() {
+            translator.note(
+                &build.at,
+                format!("the code reads {} without a default; {SET_ADVICE}", listed(&needed)),
+            );
+        }
+        if let Some(path) = paths.first()
+            && !unset_names.is_empty()
+        {
+            let text = format!(
+                "the app may also read {}; this file gives no values, so {SET_ADVICE}",
+                listed(&unset_names)
+            );
+            translator.note(&At::new(path, ""), text);
+        }
     }
 }
 
@@ -173,7 +190,8 @@ pub(super) fn evident_value(app: &App, name: &str) -> Option<Value> {
     None
 }
 
-fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: &str) {
+/// Returns the names of the variables that get no value.
+fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: &str) -> Vec<String> {
     let text = translator.optional_text(path);
     let examples = examples(&text, path);
     let build = &app.builds[index];
@@ -213,15 +231,7 @@ fn add_file(translator: &mut Translator<'_>, app: &mut App, index: usize, path: 
             (None, None) => others.push((*name).to_owned()),
         }
     }
-
-    if !others.is_empty() {
-        let text = format!(
-            "the app may also read {}; this file gives no values, so set what you need with `holdfast vars set NAME=VALUE`, or with \
-             `holdfast secrets set NAME` if it is secret",
-            listed(&others)
-        );
-        translator.note(&At::new(path, ""), text);
-    }
+    others
 }
 
 /// Whether the example of a key is a mask such as `sk_***`, which asks the reader to put the real key there.
@@ -238,9 +248,9 @@ fn can_reach_build(translator: &Translator<'_>, name: &str) -> bool {
     translator.input.folder.variable(name).is_some_and(|value| !value.is_empty())
 }
 
-/// The example file of a build. An app in a workspace may have it at the workspace's root, and one with a frontend
+/// The example files of a build. An app in a workspace may have them at the workspace's root, and one with a frontend
 /// in the folder of its server.
-fn file_of(translator: &mut Translator<'_>, app: &App, index: usize) -> Option<String> {
+fn files_of(translator: &mut Translator<'_>, app: &App, index: usize) -> Vec<String> {
     let build = &app.builds[index];
     let mut directories = vec![build.context.clone()];
     let workspace = build.generated.as_ref().and_then(|generated| generated.context.as_ref());
@@ -251,8 +261,14 @@ fn file_of(translator: &mut Translator<'_>, app: &App, index: usize) -> Option<S
         directories.extend(servers.map(|name| resolve(&build.context, name)));
     }
 
-    let mut paths = directories.iter().flat_map(|directory| FILE_NAMES.map(|name| resolve(directory, name)));
-    paths.find(|path| translator.exists(path))
+    for directory in directories {
+        let mut paths = Vec::from(FILE_NAMES.map(|name| resolve(&directory, name)));
+        paths.retain(|path| translator.exists(path));
+        if !paths.is_empty() {
+            return paths;
+        }
+    }
+    Vec::new()
 }
 
 /// The assignments of the file. It is documentation, so a line that is none is skipped.

@@ -122,6 +122,14 @@ const FRAMEWORKS: &[Framework] = &[
         ],
     },
     Framework {
+        title: "SQLite",
+        signs: &[LARAVEL, Sign { files: ".env.example", text: "DB_CONNECTION=sqlite" }],
+        needs: &[Need::Note(
+            "each deploy loses the app's SQLite database, unless DB_DATABASE names a file in a volume; a generated \
+             Dockerfile (-f composer.json) keeps it",
+        )],
+    },
+    Framework {
         title: "MySQL",
         signs: &[LARAVEL, Sign { files: "config/database.php", text: "'DB_URL'" }, LARAVEL_MYSQL],
         needs: &[

@@ -6,7 +6,7 @@ use super::{
     own_dockerfile::Stage,
     procfile,
 };
-use crate::{Message, Topic, Translator, add_message, name_of, passwords::has_word, yaml::At};
+use crate::{DeployedImage, Message, Topic, Translator, add_message, name_of, passwords::has_word, yaml::At};
 use holdfast_dockerfile::{
     GENERATED_HEADER, GenerateError, Generated, Needs, PostgresPart, SettingKey, Settings,
     generate_dockerfile, resolve,
@@ -98,7 +98,14 @@ pub(super) fn generate_again(
     if !dockerfile.starts_with(GENERATED_HEADER) {
         return None;
     }
-    generate(translator, context, &Settings { language: language_of(dockerfile), ..Settings::default() }).ok()
+
+    // The saved file has fixed where SQLite's files are, so its labels count as those of a deployed image.
+    let labels = Stage::read(dockerfile, None).labels;
+    let has_sqlite = labels.iter().any(|(name, value)| name.ends_with(".sqlite") || value == "sqlite");
+    let deployed = if has_sqlite { Some(DeployedImage { labels, ..DeployedImage::default() }) } else { None };
+
+    let settings = Settings { language: language_of(dockerfile), deployed, ..Settings::default() };
+    generate(translator, context, &settings).ok()
 }
 
 /// Whether a saved Dockerfile starts what a generated one starts.
@@ -151,7 +158,7 @@ fn generate_build(translator: &mut Translator<'_>, app: &mut App, index: usize, 
 }
 
 /// The image that the main process runs already.
-pub(super) fn deployed_image(translator: &Translator<'_>) -> Option<crate::DeployedImage> {
+pub(super) fn deployed_image(translator: &Translator<'_>) -> Option<DeployedImage> {
     let input = translator.input;
     input.settings.deployed.clone().or_else(|| input.deployed.release.as_ref()?.image.clone())
 }

@@ -15,6 +15,7 @@ use crate::{
     yaml::At,
 };
 use holdfast_dockerfile::{Generated, Needs, resolve};
+use std::collections::BTreeMap;
 
 /// The languages whose templates find needs in the code. Those of PHP depend on the layout of its image.
 const LANGUAGES: &str = "python node go rust";
@@ -109,13 +110,16 @@ fn add_declared_volumes(
     at: &At,
 ) {
     let working_dir = stage.working_dir.as_deref().unwrap_or("/");
-    let mut paths = stage.volumes.clone();
+    let mut mounts = Vec::new();
     if index == 0 && app.volumes.is_empty() {
-        paths.extend(data_paths_of_compose_file(translator));
+        mounts = data_mounts_of_compose_file(translator);
+    }
+    for target in stage.volumes.iter().cloned() {
+        mounts.push(DataMount { folder: None, target, variables: BTreeMap::new() });
     }
 
-    for path in paths.iter().take(VOLUMES_MAX) {
-        let path = resolve(working_dir, path);
+    for DataMount { target, variables, .. } in mounts.into_iter().take(VOLUMES_MAX) {
+        let path = resolve(working_dir, &target);
         let name = path.rsplit('/').next().unwrap_or_default();
 
         // A volume above the code would hide each later release.
@@ -124,12 +128,15 @@ fn add_declared_volumes(
             !has_word(NO_DATA_DIRECTORIES, name) && !path.starts_with("/var/log/") && !path.contains('$');
         if is_data && !has_code && translator.may_add_volume(&path) {
             app.add_inferred_volume(index, name, &path, at);
+            for (name, value) in variables {
+                app.add_default(index, &Variable::new(&name, Value::Expression(value), at));
+            }
         }
     }
 }
 
-/// The paths at which the only app of the project's Compose file has a named volume, or a folder without code.
-fn data_paths_of_compose_file(translator: &mut Translator<'_>) -> Vec<String> {
+/// The named volumes and the folders without code that the only app of the project's Compose file mounts.
+fn data_mounts_of_compose_file(translator: &mut Translator<'_>) -> Vec<DataMount> {
     let listing = Listing::of(translator.input.folder, &translator.input.directory);
     let Some(name) = listing.default_compose_files().into_iter().next() else { return Vec::new() };
     let files = Vec::from_iter(listing.text(&name).map(|text| File { name, text }));
@@ -139,19 +146,13 @@ fn data_paths_of_compose_file(translator: &mut Translator<'_>) -> Vec<String> {
         return Vec::new();
     }
 
-    let mut paths = Vec::new();
-    for DataMount { folder, target } in &service.data_mounts {
-        let is_data = match folder {
-            Some(folder) => {
-                holds_only_data(translator, &relative_to(&resolve(&translator.input.directory, "."), folder))
-            }
-            None => true,
-        };
-        if is_data {
-            paths.push(target.clone());
-        }
-    }
-    paths
+    let directory = resolve(&translator.input.directory, ".");
+    let mut mounts = service.data_mounts.clone();
+    mounts.retain(|mount| match &mount.folder {
+        Some(folder) => holds_only_data(translator, &relative_to(&directory, folder)),
+        None => true,
+    });
+    mounts
 }
 
 /// Says so if the app gets an empty database, and nothing is known to create its tables.

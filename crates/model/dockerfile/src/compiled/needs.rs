@@ -41,6 +41,13 @@ pub(super) fn detect(
 
     if libraries.has_postgres && code.has_literal("DATABASE_URL") {
         needs.postgres_variable = Some("DATABASE_URL".into());
+        if libraries.has_sqlite {
+            notes.push(
+                "the program can also use SQLite, whose file each deploy would lose; make sure that it takes its database \
+                 from DATABASE_URL, without a prefix"
+                    .into(),
+            );
+        }
         for name in MIGRATION_VARIABLES {
             if code.has_literal(name) {
                 needs.required_variables.insert(name.into());

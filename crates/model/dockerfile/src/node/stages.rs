@@ -18,6 +18,15 @@ use crate::{
 };
 
 const SYSTEM_PACKAGES: [(&str, &str); 2] = [("prisma", "openssl"), ("node-gyp node-pty", "g++ make python3")];
+/// The programs that other platforms provide and the image lacks, each with its package.
+const TOOL_PACKAGES: [(&str, &str); 6] = [
+    ("curl", "ca-certificates curl"),
+    ("git", "ca-certificates git"),
+    ("jq", "jq"),
+    ("make", "make"),
+    ("rsync", "rsync"),
+    ("unzip", "unzip"),
+];
 const INSTALL_NGINX: &str = "\
 # The build decides between a server and a static site, so the image has nginx too.
 RUN apt-get update && apt-get install -y --no-install-recommends nginx && rm -rf /var/lib/apt/lists/*";
@@ -35,6 +44,8 @@ pub(super) struct Plan<'a> {
     pub port: u16,
     /// The directories, relative to the root, whose `node_modules/.bin` is in `PATH`.
     pub program_directories: Vec<String>,
+    /// The programs that the build and the app run.
+    pub programs: Vec<String>,
     pub keeps_development_dependencies: bool,
     /// The absolute paths of the directories that volumes are mounted at.
     pub volume_paths: Vec<&'a str>,
@@ -91,6 +102,7 @@ impl Plan<'_> {
     fn base(&self) -> String {
         let mut text = format!("FROM {} AS base\n", NODE.image(&self.dependencies.version.number));
         text += &system_packages(&SYSTEM_PACKAGES, |name| self.project.uses_any(name));
+        text += &system_packages(&TOOL_PACKAGES, |name| self.programs.iter().any(|program| program == name));
         if let Launch::Either(_, site) = self.launch {
             text += &format!("{INSTALL_NGINX} \\\n    && ln -s {SITE} /srv/site\n");
             text += &self.nginx_site(site).config_instruction(self.port);

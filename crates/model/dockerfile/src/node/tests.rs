@@ -686,3 +686,34 @@ fn sveltekit_demands_what_any_file_imports() {
     let package = package("@sveltejs/kit @sveltejs/adapter-node", json!({}));
     check(&plan(&package, &[page]), &[r#"required_variables: {"PUBLIC_KEY"}"#]);
 }
+
+#[test]
+fn frontend_that_the_server_serves_is_built() {
+    let frontend = package("vite", json!({ "build": "vite build" }));
+    let files =
+        [("server.js", "static(path.join(root, 'frontend', 'dist'))"), ("frontend/package.json", &frontend)];
+    check(&server_with("express", &files), &["the build runs `npm run build --prefix frontend`"]);
+    check(
+        &server_with("express", &[files[0], files[1], ("frontend/dist/index.html", "")]),
+        &["!the build runs"],
+    );
+    check(&server_with("express", &files[1..]), &["!the build runs"]);
+}
+
+#[test]
+fn tool_that_a_script_runs_is_installed() {
+    let start = package("express", json!({ "start": "rsync -a a b && node a.js" }));
+    check(&plan(&start, &[]), &["--no-install-recommends rsync &&"]);
+}
+
+#[test]
+fn file_that_the_app_rewrites_is_warned_of() {
+    check(
+        &server_with("express", &[("server.js", "fs.writeFileSync('./todos.json', text)")]),
+        &["writes todos.json"],
+    );
+    check(
+        &server_with("express", &[("server.js", "fs.writeFileSync('/tmp/a.json', text)")]),
+        &["!the app writes"],
+    );
+}

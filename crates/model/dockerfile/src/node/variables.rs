@@ -34,8 +34,9 @@ pub(super) fn reads(code: &[File]) -> Vec<Read> {
             let (name, after) = rest.split_at(end);
 
             // A variable that is tested or compared is an option too.
+            let after = after.trim_start();
             let has_default =
-                line.contains("if (") || after.trim_start().starts_with(['|', '?', '&', '=', '!']);
+                line.contains("if (") || after.starts_with(['|', '?', '&', '=']) || after.starts_with("!=");
             if is_variable_name(name) {
                 reads.push(Read { name: name.to_owned(), has_default });
             }

@@ -15,7 +15,7 @@ use super::{
     variables,
 };
 use crate::{
-    code_files,
+    code_files::{self, File},
     error::GenerateError,
     folder::resolve,
     generated::OwnImage,
@@ -93,13 +93,18 @@ pub(super) fn detect(
     let database =
         if is_old_app { Database::Unmanaged } else { choose_database(source, &project, dependencies) };
 
-    let media = if is_old_app { Media::Unmanaged } else { choose_media(source, &project, dependencies) };
+    let files = if is_old_app { Vec::new() } else { code_files::scripts(source, ".py") };
+    let media = if is_old_app { Media::Unmanaged } else { choose_media(&files, &project, dependencies) };
 
     let django = Django { source, dependencies, steps, project, database, media };
     if source.settings.deployed.is_none() {
         django.check_version()?;
     }
     let mut app = django.app()?;
+    if files.iter().any(|file| file.text.contains("models.ImageField(")) && !dependencies.has("pillow") {
+        app.packages.push("pillow");
+    }
+
     django.add_settings(&mut app);
     if !is_old_app {
         django.add_needs(&mut app);
@@ -128,14 +133,13 @@ fn choose_database(source: &Source<'_>, project: &Project, dependencies: &Depend
     }
 }
 
-fn choose_media(source: &Source<'_>, project: &Project, dependencies: &Dependencies) -> Media {
+fn choose_media(files: &[File], project: &Project, dependencies: &Dependencies) -> Media {
     if project.settings.assignment("MEDIA_ROOT").is_none()
         || REMOTE_STORAGES.iter().any(|name| dependencies.has(name))
     {
         return Media::Unmanaged;
     }
 
-    let files = code_files::scripts(source, ".py");
     let mut code = files.iter().flat_map(|file| lines(&file.text));
     if !dependencies.has("wagtail") && !code.any(|line| UPLOAD_SIGNS.iter().any(|sign| line.contains(sign))) {
         return Media::Unmanaged;

@@ -19,7 +19,7 @@ use crate::{
     source::Source,
     sqlite,
     syntax::is_word,
-    uploads,
+    written_files,
 };
 
 /// The modules in which an app usually reads its variables, in the project's folder or beside the app.
@@ -153,7 +153,8 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
         if let Some(name) = variables::secret_key_variable(&code) {
             app.needs.generated_secrets.insert(name);
         }
-        uploads::keep(source, &files, "/app", &mut app.needs, &mut app.notes);
+        written_files::keep_uploads(source, &files, "/app", &mut app.needs, &mut app.notes);
+        written_files::note_written_file(&files, &app.needs, &mut app.notes);
         app.needs.read_variables.extend(all_code.variable_reads().into_iter().map(|read| read.name));
         variables::add_addresses(&code, &mut app.needs);
         variables::add_required(&code, &mut app.needs);

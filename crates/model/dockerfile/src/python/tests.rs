@@ -462,7 +462,10 @@ fn uploads_of_django_are_kept_and_are_public_only_if_its_urls_say_so() {
         ("shop/urls.py", "urlpatterns += static(\n  settings.MEDIA_URL, document_root=settings.MEDIA_ROOT)");
 
     check(&plan(&[MANAGE, DJANGO, settings, urls]), &["volumes: {}", "!holdfast_media"]);
-    check(&plan(&[MANAGE, DJANGO, settings, model]), &[r#"{"data": "/var/lib/django"}"#, "!holdfast_media"]);
+    check(
+        &plan(&[MANAGE, DJANGO, settings, model]),
+        &[r#"{"data": "/var/lib/django"}"#, "!holdfast_media", "installs whitenoise, pillow"],
+    );
     check(
         &plan(&[MANAGE, DJANGO, settings, model, urls]),
         &["holdfast_media.middleware", "holdfast_media.py"],
@@ -474,4 +477,13 @@ fn app_that_demands_tls_gets_no_database_without_it() {
     let database = ("db.py", "psycopg2.connect(os.environ['DATABASE_URL'], sslmode='require')");
     let wanted = ["postgres_variable: None", r#"required_variables: {"DATABASE_URL"}"#, "demands TLS"];
     check(&plan(&[("requirements.txt", "flask\npsycopg2"), APP, database]), &wanted);
+}
+
+#[test]
+fn file_that_the_app_rewrites_is_warned_of() {
+    check(
+        &plan(&[FLASK, APP, ("db.py", "with open('contacts.json', 'w') as f:")]),
+        &["writes contacts.json"],
+    );
+    check(&plan(&[FLASK, APP, ("db.py", "with open('contacts.json', 'r') as f:")]), &["!the app writes"]);
 }

@@ -2,7 +2,8 @@ use super::{
     DOCKERFILE, PACKAGE, SERVER, deployed_from, offered_files, output, output_of_named, output_with,
     with_values,
 };
-use crate::tests::check;
+use crate::tests::{Files, check};
+use holdfast_dockerfile::generate_dockerfile;
 
 const MANAGE: (&str, &str) =
     ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
@@ -159,4 +160,37 @@ fn dockerfile_keeps_the_data_mounts_of_the_compose_file() {
     let text = output_of_named(&[DOCKERFILE, ("compose.yaml", compose), ("conf/a.php", "")], &["Dockerfile"]);
     check(&text, &[r#"path = "/srv/db""#, r#"path = "/srv/logos""#]);
     assert_eq!(text.matches("[[volumes]]").count(), 2, "{text}");
+}
+
+#[test]
+fn saved_dockerfile_keeps_its_sqlite_where_it_is() {
+    let package =
+        ("package.json", r#"{"scripts":{"start":"node server.js"},"dependencies":{"sqlite3":"5"}}"#);
+    let code = ("server.js", "sqlite.open(process.env.DB || 'var/a.db').run('INSERT')");
+    let saved = generate_dockerfile(&Files(&[package, code]), "", &Default::default()).unwrap().dockerfile;
+
+    // The developer has run the app since, which has left a database in the project.
+    let text = output(&[package, code, ("Dockerfile", &saved), ("var/a.db", "")]);
+    check(&text, &[r#"DB = "/app/sqlite/a.db""#, r#"path = "/app/sqlite""#]);
+}
+
+#[test]
+fn mount_of_the_compose_file_comes_with_the_variable_that_names_it() {
+    let compose = "services:\n  app: { image: a/b, volumes: ['files:/srv/files'], environment: { DIR: /srv/files, A: b } }";
+    let text = output_of_named(&[DOCKERFILE, ("compose.yaml", compose)], &["Dockerfile"]);
+    check(&text, &[r#"DIR = "/srv/files""#, "!A = "]);
+}
+
+#[test]
+fn laravel_on_sqlite_is_warned_of_in_an_own_image() {
+    let project =
+        [DOCKERFILE, ("composer.json", r#""laravel/framework""#), (".env.example", "DB_CONNECTION=sqlite")];
+    check(&output(&project), &["each deploy loses"]);
+}
+
+#[test]
+fn listed_variable_without_a_default_is_not_called_optional() {
+    let code = ("server.js", "use(process.env.API_URL!, process.env.LEVEL || 1)");
+    let text = output(&[PACKAGE, code, (".env.example", "LEVEL=1"), (".env.local.example", "API_URL=")]);
+    check(&text, &["reads API_URL without a default", "may also read LEVEL;"]);
 }

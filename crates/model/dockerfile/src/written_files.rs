@@ -1,4 +1,4 @@
-//! Finds the folder into which an app in Python or JavaScript saves the files of its visitors.
+//! Finds the folder into which an app in Python or JavaScript saves uploads, and the other files that it writes.
 
 use crate::{
     code_files::File,
@@ -23,11 +23,13 @@ const SETTINGS: [&str; 8] = [
     "dest",
     "cb(null",
 ];
+/// The endings of the files in which small apps keep their data.
+const DATA_ENDINGS: [&str; 4] = [".json", ".csv", ".txt", ".pkl"];
 /// The texts by which a path begins at the directory of its own file.
 const OWN_DIRECTORY_SIGNS: [&str; 3] = ["__dirname", "__file__", "root_path"];
 
 /// Gives the app a volume for its uploads, or else warns of them. `app_directory` is the app's path in the image.
-pub(crate) fn keep(
+pub(crate) fn keep_uploads(
     source: &Source<'_>,
     files: &[File],
     app_directory: &str,
@@ -49,6 +51,37 @@ pub(crate) fn keep(
             folder.path
         ));
     }
+}
+
+/// Warns of the first file in the app's folder that the code writes by its name, unless a volume has that file.
+pub(crate) fn note_written_file(files: &[File], needs: &Needs, notes: &mut Vec<String>) {
+    // A file of configuration runs in the build.
+    let running_files = files.iter().filter(|file| !file.path.contains(".config."));
+    for line in running_files.flat_map(|file| lines(&file.text)) {
+        let Some(path) = written_path(line) else { continue };
+        let directory = format!("/{}", resolve(&path, ".."));
+        if !needs.volumes.values().any(|volume| volume.ends_with(&directory)) {
+            notes.push(format!(
+                "the app writes {path}, which each deploy resets; keep it in a folder of its own, run `holdfast init`, and add \
+                 a volume for that folder to holdfast.toml"
+            ));
+            return;
+        }
+    }
+}
+
+/// The path in `open("a.json", "w")` or `writeFileSync("a.json", …)`.
+fn written_path(line: &str) -> Option<String> {
+    let pieces: Vec<&str> = line.split(['"', '\'']).collect();
+    let (call, path) = (pieces.first()?, resolve("", pieces.get(1)?));
+
+    let is_written = if call.ends_with("open(") {
+        pieces.get(3).is_some_and(|mode| ["w", "a", "wb", "w+"].contains(mode))
+    } else {
+        call.ends_with("writeFileSync(") || call.ends_with("writeFile(")
+    };
+    let is_data = DATA_ENDINGS.iter().any(|ending| path.ends_with(ending));
+    if is_written && is_data && is_word(&path) && !path.starts_with('/') { Some(path) } else { None }
 }
 
 struct UploadFolder {
