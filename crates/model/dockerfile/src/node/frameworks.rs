@@ -280,6 +280,8 @@ pub(super) const SERVER_LIBRARIES: &str = "express fastify koa hono @hapi/hapi r
 pub(super) struct Library {
     /// The packages that a project must all have. `|` separates packages of which one is enough.
     pub packages: &'static str,
+    /// A file that shows that the project has set them up. Absent means that having the packages is enough.
+    pub config: Option<&'static str>,
     /// The variables, each as `NAME=value`.
     pub env: &'static str,
     /// The secrets that may have any random value.
@@ -293,7 +295,7 @@ pub(super) struct Library {
 }
 
 const fn library(packages: &'static str, env: &'static str, secrets: &'static str) -> Library {
-    Library { packages, env, secrets, volumes: "", release: None, postgres_variable: None }
+    Library { packages, config: None, env, secrets, volumes: "", release: None, postgres_variable: None }
 }
 
 /// The packages that need more than an image.
@@ -306,6 +308,7 @@ pub(super) const LIBRARIES: &[Library] = &[
     library("@angular/ssr", "NG_ALLOWED_HOSTS=${routes.web.host}", ""),
     library("@adonisjs/core", "APP_URL=${routes.web.url}", "APP_KEY"),
     Library {
+        config: Some("config/database.ts"),
         release: Some("node build/ace.js migration:run --force"),
         ..library("@adonisjs/lucid", "", "")
     },

@@ -129,7 +129,9 @@ fn add_required(code: &[File], database: &Database, needs: &mut Needs) {
 
 fn add_libraries(project: &Project<'_>, needs: &mut Needs) {
     for library in LIBRARIES {
-        if !library.packages.split(' ').all(|names| project.uses_any(&names.replace('|', " "))) {
+        let has_packages =
+            library.packages.split(' ').all(|names| project.uses_any(&names.replace('|', " ")));
+        if !has_packages || library.config.is_some_and(|file| !project.source.has(file)) {
             continue;
         }
 

@@ -674,7 +674,9 @@ fn own_migration_runs_in_the_deploy() {
 #[test]
 fn start_of_adonis_is_meant_for_its_output() {
     let scripts = json!({ "start": "node bin/server.js", "build": "node ace build" });
-    check(&plan(&package("@adonisjs/core", scripts), &[]), &["starts with `node build/bin/server.js`"]);
+    let package = package("@adonisjs/core @adonisjs/lucid", scripts);
+    check(&plan(&package, &[]), &["starts with `node build/bin/server.js`", "!migration:run"]);
+    check(&plan(&package, &[("config/database.ts", "")]), &["migration:run"]);
 }
 
 #[test]
