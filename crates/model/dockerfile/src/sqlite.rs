@@ -6,6 +6,8 @@ use crate::{code_files::File, source::Source, syntax::is_word};
 pub(crate) const VOLUME: &str = "data";
 /// The directory of that volume, unless the database has a directory of its own.
 pub(crate) const DIRECTORY: &str = "/app/sqlite";
+/// The label in which an image of Node.js lists its kept files, as in `a.db:link,data/b.db:directory,c.db:DB_URL:file:`.
+pub(crate) const LABEL: &str = "holdfast.sqlite";
 /// The note for a database that Holdfast cannot keep by itself.
 pub(crate) const LOSS_NOTE: &str = "the app uses SQLite, and a database outside a volume is lost with each deploy; keep its \
     file in a directory of its own, run `holdfast init`, and add a volume for that directory to holdfast.toml";
@@ -15,6 +17,11 @@ const SCHEMES: [&str; 3] = ["sqlite://", "sqlite:", "file:"];
 /// The texts, in lower case, by which code or its library changes a database.
 const WRITES: [&str; 8] =
     ["insert", "create table", ".commit(", "create_all", "create_tables", ".create(", ".save(", ".to_sql("];
+
+/// The value of [`LABEL`] in the deployed image.
+pub(crate) fn deployed_files<'a>(source: &Source<'a>) -> Option<&'a str> {
+    source.settings.deployed.as_ref()?.labels.get(LABEL).map(String::as_str)
+}
 
 /// The path in a text such as `file:data/shop.db?mode=rwc`.
 pub(crate) fn database_path(text: &str) -> Option<&str> {

@@ -11,7 +11,7 @@ use crate::{
     folder::resolve,
     postgres::{PostgresPart, UrlForm, demands_tls, postgres_parts},
     source::{Source, lines, quoted_after},
-    sqlite::database_path,
+    sqlite::{database_path, deployed_files},
 };
 use std::collections::BTreeMap;
 
@@ -111,6 +111,13 @@ impl Database {
         database.demands_tls = database.postgres_variable.is_some() && demands_tls(code);
         if database.demands_tls || (project.uses_any(HOSTED_DRIVERS) && !project.uses_any(POSTGRES_DRIVERS)) {
             database.other_variables.extend(database.postgres_variable.take());
+        }
+
+        // An app that has begun with SQLite has its rows there, until the user gives it the address of a server.
+        if deployed_files(project.source).is_some() {
+            database.is_sqlite = true;
+            database.postgres_variable = None;
+            database.postgres_parts.clear();
         }
         if project.runs_any("mongoose mongodb") {
             let mut names: Vec<String> = reads(code).into_iter().map(|read| read.name).collect();

@@ -11,12 +11,10 @@ use crate::{
     folder::resolve,
     generated::Needs,
     source::lines,
-    sqlite::{self, DIRECTORY, VOLUME, database_path},
+    sqlite::{self, DIRECTORY, LABEL, VOLUME, database_path, deployed_files},
     syntax::is_variable_name,
 };
 
-/// Lists the kept files, as in `a.db:link,data/b.db:directory,c.db:DATABASE_URL:file:`.
-const LABEL: &str = "holdfast.sqlite";
 /// The files that are kept for one app.
 const FILES_MAX: usize = 4;
 /// The directories outside the app that cannot become a volume.
@@ -63,9 +61,8 @@ impl Kept {
             return kept;
         }
 
-        let deployed = project.source.settings.deployed.as_ref();
-        let label = deployed.and_then(|image| image.labels.get(LABEL));
-        for file in label.iter().flat_map(|label| label.split(',')).filter_map(KeptFile::parse) {
+        for file in deployed_files(project.source).unwrap_or_default().split(',').filter_map(KeptFile::parse)
+        {
             kept.add(project, file);
         }
 
@@ -75,7 +72,7 @@ impl Kept {
         }
 
         // A database that comes with the project stays its content if the app only reads it, or was deployed in that way.
-        let may_keep_content = deployed.is_none() && sqlite::is_written(files);
+        let may_keep_content = project.source.settings.deployed.is_none() && sqlite::is_written(files);
         for mention in mentions {
             let is_content = !mention.path.starts_with('/') && project.source.has(&mention.path);
             if may_keep_content || !is_content {

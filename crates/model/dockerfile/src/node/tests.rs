@@ -609,20 +609,20 @@ fn tls_in_the_code_is_turned_off_or_asks_for_a_database() {
 
 #[test]
 fn deployed_sqlite_stays_where_it_is() {
-    let package = package("sqlite3", json!({ "start": "node server.js" }));
+    let package = package("sqlite3 pg", json!({ "start": "node server.js" }));
     let code =
         ("db.js", "sqlite.open(process.env.DB ?? 'file:data/a.db').run('INSERT')\nsqlite.open('b.db')");
     let label = "data/a.db:DB:file:,b.db:link";
     check(&plan(&package, &[code]), &[&format!(" holdfast.sqlite={label}\n")]);
 
-    // A developer's own database has appeared, or the code no longer shows the paths.
+    // A developer's own database has appeared, the code no longer shows the paths, or it has learnt PostgreSQL.
     let labels =
         [("holdfast.sqlite".to_owned(), format!("{label},c;d.db:link,e.db:A:$x,/a.db:directory"))].into();
     let deployed = Settings {
         deployed: Some(DeployedImage { labels, ..DeployedImage::default() }),
         ..Settings::default()
     };
-    for files in [&[code, ("data/a.db", "")][..], &[]] {
+    for files in [&[code, ("data/a.db", "")][..], &[], &[("pg.js", "process.env.DATABASE_URL")]] {
         let wanted = [
             r#"env: {"DB": "file:/app/sqlite/a.db"}"#,
             "ln -s /app/sqlite/b.db",

@@ -7,7 +7,7 @@ use super::{
     dependencies::Dependencies,
     django_project::Project,
     django_settings::{
-        self, DATA_DIRECTORY, HOOK, MEDIA_IN_VOLUME, MEDIA_MIDDLEWARE, MIGRATE_AT_START, SERVE_MEDIA,
+        self, DATA_DIRECTORY, HOOK, MEDIA_IN_VOLUME, MEDIA_URLS, MIGRATE_AT_START, SERVE_MEDIA,
         SQLITE_IN_VOLUME, WITHOUT_COMPRESSION, with_module,
     },
     frameworks::{GUNICORN, UVICORN},
@@ -72,6 +72,20 @@ enum Media {
     Kept,
     /// They move to a volume, and the project's URLs publish them.
     Served,
+}
+
+impl Media {
+    fn note(self) -> String {
+        let need = format!("uploads need a volume at {DATA_DIRECTORY}");
+        match self {
+            Self::Served => format!("{need}, and are served below MEDIA_URL, as urls.py does with DEBUG on"),
+            Self::Kept => format!("{need}; only the app's own views serve them"),
+            Self::Unmanaged => {
+                let loss = "uploads in MEDIA_ROOT are lost with each deploy unless it is in a volume";
+                format!("{loss}, and Django does not serve them with DEBUG off")
+            }
+        }
+    }
 }
 
 /// Returns `None` if the project is not Django's.
@@ -363,7 +377,7 @@ impl Django<'_> {
 
         let mut write = django_settings::settings_instruction(&self.project.module, &additions);
         if self.media == Media::Served {
-            write = with_module(&write, "holdfast_media", MEDIA_MIDDLEWARE);
+            write = with_module(&write, "holdfast_media", MEDIA_URLS);
         }
         if app.start.server.contains(MIGRATING_MODULE) {
             write = with_module(&write, MIGRATING_MODULE, MIGRATE_AT_START);
@@ -445,15 +459,8 @@ impl Django<'_> {
                 "the settings are {module}, and not {default_module}; the variable DJANGO_SETTINGS_MODULE names others"
             ));
         }
-        let media_note = match self.media {
-            Media::Served => format!("uploads need a volume at {DATA_DIRECTORY}, and are public below MEDIA_URL, as in urls.py"),
-            Media::Kept => format!("uploads need a volume at {DATA_DIRECTORY}; only the app's own views serve them"),
-            Media::Unmanaged => "uploads in MEDIA_ROOT are lost with each deploy unless it is in a volume, and Django does not \
-                                 serve them with DEBUG off"
-                .to_owned(),
-        };
         if settings.contains("MEDIA_ROOT") && !self.dependencies.has("django-storages") {
-            app.notes.push(media_note);
+            app.notes.push(self.media.note());
         }
 
         match self.database {

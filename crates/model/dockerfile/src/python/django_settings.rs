@@ -53,24 +53,28 @@ if _media not in ("/", "/app") and _folder == "/" and os.path.ismount("/var/lib/
         import subprocess
         subprocess.call(["cp", "-rnT", _media, str(MEDIA_ROOT)])"#;
 
-/// Django's `static` serves uploads only while `DEBUG` is on, so this middleware takes its place.
-pub(super) const SERVE_MEDIA: &str =
-    r#"MIDDLEWARE = [*globals().get("MIDDLEWARE", []), "holdfast_media.middleware"]"#;
+/// Django's `static` serves uploads only while `DEBUG` is on, so the URLs in [`MEDIA_URLS`] take its place.
+pub(super) const SERVE_MEDIA: &str = r#"if ROOT_URLCONF != "holdfast_media":
+    PROJECT_URLCONF, ROOT_URLCONF = ROOT_URLCONF, "holdfast_media""#;
 
-/// The module of that middleware. The sandbox keeps the scripts of an uploaded page away from the app's cookies.
-pub(super) const MEDIA_MIDDLEWARE: &str = r#"from django.conf import settings
+/// The module `holdfast_media`. The project's own URLs come first and its middleware applies, so that both can still demand
+/// a login. The sandbox keeps the scripts of an uploaded page away from the app's cookies.
+pub(super) const MEDIA_URLS: &str = r#"import importlib, re
+from django.conf import settings
+from django.urls import re_path
 from django.views.static import serve
-def middleware(get_response):
-    def respond(request):
-        prefix = settings.MEDIA_URL
-        if not settings.MEDIA_ROOT or prefix in ("", "/") or not request.path.startswith(prefix):
-            return get_response(request)
-        response = serve(request, request.path[len(prefix):], document_root=settings.MEDIA_ROOT)
-        response["X-Content-Type-Options"] = "nosniff"
-        if response.get("Content-Type") != "application/pdf":
-            response["Content-Security-Policy"] = "sandbox"
-        return response
-    return respond"#;
+project = importlib.import_module(settings.PROJECT_URLCONF)
+globals().update((name, value) for name, value in vars(project).items() if name.startswith("handler"))
+def upload(request, path):
+    response = serve(request, path, document_root=settings.MEDIA_ROOT)
+    response["X-Content-Type-Options"] = "nosniff"
+    if response.get("Content-Type") != "application/pdf":
+        response["Content-Security-Policy"] = "sandbox"
+    return response
+urlpatterns = list(project.urlpatterns)
+prefix = settings.MEDIA_URL.lstrip("/")
+if prefix and str(settings.MEDIA_ROOT).rstrip("/") not in ("", ".", "/app"):
+    urlpatterns.append(re_path("^" + re.escape(prefix) + "(?P<path>.+)$", upload))"#;
 
 /// Some settings read the URL only on their former platform, and would otherwise write to a file that is lost, or to the
 /// server on their author's machine. Others demand TLS, which a database beside the app does not offer. The name of such a

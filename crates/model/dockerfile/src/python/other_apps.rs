@@ -67,6 +67,8 @@ pub(super) fn detect(source: &Source<'_>, dependencies: &Dependencies) -> Result
         app.instructions +=
             &format!("ENV GRADIO_SERVER_NAME=0.0.0.0 GRADIO_SERVER_PORT={}\n", app.start.port);
     }
+
+    add_data(source, dependencies, &mut app);
     if let Some(found) = found {
         describe(source, dependencies, found, &mut app);
     }
@@ -137,13 +139,6 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
     append_settings(source, &path, &mut code);
     app.evidence.push(path);
 
-    let files = code_files::scripts(source, ".py");
-    let mut all_code = Code::default();
-    for file in &files {
-        all_code.append(&file.text);
-    }
-
-    add_database(source, dependencies, &files, &all_code, app);
     if app.database.is_some() {
         let module = served_module(source, &app.start.server).unwrap_or(&module);
         app.needs.release_command = migration_command(source, dependencies, module);
@@ -153,11 +148,24 @@ fn describe(source: &Source<'_>, dependencies: &Dependencies, found: FoundApp, a
         if let Some(name) = variables::secret_key_variable(&code) {
             app.needs.generated_secrets.insert(name);
         }
-        written_files::keep_uploads(source, &files, "/app", &mut app.needs, &mut app.notes);
-        written_files::note_written_file(&files, &app.needs, &mut app.notes);
-        app.needs.read_variables.extend(all_code.variable_reads().into_iter().map(|read| read.name));
         variables::add_addresses(&code, &mut app.needs);
         variables::add_required(&code, &mut app.needs);
+    }
+}
+
+/// Adds what all of the project's code shows about its data, whether or not its framework is known.
+fn add_data(source: &Source<'_>, dependencies: &Dependencies, app: &mut App) {
+    let files = code_files::scripts(source, ".py");
+    let mut code = Code::default();
+    for file in &files {
+        code.append(&file.text);
+    }
+
+    add_database(source, dependencies, &files, &code, app);
+    if !is_from_first_template(source.settings) {
+        written_files::keep_uploads(source, &files, "/app", &mut app.needs, &mut app.notes);
+        written_files::note_written_file(&files, &app.needs, &mut app.notes);
+        app.needs.read_variables.extend(code.variable_reads().into_iter().map(|read| read.name));
     }
 }
 

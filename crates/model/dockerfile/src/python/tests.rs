@@ -415,6 +415,7 @@ fn sqlite_gets_a_volume_if_the_app_writes_to_it() {
     // An app that has its rows in the volume keeps the hook, whatever is recognised later.
     let deployed = deployed_from(&generate(&[FLASK, APP, writer], &Settings::default()).dockerfile);
     check(&plan_with(&[FLASK, APP], &deployed), &kept);
+    check(&plan_with(&[FLASK, ("Procfile", "web: python serve.py")], &deployed), &kept);
     check(
         &plan_with(&[FLASK, APP, writer], &deployed_by_first_template(&[])),
         &["volumes: {}", "!sitecustomize"],
@@ -466,10 +467,7 @@ fn uploads_of_django_are_kept_and_are_public_only_if_its_urls_say_so() {
         &plan(&[MANAGE, DJANGO, settings, model]),
         &[r#"{"data": "/var/lib/django"}"#, "!holdfast_media", "installs whitenoise, pillow"],
     );
-    check(
-        &plan(&[MANAGE, DJANGO, settings, model, urls]),
-        &["holdfast_media.middleware", "holdfast_media.py"],
-    );
+    check(&plan(&[MANAGE, DJANGO, settings, model, urls]), &["PROJECT_URLCONF", "holdfast_media.py"]);
 }
 
 #[test]
