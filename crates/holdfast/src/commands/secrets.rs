@@ -527,7 +527,7 @@ mod tests {
             ("API", true, None),
         ] {
             let request = SecretsRequest {
-                secrets: [(name.parse().expect("a name"), SecretText::from("a".to_owned()))].into(),
+                secrets: [(name.parse().expect("a name"), SecretText::new("a"))].into(),
                 variables: Some(VariableOptions { plain, ..VariableOptions::default() }),
                 ..SecretsRequest::default()
             };
