@@ -62,6 +62,12 @@ pub enum GenerateError {
         "the document root {path:?} is not a plain folder of the project; name one in image.build.output_dir"
     )]
     InvalidDocumentRoot { path: String },
+    /// The code of a PHP app turns debugging on, whatever its variables say.
+    #[error(
+        "line {line} of {file} turns debugging on, so an error would show your code and variables to visitors; \
+         set it to false, or let a variable decide"
+    )]
+    DebuggingInCode { file: &'static str, line: usize },
     /// `go.mod` has no usable `module` line.
     #[error("go.mod names no valid module; correct its `module` line")]
     NoGoModule,

@@ -5,6 +5,7 @@
 
 mod composer;
 mod constraint;
+mod debugging;
 mod extensions;
 mod version;
 
@@ -63,6 +64,7 @@ pub(crate) fn generate(source: &Source<'_>) -> Result<Generated, GenerateError> 
         framework.configure(source, composer, &mut setup)?;
     }
 
+    debugging::check(source, &mut setup.notes)?;
     let release = version::choose(source, composer, framework.and_then(|it| it.outdated_below()))?;
     let launch = Launch::choose(source, framework, &mut setup.notes)?;
     let assets = Assets::detect(source)?;

@@ -255,3 +255,40 @@ fn project_values_cannot_add_instructions() {
     check(&output(&[INDEX, ("Procfile", "web: heroku-php-apache2 ../etc")]), &["error: the document root"]);
     check(&generate(LARAVEL, &[(".env.example", "APP_NAME=a\\$b")]).dockerfile, &["!APP_NAME"]);
 }
+
+#[test]
+fn debugging_in_code_is_refused_with_its_line() {
+    let yii = ("web/index.php", "<?php\n\ndefined('YII_DEBUG') or define('YII_DEBUG', true);\n");
+    let kirby = ("site/config/config.php", "<?php\nreturn [\n    \"debug\" => true,\n];\n");
+
+    for file in [yii, kirby] {
+        let result = generate_dockerfile(&Files(&[file, COMPOSER, INDEX]), "", &Settings::default());
+
+        let message = result.expect_err("the project is refused").to_string();
+        assert!(message.starts_with(&format!("line 3 of {} turns debugging on", file.0)), "{message}");
+    }
+}
+
+#[test]
+fn debugging_that_is_off_or_conditional_is_accepted() {
+    for code in [
+        "// defined('YII_DEBUG') or define('YII_DEBUG', true);",
+        "define('YII_DEBUG', false);",
+        "define('YII_DEBUG', getenv('DEBUG') === '1');",
+        "if ($isLaptop) {\n    define('YII_DEBUG', true);\n}",
+        "if ($isLaptop) define('YII_DEBUG', true);",
+    ] {
+        let generated = generate(&[COMPOSER, ("web/index.php", code)], &[]);
+
+        assert!(generated.dockerfile.contains("DocumentRoot /app/web"), "{code}");
+    }
+}
+
+#[test]
+fn details_of_errors_get_a_note() {
+    let generated =
+        generate(&[COMPOSER, ("public/index.php", "$app->addErrorMiddleware(true, true, true);")], &[]);
+
+    let note = "line 1 of public/index.php shows the details of errors to visitors; set it to false";
+    assert!(generated.notes.iter().any(|it| it == note), "{:?}", generated.notes);
+}
