@@ -4,8 +4,8 @@
 
 use crate::{
     Entry, Folder, Input, ReadError, Translator, name_of,
+    own_dockerfile::{Stage, is_development_command},
     passwords::has_word,
-    plain::{command_of_dockerfile, is_development_command},
     project::inside,
     yaml::{At, Node},
 };
@@ -283,7 +283,7 @@ fn image_sign(translator: &mut Translator<'_>, node: &Node, image: &ImageUse) ->
     let build = node.get("build")?;
     let path = inside("", &resolve(context, build.text_of("dockerfile").unwrap_or("Dockerfile")))?;
     let Ok(Entry::File { bytes, .. }) = translator.read(&path) else { return None };
-    let script = command_of_dockerfile(&String::from_utf8_lossy(&bytes), build.text_of("target"))?;
+    let script = Stage::read(&String::from_utf8_lossy(&bytes), build.text_of("target")).command()?;
     if is_development_command(&script, &BTreeMap::new()) {
         Some("runs a development server".to_owned())
     } else {

@@ -25,6 +25,7 @@ mod laptop;
 mod manifest_text;
 mod missing_values;
 mod mounts;
+mod own_dockerfile;
 mod passwords;
 mod pasted;
 mod plain;

@@ -408,3 +408,8 @@ fn merge(base: &mut Node, over: Node, key: &str) {
         (_, value) => *base = Node { value, ..over },
     }
 }
+
+/// The last part of a path.
+pub(crate) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}

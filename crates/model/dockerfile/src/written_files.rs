@@ -73,7 +73,8 @@ pub(crate) fn note_written_file(files: &[File], needs: &Needs, notes: &mut Vec<S
 /// The path in `open("a.json", "w")` or `writeFileSync("a.json", …)`.
 fn written_path(line: &str) -> Option<String> {
     let pieces: Vec<&str> = line.split(['"', '\'']).collect();
-    let (call, path) = (pieces.first()?, resolve("", pieces.get(1)?));
+    let call = pieces.first()?;
+    let path = resolve("", pieces.get(1)?);
 
     let is_written = if call.ends_with("open(") {
         pieces.get(3).is_some_and(|mode| ["w", "a", "wb", "w+"].contains(mode))

@@ -7,10 +7,10 @@
 use super::{
     app::{App, Basis, OWN_URL, Part, Value, Variable},
     document::listed,
-    own_dockerfile::Stage,
 };
 use crate::{
     Translator,
+    own_dockerfile::Stage,
     passwords::{has_word, is_password_name},
     yaml::{At, ENTRIES_MAX},
 };

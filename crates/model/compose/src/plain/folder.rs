@@ -98,11 +98,6 @@ pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or(".", |(directory, _)| directory)
 }
 
-/// The last part of a path.
-pub(super) fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
 /// A path as it is seen from a directory. Both are relative to the project, and have no `.` or `..` inside.
 pub(super) fn relative_to(directory: &str, path: &str) -> String {
     let from: Vec<&str> = directory.split('/').filter(|part| *part != ".").collect();

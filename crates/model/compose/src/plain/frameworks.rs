@@ -1,10 +1,7 @@
 //! What the frameworks behind a user's own Dockerfile expect of their host, although no file of the project declares it.
 
-use super::{
-    app::{App, Basis, DATABASE_URL, OWN_HOST, OWN_URL, Part, Recipe, Value, Variable},
-    own_dockerfile::Stage,
-};
-use crate::{Translator, yaml::At};
+use super::app::{App, Basis, DATABASE_URL, OWN_HOST, OWN_URL, Part, Recipe, Value, Variable};
+use crate::{Translator, own_dockerfile::Stage, yaml::At};
 use holdfast_dockerfile::resolve;
 use holdfast_types::SecretKey;
 

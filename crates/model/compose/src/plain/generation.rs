@@ -3,10 +3,12 @@
 use super::{
     app::{App, Basis, Command, Image, Part, RELEASE, Recipe, Role, Value, Variable},
     example_variables::{RANDOM_SECRETS, evident_value},
-    own_dockerfile::Stage,
     procfile,
 };
-use crate::{DeployedImage, Message, Topic, Translator, add_message, name_of, passwords::has_word, yaml::At};
+use crate::{
+    DeployedImage, Message, Topic, Translator, add_message, name_of, own_dockerfile::Stage,
+    passwords::has_word, yaml::At,
+};
 use holdfast_dockerfile::{
     GENERATED_HEADER, GenerateError, Generated, Needs, PostgresPart, SettingKey, Settings,
     generate_dockerfile, resolve,

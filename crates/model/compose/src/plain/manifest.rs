@@ -8,12 +8,12 @@ use super::{
     folder::relative_to,
     generation::language_of,
     kept_data::DATABASES_LABEL,
-    own_dockerfile::Stage,
     port::{PortEvidence, add_port},
     selection::{UNUSED_LABEL, unused_procfile},
 };
 use crate::{
     FILES_LABEL, Message, SettingKey, Translation, Translator,
+    own_dockerfile::Stage,
     toml_tree::{Key, Table, Toml},
     translated_service::Service,
     value_syntax,

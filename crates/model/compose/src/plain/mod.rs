@@ -23,7 +23,6 @@ mod companions;
 mod example_variables;
 mod frameworks;
 mod generation;
-mod own_dockerfile;
 mod own_image;
 mod questions;
 mod written_folders;
@@ -33,8 +32,6 @@ mod manifest;
 mod port;
 mod values;
 mod version_1;
-
-pub(crate) use own_dockerfile::{command_of_dockerfile, is_development_command};
 
 use crate::{FileKind, Input, Message, Translation, Translator, yaml::At};
 use app::{App, Build, Recipe};

@@ -5,12 +5,12 @@ use super::{
     example_variables::RANDOM_SECRETS,
     folder::{holds_only_data, relative_to},
     generation,
-    own_dockerfile::Stage,
 };
 use crate::{
     File, Input, Settings, Translator,
     found_files::Listing,
     laptop::{DataMount, Stack},
+    own_dockerfile::Stage,
     passwords::{has_word, is_password_name},
     yaml::At,
 };

@@ -3,10 +3,14 @@
 use super::{
     app::{App, Build, Command, RELEASE, Recipe, Role, WEB},
     document::listed,
-    folder::file_name,
-    own_dockerfile::{Stage, is_same_command},
 };
-use crate::{Translator, name_of, passwords::has_word, yaml::At};
+use crate::{
+    Translator, name_of,
+    own_dockerfile::{Stage, is_same_command},
+    passwords::has_word,
+    project::file_name,
+    yaml::At,
+};
 use holdfast_types::Name;
 
 /// Lines of a Procfile that are read; more than a valid manifest has.

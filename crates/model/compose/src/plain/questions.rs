@@ -3,16 +3,16 @@
 use super::{
     app::{App, Recipe, Role},
     document::{self, Syntax},
-    generation, heroku,
-    own_dockerfile::{Stage, is_development_command, is_same_command},
-    own_image,
+    generation, heroku, own_image,
     procfile::{self, Line},
     render,
     selection::{Origin, Selection, other_dockerfiles, project_file},
 };
 use crate::{
     Answer, Choice, FileKind, Message, Question, SettingKey, Settings, Topic, Translator, add_message,
-    passwords::has_word, yaml::At,
+    own_dockerfile::{Stage, is_development_command, is_same_command},
+    passwords::has_word,
+    yaml::At,
 };
 use holdfast_dockerfile::resolve;
 use std::collections::BTreeMap;

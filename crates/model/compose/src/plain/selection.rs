@@ -4,12 +4,17 @@
 use super::{
     app::{App, Build, Image, Recipe},
     document::{self, Syntax, listed},
-    folder::{file_name, parent},
+    folder::parent,
     generation, heroku, netlify,
-    own_dockerfile::Stage,
     procfile::{self, Line},
 };
-use crate::{FILES_LABEL, FileKind, Translator, passwords::has_word, project::inside, yaml::At};
+use crate::{
+    FILES_LABEL, FileKind, Translator,
+    own_dockerfile::Stage,
+    passwords::has_word,
+    project::{file_name, inside},
+    yaml::At,
+};
 use holdfast_dockerfile::{GENERATED_HEADER, PROJECT_FILES, resolve};
 
 /// The files of each language by which the user can ask for a generated Dockerfile.

@@ -189,22 +189,22 @@ fn with_hints(hints: &BTreeMap<String, String>) -> String {
 
 /// A build gets no secret as a variable for browsers, so those have to be plain variables.
 fn set_advice(hints: &BTreeMap<String, String>) -> String {
-    let mut secrets = String::new();
-    let mut plain = String::new();
+    let mut secret_names = Vec::new();
+    let mut assignments = Vec::new();
     for name in hints.keys() {
         if is_for_browsers(name) {
-            plain += &format!(" {name}=VALUE");
+            assignments.push(format!("{name}=VALUE"));
         } else {
-            secrets += &format!(" {name}");
+            secret_names.push(name.as_str());
         }
     }
 
     let mut commands = Vec::new();
-    if !plain.is_empty() {
-        commands.push(format!("holdfast vars set{plain}"));
+    if !assignments.is_empty() {
+        commands.push(format!("holdfast vars set {}", assignments.join(" ")));
     }
-    if !secrets.is_empty() {
-        commands.push(format!("holdfast secrets set{secrets}"));
+    if !secret_names.is_empty() {
+        commands.push(format!("holdfast secrets set {}", secret_names.join(" ")));
     }
     let pronoun = if hints.len() == 1 { "it" } else { "them" };
     format!("set {pronoun} with: {}", commands.join(" && "))

@@ -6,13 +6,13 @@ use super::{
     document::listed,
     generation,
     manifest::{default_memory, in_shell},
-    own_dockerfile::Stage,
     port::{PortEvidence, add_port},
     procfile, render,
     selection::{present_files, project_file},
 };
 use crate::{
     FILES_LABEL, FileKind, Message, SettingKey, Settings, Translation, Translator, name_of,
+    own_dockerfile::Stage,
     toml_tree::{Table, Toml},
     translated_service::Service,
     yaml::At,

@@ -4,10 +4,9 @@ use super::{
     app::{App, Build, Recipe, Role},
     folder::holds_only_data,
     generation::language_of,
-    own_dockerfile::Stage,
     own_image,
 };
-use crate::{FILE_NAMES, Translator, yaml::At};
+use crate::{FILE_NAMES, Translator, own_dockerfile::Stage, yaml::At};
 use holdfast_dockerfile::resolve;
 
 /// A project that keeps one of these out of its repository writes to it.

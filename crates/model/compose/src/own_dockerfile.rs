@@ -1,9 +1,9 @@
 //! What the user's own Dockerfile starts.
 
-use super::folder::file_name;
 use crate::{
     dockerfile_reader::{Instruction, read_dockerfile},
     passwords::has_word,
+    project::file_name,
 };
 use holdfast_dockerfile::resolve;
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ const PACKAGE_MANAGERS: &str = "npm pnpm yarn bun";
 
 /// What the stage that is built has declared, itself or in the stages that it is based on.
 #[derive(Clone, Default)]
-pub(super) struct Stage {
+pub(crate) struct Stage {
     entrypoint: Option<String>,
     cmd: Option<String>,
     pub working_dir: Option<String>,
@@ -150,11 +150,6 @@ fn listed_paths(arguments: &[String]) -> Vec<String> {
     serde_json::from_str(&arguments.join(" ")).unwrap_or_else(|_| arguments.to_vec())
 }
 
-/// The command line of the stage named `target`, or else of the last one.
-pub(crate) fn command_of_dockerfile(dockerfile: &str, target: Option<&str>) -> Option<String> {
-    Stage::read(dockerfile, target).command()
-}
-
 /// The names and values of an `ENV` or a `LABEL`, also in the old form `ENV name value`.
 fn assignments(words: &[String]) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
@@ -172,7 +167,7 @@ fn assignments(words: &[String]) -> BTreeMap<String, String> {
 }
 
 /// Whether two command lines differ only in quotes, spaces, `exec`, `./` and the braces of variables.
-pub(super) fn is_same_command(left: &str, right: &str) -> bool {
+pub(crate) fn is_same_command(left: &str, right: &str) -> bool {
     plain_words(left) == plain_words(right)
 }
 
