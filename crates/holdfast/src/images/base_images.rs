@@ -56,7 +56,8 @@ fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BT
                 let is_real_stage = stage_count == 0 || !may_be_in_heredoc;
                 if is_real_stage {
                     stage_count += 1;
-                    current_stage = stage_name(after);
+                    // A builder expands a name with variables or quotes, so that only a plain one is known.
+                    current_stage = stage_name(after).filter(|name| !is_unclear(name));
                 }
             }
             ("COPY" | "ADD" | "RUN" | "ONBUILD COPY" | "ONBUILD ADD" | "ONBUILD RUN", _) => {
@@ -153,8 +154,8 @@ const fn is_name_char(letter: char) -> bool {
 /// Whether a name may mean an image that only this machine has. `listing` has a line for each image in the builder's
 /// store, with its id, its name without the tag, and its digest in a registry or `<none>`.
 pub(super) fn may_be_private(name: &str, listing: &str) -> bool {
-    let is_unclear = name.contains(['$', '\\', '"', '\'', '[']);
-    if is_unclear || name.starts_with("containers-storage:") || name.starts_with("sha256:") {
+    let name = name.strip_prefix("docker://").unwrap_or(name);
+    if is_unclear(name) || name.starts_with("containers-storage:") || name.starts_with("sha256:") {
         return true;
     }
 
@@ -174,6 +175,11 @@ pub(super) fn may_be_private(name: &str, listing: &str) -> bool {
         let is_namesake = stored.starts_with("localhost/holdfast/") && !has_build_tag(name);
         is_id || (is_built_here && is_named && !is_namesake)
     })
+}
+
+/// Whether a builder may make another name of this one.
+fn is_unclear(name: &str) -> bool {
+    name.contains(['$', '\\', '"', '\'', '['])
 }
 
 /// Whether a name ends like those that Holdfast gives to its builds.
@@ -213,6 +219,12 @@ mod tests {
     }
 
     #[test]
+    fn stage_with_a_variable_in_its_name_hides_no_image() {
+        let dockerfile = "FROM scratch AS $name\nFROM scratch\nCOPY --from=$name /a /a";
+        assert_eq!(Vec::from_iter(names(dockerfile, &BTreeMap::new())), ["$name"]);
+    }
+
+    #[test]
     fn image_is_found_however_a_builder_may_spell_it() {
         for dockerfile in [
             "# how to escape `x`\nFROM scratch\nCOPY \\\n --from=tools /a /a",
@@ -233,9 +245,15 @@ mod tests {
     fn images_that_were_built_here_are_private() {
         let listing = "0123456789ab localhost/shop sha256:1\nba9876543210 docker.io/library/node sha256:2\n\
                        aaaaaaaaaaaa tools <none>\nbbbbbbbbbbbb localhost/holdfast/nginx sha256:3";
-        for name in
-            ["shop:2", "localhost/shop", "tools", "01", "$OTHER", "localhost/holdfast/nginx:0123456789ab"]
-        {
+        for name in [
+            "shop:2",
+            "localhost/shop",
+            "docker://localhost/shop",
+            "tools",
+            "01",
+            "$OTHER",
+            "localhost/holdfast/nginx:0123456789ab",
+        ] {
             assert!(may_be_private(name, listing), "{name}");
         }
         for name in ["node:22", "nginx:stable"] {

@@ -19,6 +19,7 @@ use crate::{
 use holdfast_api::Code;
 use holdfast_types::DurationMs;
 use std::{
+    collections::BTreeSet,
     io::Write as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -199,9 +200,20 @@ impl Engine {
         Err(failed(lines.join("\n"), next))
     }
 
+    /// The images that a Dockerfile reads, both as it is written and as this engine gets it.
+    pub(super) fn base_image_names(self, inputs: &Inputs) -> BTreeSet<String> {
+        let Inputs { dockerfile, build, context, .. } = inputs;
+        let mut names = base_images::names(dockerfile, &build.args);
+        if self.shares_storage() {
+            let adapted = buildah_syntax::adapt(dockerfile, build, context, Isolation::Container);
+            names.extend(base_images::names(&adapted.dockerfile, &build.args));
+        }
+        names
+    }
+
     /// Notes the images of a Dockerfile that were built on this machine, and so need consent.
     pub(super) fn register_base_images(self, inputs: &Inputs, consent: &Consent) {
-        let names = base_images::names(&inputs.dockerfile, &inputs.build.args);
+        let names = self.base_image_names(inputs);
         if names.is_empty() {
             return;
         }

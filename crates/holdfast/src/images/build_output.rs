@@ -87,17 +87,13 @@ impl Drop for Steps {
 /// Runs a build on this machine, and shows its steps.
 pub(super) fn follow(mut command: Command, heading: String) -> io::Result<ExitStatus> {
     let mut steps = Steps::new(Form::Text, heading);
-    if output::is_verbose() {
-        return command.stdin(Stdio::null()).stdout(io::stderr()).status();
-    }
-
     let (reader, writer) = io::pipe()?;
     let mut child = command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
     // The command holds the writing ends, and the output ends only when all of them are closed.
     drop(command);
 
     let mut reader = BufReader::new(reader);
-    if output::is_interactive() {
+    if output::is_interactive() && !output::is_verbose() {
         steps.progress.show(&steps.heading);
     }
     let mut bytes = Vec::new();

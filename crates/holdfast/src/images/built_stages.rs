@@ -24,8 +24,8 @@ pub(super) struct BuiltStages {
     /// The named stages whose files a step mounts.
     pub(super) mounted_stages: BTreeMap<Mention, String>,
     pub(super) secrets: Vec<SecretMount>,
-    /// The names of all stages as they are declared, by their form in lower case. Docker ignores the case.
-    pub(super) names: BTreeMap<String, String>,
+    /// The names of all stages as they are declared, by their form in lower case and the index of their line.
+    names: BTreeMap<(String, usize), String>,
 }
 
 /// A place at which a Dockerfile names an image.
@@ -77,6 +77,13 @@ struct Reader<'a> {
 }
 
 impl BuiltStages {
+    /// The declared spelling of the last stage of this name that begins before a line. Docker ignores the case.
+    pub(super) fn stage_before(&self, line_index: usize, name: &str) -> Option<&str> {
+        let key = name.to_ascii_lowercase();
+        let (_, declared) = self.names.range((key.clone(), 0)..(key, line_index)).next_back()?;
+        Some(declared)
+    }
+
     pub(super) fn read(dockerfile: &str, build: &Build) -> Self {
         let mut reader = Reader {
             args: &build.args,
@@ -162,7 +169,7 @@ impl Reader<'_> {
 
         if let Some(name) = stage_name(rest) {
             self.indices.insert(name.to_ascii_lowercase(), self.stages.len() - 1);
-            self.built.names.insert(name.to_ascii_lowercase(), name);
+            self.built.names.insert((name.to_ascii_lowercase(), instruction.lines.start), name);
         }
     }
 
@@ -191,10 +198,11 @@ impl Reader<'_> {
             if let Some(source) = mount.get("from") {
                 let name = expand(source, &self.variables);
                 if mount.kind() == MountType::Bind
-                    && let Some(declared) = self.built.names.get(&name.to_ascii_lowercase())
+                    && let Some(declared) =
+                        self.built.stage_before(instruction.lines.start, &name).map(str::to_owned)
                     && let Some(stage) = self.stages.last_mut()
                 {
-                    stage.mounted_stages.insert(Mention::new(instruction, source), declared.clone());
+                    stage.mounted_stages.insert(Mention::new(instruction, source), declared);
                 }
                 self.add_source(Mention::new(instruction, source), name);
             }

@@ -9,6 +9,7 @@ use super::{
     push::{Blob, Target},
 };
 use crate::failure::Failure;
+use holdfast_api::built_release::LABEL_PREFIX;
 use holdfast_oci::{Descriptor, ImageManifest, References, digest_of};
 use holdfast_types::Digest;
 use serde::Deserialize;
@@ -43,14 +44,23 @@ struct ExportedImage {
     in_cluster: KnownLayers,
 }
 
+/// What decides the labels of a built image.
+#[derive(Clone, Copy)]
+pub(super) struct BuildLabels<'a> {
+    /// The labels of `image.build`.
+    pub(super) declared: &'a BTreeMap<String, String>,
+    pub(super) dockerfile: &'a str,
+}
+
 /// Exports the image `name` from a local `engine`, uploads it to `target`, and returns the digest of its manifest.
 ///
-/// `labels` are added on the way. Buildah would take one more step for them, which no cache saves after a change.
+/// An image that was built gets its `labels` on the way. Buildah would take one more step for them, which no cache saves
+/// after a change.
 pub(super) async fn send(
     target: &Target<'_>,
     engine: Engine,
     name: &str,
-    labels: &BTreeMap<String, String>,
+    labels: Option<BuildLabels<'_>>,
 ) -> Result<Digest, Failure> {
     let scratch = scratch()?;
     let dir = scratch.path();
@@ -77,8 +87,11 @@ pub(super) async fn send(
         layers.push(descriptor);
     }
 
-    let config_json = with_labels(image.config, labels)
-        .map_err(|error| failure(format!("the configuration of {name} cannot be read: {error}")))?;
+    let config_json = match labels {
+        Some(labels) => with_labels(image.config, labels)
+            .map_err(|error| failure(format!("the configuration of {name} cannot be read: {error}")))?,
+        None => image.config,
+    };
     let config = Descriptor::new(CONFIG, digest_of(&config_json), config_json.len() as u64);
     let config_path = dir.join("config");
     fs::write(&config_path, config_json).map_err(|error| export_failed(name, dir, &error))?;
@@ -87,16 +100,21 @@ pub(super) async fn send(
     target.push(&new_blobs, ImageManifest { config, layers }.to_json()).await
 }
 
-/// Sets labels in the configuration of an image. Without any, its bytes and so its digest stay as they are.
-fn with_labels(config_json: Vec<u8>, labels: &BTreeMap<String, String>) -> serde_json::Result<Vec<u8>> {
-    if labels.is_empty() {
-        return Ok(config_json);
-    }
-
+/// Sets the labels in the configuration of an image. If none changes, its bytes and so its digest stay as they are.
+///
+/// Holdfast's own labels say how this app was built, so those that come from a base image are removed.
+fn with_labels(config_json: Vec<u8>, labels: BuildLabels<'_>) -> serde_json::Result<Vec<u8>> {
     let mut config: Map<String, Value> = serde_json::from_slice(&config_json)?;
     let mut settings = take_object(&mut config, "config")?;
     let mut all_labels = take_object(&mut settings, "Labels")?;
-    for (name, value) in labels {
+
+    let count = all_labels.len();
+    all_labels.retain(|name, _| !name.starts_with(LABEL_PREFIX) || labels.dockerfile.contains(name.as_str()));
+    if all_labels.len() == count && labels.declared.is_empty() {
+        return Ok(config_json);
+    }
+
+    for (name, value) in labels.declared {
         all_labels.insert(name.clone(), value.as_str().into());
     }
 
@@ -323,8 +341,9 @@ mod tests {
     use serde_json::json;
 
     fn labelled(config: &Value) -> serde_json::Result<Value> {
-        let labels = BTreeMap::from([("team".to_owned(), "a \"b\" $c".to_owned())]);
-        serde_json::from_slice(&with_labels(config.to_string().into_bytes(), &labels)?)
+        let declared = BTreeMap::from([("team".to_owned(), "a \"b\" $c".to_owned())]);
+        let labels = BuildLabels { declared: &declared, dockerfile: "" };
+        serde_json::from_slice(&with_labels(config.to_string().into_bytes(), labels)?)
     }
 
     #[test]
@@ -349,6 +368,19 @@ mod tests {
     #[test]
     fn configuration_keeps_its_bytes_without_new_labels() {
         let config = b"{ \"os\": \"linux\" }".to_vec();
-        assert_eq!(with_labels(config.clone(), &BTreeMap::new()).unwrap(), config);
+        let labels = BuildLabels { declared: &BTreeMap::new(), dockerfile: "" };
+        assert_eq!(with_labels(config.clone(), labels).unwrap(), config);
+    }
+
+    #[test]
+    fn base_image_does_not_say_how_the_app_was_built() {
+        let inherited = json!({ "holdfast.files": "Dockerfile", "holdfast.language": "node", "author": "a" });
+        let config = json!({ "config": { "Labels": inherited } }).to_string().into_bytes();
+        let labels =
+            BuildLabels { declared: &BTreeMap::new(), dockerfile: "FROM base\nLABEL holdfast.language=node" };
+
+        let result: Value = serde_json::from_slice(&with_labels(config, labels).unwrap()).unwrap();
+
+        assert_eq!(result["config"]["Labels"], json!({ "holdfast.language": "node", "author": "a" }));
     }
 }

@@ -348,7 +348,7 @@ impl Source {
             }
             Self::Engine(name) => {
                 let target = target_of(context, &repository).await?;
-                layers::send(&target, Engine::with_image(name)?, name, &BTreeMap::new()).await?
+                layers::send(&target, Engine::with_image(name)?, name, None).await?
             }
             Self::Build(inputs, builder) => {
                 let env =
@@ -359,7 +359,11 @@ impl Source {
                         let target = target_of(context, &repository).await?;
                         let engine = engine_or_error.clone()?;
                         let name = engine.build(&target, inputs, secrets, consent)?;
-                        layers::send(&target, engine, &name, &inputs.build.labels).await?
+                        let labels = layers::BuildLabels {
+                            declared: &inputs.build.labels,
+                            dockerfile: &inputs.dockerfile,
+                        };
+                        layers::send(&target, engine, &name, Some(labels)).await?
                     }
                 }
             }
@@ -375,8 +379,7 @@ fn check_further_base_images(
     after: &Inputs,
     consent: &Consent,
 ) -> Result<(), Failure> {
-    let known = base_images::names(&before.dockerfile, &before.build.args);
-    if base_images::names(&after.dockerfile, &after.build.args) == known {
+    if engine.base_image_names(after) == engine.base_image_names(before) {
         return Ok(());
     }
 

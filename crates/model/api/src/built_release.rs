@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 /// The start of the labels that Holdfast gives to images.
-const LABEL_PREFIX: &str = "holdfast.";
+pub const LABEL_PREFIX: &str = "holdfast.";
 /// The variables in which official base images name the version of their language.
 const VERSION_VARIABLES: [&str; 2] = ["NODE_VERSION", "PYTHON_VERSION"];
 /// The most that is kept of one image, as JSON. An image with more was not built from a template.
@@ -132,9 +132,11 @@ impl BuiltImage {
             }
         }
 
+        // Any Dockerfile can write these labels, and templates write some of them into the next one.
         for (name, value) in config["Labels"].as_object().into_iter().flatten() {
             if name.starts_with(LABEL_PREFIX)
                 && let Some(value) = value.as_str()
+                && !value.contains(char::is_control)
             {
                 image.labels.insert(name.clone(), value.to_owned());
             }
@@ -186,7 +188,7 @@ mod tests {
         let config = json!({ "config": {
             "Cmd": ["node", "app.js"],
             "Env": ["NODE_VERSION=22.1.0", "TOKEN=private"],
-            "Labels": { "holdfast.files": "package.json", "author": "private" },
+            "Labels": { "holdfast.files": "package.json", "holdfast.version": "two\nlines", "author": "private" },
         } });
         let release =
             read(&[(digest(1), json!({ "config": { "digest": digest(2) } })), (digest(2), config)].into());

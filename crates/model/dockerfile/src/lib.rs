@@ -34,6 +34,7 @@ pub use generated::{GENERATED_HEADER, Generated, Needs, OwnImage, Start};
 pub use ignore::ignore_rules_below;
 pub use postgres::{PostgresPart, UrlForm};
 pub use settings::{Answer, Choice, DeployedImage, Question, SettingKey, Settings};
+pub use sqlite::database_path;
 pub use syntax::{BROWSER_PREFIXES, PORT, declare_build_args, is_for_browsers, with_exec};
 
 /// The names of files whose presence suggests a project for [`generate_dockerfile`], which may still refuse it.

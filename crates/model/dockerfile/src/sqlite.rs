@@ -13,7 +13,7 @@ pub(crate) const LOSS_NOTE: &str = "the app uses SQLite, and a database outside 
     file in a directory of its own, run `holdfast init`, and add a volume for that directory to holdfast.toml";
 
 const ENDINGS: [&str; 4] = [".db", ".db3", ".sqlite", ".sqlite3"];
-const SCHEMES: [&str; 3] = ["sqlite://", "sqlite:", "file:"];
+pub(crate) const SCHEMES: [&str; 3] = ["sqlite://", "sqlite:", "file:"];
 /// The texts, in lower case, by which code or its library changes a database.
 const WRITES: [&str; 8] =
     ["insert", "create table", ".commit(", "create_all", "create_tables", ".create(", ".save(", ".to_sql("];
@@ -23,8 +23,8 @@ pub(crate) fn deployed_files<'a>(source: &Source<'a>) -> Option<&'a str> {
     source.settings.deployed.as_ref()?.labels.get(LABEL).map(String::as_str)
 }
 
-/// The path in a text such as `file:data/shop.db?mode=rwc`.
-pub(crate) fn database_path(text: &str) -> Option<&str> {
+/// The path in a text such as `file:data/shop.db?mode=rwc`, if it is that of an SQLite database.
+pub fn database_path(text: &str) -> Option<&str> {
     let without_scheme = SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
     let path = without_scheme.split('?').next()?;
     let is_database = ENDINGS.iter().any(|ending| path.ends_with(ending) && path != *ending);

@@ -80,7 +80,8 @@ pub(super) struct Adapted {
 pub(super) fn adapt(dockerfile: &str, build: &Build, context: &Path, isolation: Isolation) -> Adapted {
     let stages = BuiltStages::read(dockerfile, build);
     let lines: Vec<&str> = dockerfile.split_inclusive('\n').collect();
-    let target = build.target.as_ref().map(|name| declared_name(name, &stages).to_owned());
+    let target =
+        build.target.as_ref().map(|name| stages.stage_before(lines.len(), name).unwrap_or(name).to_owned());
     let mut adapted = Adapted { target, ..Adapted::default() };
 
     let mut steps = Vec::new();
@@ -107,8 +108,8 @@ pub(super) fn adapt(dockerfile: &str, build: &Build, context: &Path, isolation: 
 }
 
 /// Buildah would take the name of a stage in another case for that of an image.
-fn declared_name<'a>(name: &'a str, stages: &'a BuiltStages) -> &'a str {
-    stages.names.get(&name.to_ascii_lowercase()).map_or(name, String::as_str)
+fn declared_name<'a>(step: &Step<'_>, name: &'a str, stages: &'a BuiltStages) -> &'a str {
+    stages.stage_before(step.original.lines.start, name).unwrap_or(name)
 }
 
 /// The flag that Buildah gets in place of `flag`; none if it gets none.
@@ -122,9 +123,9 @@ fn adapt_flag(
     if let Some(original) = Mount::parse(flag) {
         let mut mount = original.clone();
         if let Some(source) = original.get("from")
-            && declared_name(source, stages) != source
+            && declared_name(step, source, stages) != source
         {
-            mount.set("from", declared_name(source, stages));
+            mount.set("from", declared_name(step, source, stages));
         }
         mounts::adapt(step, &mut mount);
         return Some(if mount == original { flag.to_owned() } else { mount.to_string() });
@@ -132,7 +133,7 @@ fn adapt_flag(
 
     let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
     match (name, value) {
-        ("--from", _) => return Some(format!("--from={}", declared_name(value, stages))),
+        ("--from", _) => return Some(format!("--from={}", declared_name(step, value, stages))),
         ("--chmod", _) => return Some(format!("--chmod={}", chmod::adapt(step, value, context))),
         // These are the defaults.
         ("--security", "sandbox") | ("--network", "default") | ("--keep-git-dir" | "--link", "false") => {
@@ -173,7 +174,7 @@ fn adapt_arguments(step: &mut Step<'_>, stages: &BuiltStages) {
 
     match (keyword.as_str(), arguments.first()) {
         ("FROM", Some(base)) => {
-            step.argument_text = argument_text.replacen(base, declared_name(base, stages), 1);
+            step.argument_text = argument_text.replacen(base, declared_name(step, base, stages), 1);
         }
         ("ADD", Some(source)) => check_repository(step, source),
         ("RUN", _) => scripts::adapt(step),

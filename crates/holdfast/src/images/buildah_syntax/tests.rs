@@ -105,3 +105,9 @@ fn only_older_versions_refuse_newer_features() {
 fn stage_that_is_not_built_is_not_refused() {
     assert_eq!(refusals("RUN --security=insecure a\nFROM scratch", Version::OF_CLUSTER), [""; 0]);
 }
+
+#[test]
+fn image_keeps_its_name_if_its_stage_has_the_same_one() {
+    let steps = "FROM node AS Node\nFROM node";
+    assert_eq!(adapt_steps(steps).dockerfile, "FROM scratch\nFROM node AS Node\nFROM Node\n");
+}

@@ -260,7 +260,8 @@ impl Buildah {
             Recipe { build: recipe.build.clone(), dockerfile, ignore_file: recipe.ignore_file.clone() };
         let id = self.build_image(&whole, context, &mut show).await?;
         self.base_images.mark_public().map_err(io_failure)?;
-        layers::send(target, Engine::BUILDAH, id.hex(), &recipe.build.labels).await
+        let labels = layers::BuildLabels { declared: &recipe.build.labels, dockerfile: &recipe.dockerfile };
+        layers::send(target, Engine::BUILDAH, id.hex(), Some(labels)).await
     }
 
     /// Builds an image, and returns its id in Buildah's store.

@@ -11,7 +11,7 @@ use crate::{
     folder::resolve,
     generated::Needs,
     source::lines,
-    sqlite::{self, DIRECTORY, LABEL, VOLUME, database_path, deployed_files},
+    sqlite::{self, DIRECTORY, LABEL, SCHEMES, VOLUME, database_path, deployed_files},
     syntax::is_variable_name,
 };
 
@@ -168,7 +168,7 @@ impl KeptFile {
             None if rest == "link" => Way::Link,
             None if rest == "directory" => Way::Directory,
             Some((name, scheme))
-                if is_variable_name(name) && database_path(&format!("{scheme}a.db")) == Some("a.db") =>
+                if is_variable_name(name) && (scheme.is_empty() || SCHEMES.contains(&scheme)) =>
             {
                 Way::Variable { name: name.to_owned(), scheme: scheme.to_owned() }
             }
