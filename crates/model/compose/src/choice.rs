@@ -11,6 +11,7 @@ use crate::{
     found_files::Listing,
     laptop::{ImageUse, ServiceUse, Stack},
     name_of,
+    plain::fault_of_stack,
     project::inside,
     translate,
     yaml::{self, At},
@@ -246,6 +247,10 @@ impl<'a> Finder<'a> {
         }
         let apps = stack.apps();
         if let Some(reason) = self.weak_sign_of_development(stack) {
+            return Verdict::Doubtful(reason);
+        }
+        if let Some(reason) = fault_of_stack(&Input { directory: String::new(), ..self.input.clone() }, stack)
+        {
             return Verdict::Doubtful(reason);
         }
         if apps.iter().any(|app| app.is_built() || app.mounts_source) {

@@ -4,13 +4,16 @@ use crate::{Entry, FILE_NAMES, FileKind, Folder};
 use holdfast_dockerfile::{PROJECT_FILES, resolve};
 
 /// The Dockerfiles that are meant for a server, although a build does not take them by default.
-const OTHER_DOCKERFILES: [&str; 10] = [
+const OTHER_DOCKERFILES: [&str; 13] = [
     "Dockerfile.prod",
     "Dockerfile.production",
     "prod.Dockerfile",
     "production.Dockerfile",
     "docker/Dockerfile.prod",
     "docker/Dockerfile.production",
+    "docker/prod.Dockerfile",
+    "docker/production.Dockerfile",
+    "docker/default.Dockerfile",
     "docker/Dockerfile",
     ".docker/Dockerfile",
     "deploy/Dockerfile",

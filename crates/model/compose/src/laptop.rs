@@ -60,6 +60,10 @@ pub(crate) struct ServiceUse {
     pub runs_from_mount: bool,
     /// The mounts in which it may keep data.
     pub data_mounts: Vec<DataMount>,
+    /// Whether it has any mount, or a variable that may name a database.
+    pub has_storage: bool,
+    /// Whether it has variables that may choose Django's settings.
+    pub chooses_settings: bool,
     /// What shows that it runs for development, as in `runs a development server`.
     pub development_sign: Option<String>,
 }
@@ -126,6 +130,10 @@ impl Stack {
                 mounts_source: mounts_source(&mounted_paths, &image),
                 runs_from_mount: runs_from_mount(node, &mounted_paths, &image),
                 data_mounts: data_mounts(node),
+                has_storage: !node.items_of("volumes").is_empty()
+                    || may_set(node, "DATABASE")
+                    || may_set(node, "DB_"),
+                chooses_settings: may_set(node, "DJANGO_SETTINGS_MODULE"),
                 image,
                 development_sign,
             });
@@ -237,6 +245,12 @@ fn data_mounts(node: &Node) -> Vec<DataMount> {
         }
     }
     mounts
+}
+
+/// Whether a service may have a variable with this part in its name.
+fn may_set(node: &Node, part: &str) -> bool {
+    node.get("env_file").is_some()
+        || node.entries_of("environment").iter().any(|(name, _)| name.contains(part))
 }
 
 fn variables_below(node: &Node, directory: &str) -> BTreeMap<String, String> {

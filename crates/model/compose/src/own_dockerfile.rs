@@ -59,8 +59,12 @@ pub(crate) struct Stage {
     /// The variables of `ENV`, with their values as they are written.
     pub env: BTreeMap<String, String>,
     pub labels: BTreeMap<String, String>,
-    /// The paths of `VOLUME`, as they are written.
+    /// The defaults of `ARG`.
+    args: BTreeMap<String, String>,
+    /// The paths of `VOLUME`. A variable without a known value stays as it is written.
     pub volumes: Vec<String>,
+    /// The ports of `EXPOSE`, as in `53/udp`.
+    pub ports: Vec<String>,
     /// The paths that its `COPY` and `ADD` take from the context, as they are written.
     pub copied_paths: Vec<String>,
 }
@@ -97,7 +101,13 @@ impl Stage {
                 }
                 "WORKDIR" => stage.enter(arguments.first().map_or("", |path| path.trim_matches('"'))),
                 "ENV" => stage.env.extend(assignments(arguments)),
-                "VOLUME" => stage.volumes.extend(listed_paths(arguments)),
+                "ARG" => stage.args.extend(assignments(arguments)),
+                "EXPOSE" => stage.ports.extend(arguments.iter().cloned()),
+                "VOLUME" => {
+                    for path in listed_paths(arguments) {
+                        stage.volumes.push(stage.expand(&path));
+                    }
+                }
                 "COPY" | "ADD" if !instruction.flags.iter().any(|flag| flag.starts_with("--from")) => {
                     let mut paths = listed_paths(arguments);
                     paths.pop();
@@ -112,11 +122,22 @@ impl Stage {
 
     /// Follows a `WORKDIR`. A directory that depends on a variable without a known value is unknown.
     fn enter(&mut self, path: &str) {
-        let variable = path.strip_prefix('$').map(|name| name.trim_matches(['{', '}']));
-        let path = variable.and_then(|name| self.env.get(name)).map_or(path, String::as_str);
-        let directory = resolve(self.working_dir.as_deref().unwrap_or_default(), path);
+        let directory = resolve(self.working_dir.as_deref().unwrap_or_default(), &self.expand(path));
         let is_known = directory.starts_with('/') && !directory.contains('$');
         self.working_dir = if is_known { Some(directory) } else { None };
+    }
+
+    /// Replaces the variable at the start of a path, as in `${HOME}/data`, if its value is known.
+    pub fn expand(&self, path: &str) -> String {
+        let (first, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+        let Some(name) = first.strip_prefix('$').map(|name| name.trim_matches(['{', '}'])) else {
+            return path.to_owned();
+        };
+
+        match self.env.get(name).or(self.args.get(name)) {
+            Some(value) => format!("{value}{rest}"),
+            None => path.to_owned(),
+        }
     }
 
     /// The whole command line, if the Dockerfile has an `ENTRYPOINT` or a `CMD`.

@@ -294,3 +294,20 @@ fn compose_file_without_an_active_service_offers_the_dockerfile() {
     let compose = ("compose.yaml", "services:\n  app: { build: ., profiles: [web] }");
     assert_eq!(choices(&[DOCKERFILE, compose]), ["Dockerfile"]);
 }
+
+#[test]
+fn built_service_that_shows_debug_pages_or_loses_its_rows_is_a_question() {
+    let manage = ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
+    let sqlite = "DATABASES = {'ENGINE': 'sqlite3'}";
+    let output_of = |keys: &str, settings: &str| {
+        let compose = format!("services:\n  app: {{ build: ., {keys} }}\n");
+        output(&[("compose.yaml", &compose), DOCKERFILE, manage, ("shop/settings.py", settings)])
+    };
+
+    check(&output_of("", "DEBUG = True"), &["error: ", "`DEBUG = True` in shop/settings.py", "all the same"]);
+    check(&output_of("", sqlite), &["error: ", "each deploy loses its SQLite database", "all the same"]);
+
+    let other_settings = "environment: [DJANGO_SETTINGS_MODULE=shop.production]";
+    check(&output_of(other_settings, "DEBUG = True"), &["[processes.app]"]);
+    check(&output_of("volumes: ['./data:/data']", sqlite), &["[processes.app]"]);
+}

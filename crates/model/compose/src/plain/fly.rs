@@ -21,8 +21,7 @@ const DEFAULT_GROUP: &str = "app";
 /// The port of a service that names none.
 const DEFAULT_PORT: u16 = 8080;
 /// The keys at the top that are read.
-const USED_KEYS: &str =
-    "app build deploy env processes http_service services mounts checks vm kill_signal kill_timeout";
+const USED_KEYS: &str = "app build deploy env experimental processes http_service services mounts checks vm kill_signal kill_timeout";
 
 /// A `fly.toml` while it is read.
 struct Reader<'a> {
@@ -49,6 +48,7 @@ pub(super) fn read(translator: &mut Translator<'_>, path: &str) -> Option<App> {
     reader.unused.add_other_keys("", &root, USED_KEYS);
     reader.add_main_process(translator, parent(path));
     reader.add_variables();
+    reader.add_overrides();
     reader.add_commands();
     reader.add_service();
     reader.add_mounts();
@@ -64,6 +64,20 @@ pub(super) fn read(translator: &mut Translator<'_>, path: &str) -> Option<App> {
 fn speaks_http(service: &Node) -> bool {
     let mut handlers = service.items_of("ports").iter().flat_map(|port| port.items_of("handlers"));
     handlers.any(|handler| handler.text() == Some("http"))
+}
+
+/// The command of a key, which is a text or a list of words.
+fn command_line(section: &Node, key: &str) -> String {
+    if let Some(text) = section.text_of(key) {
+        return text.to_owned();
+    }
+
+    let mut words = Vec::new();
+    for word in section.items_of(key).iter().filter_map(Node::text) {
+        let is_plain = word.chars().all(|char| char.is_ascii_alphanumeric() || "._-/:=".contains(char));
+        words.push(if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) });
+    }
+    words.join(" ")
 }
 
 impl Reader<'_> {
@@ -126,6 +140,25 @@ impl Reader<'_> {
             }
             self.app.set_variable(&Variable::new(name, Value::Literal(text), &value.at));
         }
+    }
+
+    /// Older files replace the `ENTRYPOINT` and the `CMD` of the image in the section `experimental`.
+    fn add_overrides(&mut self) {
+        let Some(section) = self.root.get("experimental") else { return };
+        let entrypoint = command_line(section, "entrypoint");
+        let cmd = command_line(section, "cmd");
+
+        // Holdfast cannot replace the entry point alone, or for the commands of other processes.
+        if cmd.is_empty() || !self.root.entries_of("processes").is_empty() {
+            return self.unused.add_other_keys("experimental.", section, "");
+        }
+
+        self.unused.add_other_keys("experimental.", section, "entrypoint cmd");
+        self.app.workloads[0].command = Some(if entrypoint.is_empty() {
+            Command::after_entrypoint(&cmd, &section.at)
+        } else {
+            Command::new(&format!("{entrypoint} {cmd}"), &section.at)
+        });
     }
 
     /// Fly gives each command to the entry point of the image.

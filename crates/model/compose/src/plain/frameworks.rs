@@ -36,6 +36,8 @@ enum Need {
     Server { name: &'static str, kind: &'static str },
     /// This directory, below the image's working directory, outlives deploys.
     Volume(&'static str),
+    /// This variable has the URL of an SQLite file in a volume.
+    SqliteUrl(&'static str),
     /// The user is told this.
     Note(&'static str),
 }
@@ -173,7 +175,18 @@ const FRAMEWORKS: &[Framework] = &[
         ],
         needs: &[Need::Postgres(DATABASE_URL, Part::Url)],
     },
+    Framework {
+        title: "Prisma",
+        signs: &[
+            Sign { files: "prisma/schema.prisma", text: "\"sqlite\"" },
+            Sign { files: "prisma/schema.prisma prisma.config.ts", text: DATABASE_URL },
+        ],
+        needs: &[Need::SqliteUrl(DATABASE_URL)],
+    },
 ];
+
+/// The directory of an SQLite file, unless the app has a volume already.
+const SQLITE_DIRECTORY: &str = "/data";
 
 /// The keys of `config/database.yml` whose values may come from variables.
 const RAILS_DATABASE_KEYS: [(&str, Part); 6] = [
@@ -273,6 +286,7 @@ impl OwnImage {
                 let hint = format!("the URL of a {kind} server, which you rent or run as another app");
                 self.set(app, name, Value::from_user(name, &hint, Basis::Inferred));
             }
+            Need::SqliteUrl(name) => self.keep_sqlite(translator, app, name),
             Need::Note(text) => translator.note(&self.at, text),
             Need::Volume(directory) => match &self.stage.working_dir {
                 Some(base) => {
@@ -297,6 +311,19 @@ impl OwnImage {
         if !self.is_set(app, name) {
             app.add_default(self.index, &Variable::new(name, value, &self.at));
         }
+    }
+
+    /// Names a file in the app's first volume, or in a new one.
+    fn keep_sqlite(&self, translator: &mut Translator<'_>, app: &mut App, name: &str) {
+        let directory = app.volumes.first().map_or(SQLITE_DIRECTORY, |volume| &volume.path).to_owned();
+        if self.is_set(app, name) || !translator.may_add_volume(&directory) {
+            return;
+        }
+
+        app.add_inferred_volume(self.index, "data", &directory, &self.at);
+        self.set(app, name, Value::Expression(format!("file:{directory}/sqlite.db")));
+        let text = "the SQLite database is empty at first, so the image's command has to run `prisma migrate deploy`";
+        translator.note(&self.at, text);
     }
 
     /// Gives a variable a part of the database's address, unless the app has been given a database elsewhere.

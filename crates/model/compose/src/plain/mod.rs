@@ -33,6 +33,8 @@ mod port;
 mod values;
 mod version_1;
 
+pub(crate) use questions::fault_of_stack;
+
 use crate::{FileKind, Input, Message, Translation, Translator, yaml::At};
 use app::{App, Build, Recipe};
 use selection::{Origin, Selection};

@@ -12,10 +12,11 @@ use crate::{
     laptop::{DataMount, Stack},
     own_dockerfile::Stage,
     passwords::{has_word, is_password_name},
+    project::file_name,
     yaml::At,
 };
-use holdfast_dockerfile::{Generated, Needs, resolve};
-use std::collections::BTreeMap;
+use holdfast_dockerfile::{Generated, Needs, database_path, resolve};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The languages whose templates find needs in the code. Those of PHP depend on the layout of its image.
 const LANGUAGES: &str = "python node go rust";
@@ -24,6 +25,8 @@ const VOLUMES_MAX: usize = 4;
 /// The names of directories that a `VOLUME` shares with other containers or keeps out of the image, and that hold no data.
 const NO_DATA_DIRECTORIES: &str =
     "tmp run log logs cache static staticfiles assets public html www dist node_modules vendor sys";
+/// The directories in which a volume would hide files of the base image.
+const SYSTEM_DIRECTORIES: &str = "/etc /home /opt /root /usr /usr/share /var /var/lib";
 
 /// What a template makes of the context of a user's own Dockerfile.
 pub(super) fn recognise(translator: &Translator<'_>, context: &str) -> Option<Generated> {
@@ -100,8 +103,8 @@ fn replace_public_secrets(
     }
 }
 
-/// Gives the app a volume for each `VOLUME` that holds data, as Docker does, and for each such mount of the project's Compose
-/// file, although that file is not deployed.
+/// Gives the app a volume for each `VOLUME` that holds data, as Docker does, for each such mount of the project's Compose
+/// file, although that file is not deployed, and for the SQLite files that the Dockerfile names.
 fn add_declared_volumes(
     translator: &mut Translator<'_>,
     app: &mut App,
@@ -114,7 +117,7 @@ fn add_declared_volumes(
     if index == 0 && app.volumes.is_empty() {
         mounts = data_mounts_of_compose_file(translator);
     }
-    for target in stage.volumes.iter().cloned() {
+    for target in stage.volumes.iter().cloned().chain(database_directories(translator, app, index, stage)) {
         mounts.push(DataMount { folder: None, target, variables: BTreeMap::new() });
     }
 
@@ -133,6 +136,38 @@ fn add_declared_volumes(
             }
         }
     }
+}
+
+/// The directories of the SQLite files that a Dockerfile's `ENV` names. A file that comes with the image is its content.
+fn database_directories(
+    translator: &mut Translator<'_>,
+    app: &App,
+    index: usize,
+    stage: &Stage,
+) -> BTreeSet<String> {
+    let working_dir = stage.working_dir.as_deref().unwrap_or("/");
+    let mut directories = BTreeSet::new();
+    for (name, value) in &stage.env {
+        let value = stage.expand(value);
+        let Some(path) = database_path(&value).filter(|path| path.starts_with('/')) else { continue };
+        if app.value_for(index, name).is_some() || translator.has_value(name) {
+            continue;
+        }
+
+        let directory = resolve(path, "..");
+        let is_copied = stage.copied_paths.iter().any(|copied| file_name(copied) == file_name(path));
+        if is_copied || has_word(SYSTEM_DIRECTORIES, &directory) {
+            continue;
+        }
+
+        // A volume would hide later changes of the project's own files in that directory.
+        let folder = directory.strip_prefix(working_dir).filter(|rest| rest.starts_with('/'));
+        let context = &app.builds[index].context;
+        if folder.is_none_or(|folder| holds_only_data(translator, &resolve(context, &folder[1..]))) {
+            directories.insert(directory);
+        }
+    }
+    directories
 }
 
 /// The named volumes and the folders without code that the only app of the project's Compose file mounts.
@@ -165,7 +200,7 @@ fn note_migrations(translator: &mut Translator<'_>, app: &App, index: usize, gen
 
     if app.first_database().is_some() && !has_task && !may_migrate {
         let text = format!(
-            "nothing migrates the database; to do that in each deploy, add this line to a Procfile: release: {script}"
+            "found no step that migrates the database; to do that in each deploy, add this line to a Procfile: release: {script}"
         );
         translator.note(at, text);
     }

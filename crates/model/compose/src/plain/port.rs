@@ -1,9 +1,10 @@
 //! The port of a process that gets a route.
 
-use super::app::WEB;
+use super::{app::WEB, document::listed};
 use crate::{
     Translator,
     dockerfile_reader::read_dockerfile,
+    own_dockerfile::Stage,
     passwords::has_word,
     toml_tree::{Key, Toml},
     translated_service::Service,
@@ -35,6 +36,8 @@ pub(super) fn add_port(translator: &mut Translator<'_>, service: &mut Service, e
         None => StatedPort::Unknown,
     };
 
+    note_other_ports(translator, service, evidence);
+
     // `--port` and the deployed port are only those of `web`.
     match stated {
         _ if service.name.as_str() == WEB => return translator.set_web_port(service, stated, &at),
@@ -47,6 +50,23 @@ pub(super) fn add_port(translator: &mut Translator<'_>, service: &mut Service, e
         }
     }
     translator.note(&at, format!("the website of {} becomes public", service.name));
+}
+
+/// Names the ports of a Dockerfile that exposes several, because only one gets a route.
+fn note_other_ports(translator: &mut Translator<'_>, service: &Service, evidence: &PortEvidence<'_>) {
+    let mut ports = Stage::read(evidence.dockerfile, None).ports;
+    ports.retain(|port| port.starts_with(|letter: char| letter.is_ascii_digit()) && !port.starts_with("443"));
+    ports.sort();
+    ports.dedup();
+
+    if ports.len() > 1 {
+        let text = format!(
+            "the Dockerfile exposes {}, and only one port gets a route; for another, run `holdfast init`, and add a route \
+             to holdfast.toml",
+            listed(&ports)
+        );
+        translator.note(&service.at, text);
+    }
 }
 
 /// Returns the first TCP port that the last stage of the Dockerfile in `text` exposes.

@@ -9,9 +9,11 @@ use super::{
     selection::{Origin, Selection, other_dockerfiles, project_file},
 };
 use crate::{
-    Answer, Choice, FileKind, Message, Question, SettingKey, Settings, Topic, Translator, add_message,
+    Answer, Choice, FileKind, Input, Message, Question, SettingKey, Settings, Topic, Translator, add_message,
+    laptop::{ImageUse, Stack},
     own_dockerfile::{Stage, is_development_command, is_same_command},
     passwords::has_word,
+    project::inside,
     yaml::At,
 };
 use holdfast_dockerfile::resolve;
@@ -281,6 +283,38 @@ fn fault_of_image(
         faults.extend(own_image.data_loss);
     }
     if faults.is_empty() { None } else { Some(format!("in the image of {path}, {}", faults.join(", and "))) }
+}
+
+/// Why a service that Compose files build would show debug pages or lose its rows. The text goes on from "it", which is
+/// the file. `input` has no directory, because the contexts of services are relative to the folder.
+pub(crate) fn fault_of_stack(input: &Input<'_>, stack: &Stack) -> Option<String> {
+    let translator = &mut Translator::new(input);
+    for service in stack.apps().into_iter().take(DOCKERFILES_MAX) {
+        let ImageUse::Built(context) = &service.image else { continue };
+        if inside("", context).is_none() {
+            continue;
+        }
+
+        let stage = Stage::read(&translator.optional_text(&resolve(context, "Dockerfile")), None);
+        if !service.chooses_settings
+            && let Some(file) = django_debug_file(translator, context, &stage)
+        {
+            return Some(format!(
+                "builds {} with `DEBUG = True` in {file}, which shows debug pages",
+                service.name
+            ));
+        }
+
+        let has_storage = service.has_storage || !stack.support_names().is_empty();
+        if !has_storage && own_image::recognise(translator, context).is_some_and(|it| it.own_image.has_sqlite)
+        {
+            return Some(format!(
+                "gives {} no volume, so each deploy loses its SQLite database",
+                service.name
+            ));
+        }
+    }
+    None
 }
 
 /// The choices to build the app in another way than with this Dockerfile.

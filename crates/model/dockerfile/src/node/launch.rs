@@ -182,7 +182,7 @@ pub(super) fn declared_script(project: &Project<'_>, notes: &mut Vec<String>) ->
             return Some(script);
         }
     }
-    scripts::without_watcher(&script?)
+    scripts::without_watcher(&script?).filter(|plain| !scripts::is_for_development(project, plain))
 }
 
 fn with_framework(
@@ -309,6 +309,7 @@ fn undeclared_script(project: &Project<'_>) -> Option<String> {
     // A watcher names the file that it restarts, and the runtime for it.
     if let Some(script) = scripts::without_watcher(package.script("dev").unwrap_or_default())
         && has_library
+        && !scripts::is_for_development(project, &script)
     {
         return Some(script);
     }

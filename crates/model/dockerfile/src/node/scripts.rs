@@ -6,7 +6,11 @@ use super::{
     shell::{self, Action, Call, Target},
     workspace::fits,
 };
-use crate::{folder::resolve, source::SCRIPT_BYTES_MAX, syntax::is_word};
+use crate::{
+    folder::resolve,
+    source::{SCRIPT_BYTES_MAX, lines},
+    syntax::is_word,
+};
 
 /// The commands that are followed from one script. Scripts can call each other in a circle.
 const COMMANDS_MAX: usize = 512;
@@ -146,7 +150,16 @@ pub(super) fn commands(project: &Project<'_>, script: &str) -> Vec<Command> {
 
 /// Whether a script of the app leads to a development server or a watcher.
 pub(super) fn is_for_development(project: &Project<'_>, script: &str) -> bool {
-    commands(project, script).iter().any(Command::is_for_development)
+    let commands = commands(project, script);
+    commands.iter().any(Command::is_for_development)
+        || commands.last().is_some_and(|last| starts_tool(project, last))
+}
+
+/// Whether a command runs a helper in `scripts` that starts a development server, as an ejected Create React App does.
+fn starts_tool(project: &Project<'_>, command: &Command) -> bool {
+    let Some(file) = command.file().filter(|file| file.starts_with("scripts/")) else { return false };
+    let code = project.source.text(&file).unwrap_or_default();
+    lines(&code).any(|line| line.contains("webpack-dev-server") || line.contains("browser-sync"))
 }
 
 /// The directories of the packages that a call in `directory` is for.

@@ -616,8 +616,11 @@ fn deployed_sqlite_stays_where_it_is() {
     check(&plan(&package, &[code]), &[&format!(" holdfast.sqlite={label}\n")]);
 
     // A developer's own database has appeared, the code no longer shows the paths, or it has learnt PostgreSQL.
-    let labels =
-        [("holdfast.sqlite".to_owned(), format!("{label},c;d.db:link,e.db:A:$x,/a.db:directory"))].into();
+    let labels = [(
+        "holdfast.sqlite".to_owned(),
+        format!("{label},c;d.db:link,e.db:A:$x,f.db:B:a.db? more,/a.db:directory"),
+    )]
+    .into();
     let deployed = Settings {
         deployed: Some(DeployedImage { labels, ..DeployedImage::default() }),
         ..Settings::default()
@@ -718,4 +721,15 @@ fn file_that_the_app_rewrites_is_warned_of() {
         &server_with("express", &[("server.js", "fs.writeFileSync('/tmp/a.json', text)")]),
         &["!the app writes"],
     );
+}
+
+#[test]
+fn helper_that_starts_a_development_server_is_not_started() {
+    let package = package("", json!({ "start": "node scripts/start.js", "build": "node scripts/build.js" }));
+
+    let text = plan(&package, &[("scripts/start.js", "const Server = require('webpack-dev-server');")]);
+    check(&text, &["no `start` script for production", "serve a static site"]);
+
+    let text = plan(&package, &[("scripts/start.js", "require('../app').listen();")]);
+    check(&text, &["starts with `node scripts/start.js`"]);
 }

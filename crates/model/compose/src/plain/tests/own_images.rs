@@ -194,3 +194,55 @@ fn listed_variable_without_a_default_is_not_called_optional() {
     let text = output(&[PACKAGE, code, (".env.example", "LEVEL=1"), (".env.local.example", "API_URL=")]);
     check(&text, &["reads API_URL without a default", "may also read LEVEL;"]);
 }
+
+#[test]
+fn sqlite_file_that_the_dockerfile_names_gets_a_volume() {
+    for lines in [
+        "ENV DB=/state/a.db",
+        "ENV DIR=/state DB=${DIR}/a.sqlite",
+        "ENV URL=file:/state/a.db?mode=rwc",
+        "ARG DIR=/state\nVOLUME $DIR",
+    ] {
+        let dockerfile = format!("FROM a\nWORKDIR /app\n{lines}\nCMD serve");
+        check(&output(&[("Dockerfile", &dockerfile)]), &[r#"path = "/state""#]);
+    }
+}
+
+#[test]
+fn sqlite_file_among_other_files_gets_no_volume() {
+    for lines in
+        ["ENV DB=/app/a.db", "ENV DB=/app/src/a.db", "ENV DB=/var/a.db", "COPY a.db /geo/\nENV DB=/geo/a.db"]
+    {
+        let dockerfile = format!("FROM a\nWORKDIR /app\n{lines}\nCMD serve");
+        check(
+            &output(&[("Dockerfile", &dockerfile), ("src/main.c", "")]),
+            &["[processes.web]", "![[volumes]]"],
+        );
+    }
+}
+
+#[test]
+fn prisma_gets_its_sqlite_file_in_a_volume() {
+    let schema = ("prisma/schema.prisma", "provider = \"sqlite\"\nurl = env(\"DATABASE_URL\")");
+    check(&output(&[DOCKERFILE, schema]), &[r#"DATABASE_URL = "file:/data/sqlite.db""#, r#"path = "/data""#]);
+
+    let fly = ("fly.toml", "[http_service]\n[mounts]\nsource = 'rows'\ndestination = '/rows'");
+    check(&output(&[DOCKERFILE, schema, fly]), &["file:/rows/sqlite.db", "!/data"]);
+
+    let deployed = output_with(&[DOCKERFILE, schema], |input| input.deployed = deployed_from("Dockerfile"));
+    check(&deployed, &["!sqlite.db", "![[volumes]]"]);
+}
+
+#[test]
+fn further_exposed_ports_are_named() {
+    check(&output(&[("Dockerfile", "FROM a\nEXPOSE 8080 2222\nCMD serve")]), &["exposes 2222, 8080"]);
+    check(&output(&[("Dockerfile", "FROM a\nEXPOSE 80 443\nCMD serve")]), &["!only one port"]);
+}
+
+#[test]
+fn fly_may_replace_the_entry_point_and_the_command() {
+    let fly =
+        "[http_service]\n[experimental]\nentrypoint = 'sh'\ncmd = ['start.sh', 'a b']\nauto_rollback = true";
+    let wanted = ["web starts with `sh start.sh 'a b'`", "not used: experimental.auto_rollback"];
+    check(&output(&[DOCKERFILE, ("fly.toml", fly)]), &wanted);
+}
