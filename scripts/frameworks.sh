@@ -209,7 +209,7 @@ bases() {
     builder add -q "$container" "$work/debian.tar" /
     # Builds trust what this machine trusts, and use its npm registry.
     builder copy -q "$container" "${SSL_CERT_FILE:-$bundle}" "$bundle"
-    builder config --env={SSL_CERT_FILE,NODE_EXTRA_CA_CERTS,PIP_CERT}="$bundle" \
+    builder config --env={SSL_CERT_FILE,NODE_EXTRA_CA_CERTS,PIP_CERT,REQUESTS_CA_BUNDLE}="$bundle" \
         --env={npm_config_registry,YARN_NPM_REGISTRY_SERVER}="$registry" \
         --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin "$container"
     builder commit -q --rm "$container" common
