@@ -295,19 +295,29 @@ fn compose_file_without_an_active_service_offers_the_dockerfile() {
     assert_eq!(choices(&[DOCKERFILE, compose]), ["Dockerfile"]);
 }
 
-#[test]
-fn built_service_that_shows_debug_pages_or_loses_its_rows_is_a_question() {
+/// The output for a Django project whose one service has these further keys.
+fn output_of_django(service_keys: &str, settings: &str) -> String {
+    let compose = format!("services:\n  app: {{ build: ., {service_keys} }}\n");
     let manage = ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
+    output(&[("compose.yaml", &compose), DOCKERFILE, manage, ("shop/settings.py", settings)])
+}
+
+#[test]
+fn built_service_that_shows_debug_pages_is_a_question() {
+    let text = output_of_django("", "DEBUG = True");
+    check(&text, &["error: ", "`DEBUG = True` in shop/settings.py", "all the same"]);
+
+    let text = output_of_django("environment: [DJANGO_SETTINGS_MODULE=shop.production]", "DEBUG = True");
+    check(&text, &["[processes.app]"]);
+}
+
+#[test]
+fn built_service_that_loses_its_rows_is_a_question() {
     let sqlite = "DATABASES = {'ENGINE': 'sqlite3'}";
-    let output_of = |keys: &str, settings: &str| {
-        let compose = format!("services:\n  app: {{ build: ., {keys} }}\n");
-        output(&[("compose.yaml", &compose), DOCKERFILE, manage, ("shop/settings.py", settings)])
-    };
 
-    check(&output_of("", "DEBUG = True"), &["error: ", "`DEBUG = True` in shop/settings.py", "all the same"]);
-    check(&output_of("", sqlite), &["error: ", "each deploy loses its SQLite database", "all the same"]);
+    let text = output_of_django("", sqlite);
+    check(&text, &["error: ", "each deploy loses its SQLite database", "all the same"]);
 
-    let other_settings = "environment: [DJANGO_SETTINGS_MODULE=shop.production]";
-    check(&output_of(other_settings, "DEBUG = True"), &["[processes.app]"]);
-    check(&output_of("volumes: ['./data:/data']", sqlite), &["[processes.app]"]);
+    let text = output_of_django("volumes: ['./data:/data']", sqlite);
+    check(&text, &["[processes.app]"]);
 }

@@ -1,7 +1,7 @@
 //! What the frameworks behind a user's own Dockerfile expect of their host, although no file of the project declares it.
 
 use super::app::{App, Basis, DATABASE_URL, OWN_HOST, OWN_URL, Part, Recipe, Value, Variable};
-use crate::{Translator, own_dockerfile::Stage, yaml::At};
+use crate::{Translator, own_dockerfile::Stage, passwords::has_word, yaml::At};
 use holdfast_dockerfile::resolve;
 use holdfast_types::SecretKey;
 
@@ -313,9 +313,10 @@ impl OwnImage {
         }
     }
 
-    /// Names a file in the app's first volume, or in a new one.
+    /// Names a file in the app's first volume that visitors cannot read, or in a new one.
     fn keep_sqlite(&self, translator: &mut Translator<'_>, app: &mut App, name: &str) {
-        let directory = app.volumes.first().map_or(SQLITE_DIRECTORY, |volume| &volume.path).to_owned();
+        let private_volume = app.volumes.iter().find(|volume| !may_be_served(&volume.path));
+        let directory = private_volume.map_or(SQLITE_DIRECTORY, |volume| &volume.path).to_owned();
         if self.is_set(app, name) || !translator.may_add_volume(&directory) {
             return;
         }
@@ -334,6 +335,11 @@ impl OwnImage {
             self.set(app, name, value);
         }
     }
+}
+
+/// Whether a web server is likely to serve the files of a directory.
+fn may_be_served(path: &str) -> bool {
+    path.split('/').any(|part| has_word("public static uploads media assets www html", part))
 }
 
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {

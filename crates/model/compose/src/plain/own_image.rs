@@ -150,7 +150,8 @@ fn database_directories(
     for (name, value) in &stage.env {
         let value = stage.expand(value);
         let Some(path) = database_path(&value).filter(|path| path.starts_with('/')) else { continue };
-        if app.value_for(index, name).is_some() || translator.has_value(name) {
+        // A value that the user has set is not known here, and may name a file in the same directory.
+        if app.value_for(index, name).is_some() {
             continue;
         }
 

@@ -54,8 +54,14 @@ pub(super) fn add_port(translator: &mut Translator<'_>, service: &mut Service, e
 
 /// Names the ports of a Dockerfile that exposes several, because only one gets a route.
 fn note_other_ports(translator: &mut Translator<'_>, service: &Service, evidence: &PortEvidence<'_>) {
-    let mut ports = Stage::read(evidence.dockerfile, None).ports;
-    ports.retain(|port| port.starts_with(|letter: char| letter.is_ascii_digit()) && !port.starts_with("443"));
+    let mut ports = Vec::new();
+    for word in Stage::read(evidence.dockerfile, None).ports {
+        let port = word.trim_end_matches("/tcp");
+        // The edge takes the place of the app's own HTTPS.
+        if port.starts_with(|letter: char| letter.is_ascii_digit()) && port != "443" {
+            ports.push(port.to_owned());
+        }
+    }
     ports.sort();
     ports.dedup();
 

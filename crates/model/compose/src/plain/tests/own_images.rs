@@ -209,6 +209,13 @@ fn sqlite_file_that_the_dockerfile_names_gets_a_volume() {
 }
 
 #[test]
+fn sqlite_file_gets_its_volume_also_if_the_user_has_set_its_variable() {
+    let project = [("Dockerfile", "FROM a\nENV DB=/state/a.db\nCMD serve")];
+    let text = output_with(&project, |input| input.deployed = with_values(&["DB"]));
+    check(&text, &[r#"path = "/state""#]);
+}
+
+#[test]
 fn sqlite_file_among_other_files_gets_no_volume() {
     for lines in
         ["ENV DB=/app/a.db", "ENV DB=/app/src/a.db", "ENV DB=/var/a.db", "COPY a.db /geo/\nENV DB=/geo/a.db"]
@@ -229,6 +236,9 @@ fn prisma_gets_its_sqlite_file_in_a_volume() {
     let fly = ("fly.toml", "[http_service]\n[mounts]\nsource = 'rows'\ndestination = '/rows'");
     check(&output(&[DOCKERFILE, schema, fly]), &["file:/rows/sqlite.db", "!/data"]);
 
+    let fly = ("fly.toml", "[http_service]\n[mounts]\nsource = 'files'\ndestination = '/app/public/files'");
+    check(&output(&[DOCKERFILE, schema, fly]), &["file:/data/sqlite.db", r#"path = "/data""#]);
+
     let deployed = output_with(&[DOCKERFILE, schema], |input| input.deployed = deployed_from("Dockerfile"));
     check(&deployed, &["!sqlite.db", "![[volumes]]"]);
 }
@@ -236,7 +246,8 @@ fn prisma_gets_its_sqlite_file_in_a_volume() {
 #[test]
 fn further_exposed_ports_are_named() {
     check(&output(&[("Dockerfile", "FROM a\nEXPOSE 8080 2222\nCMD serve")]), &["exposes 2222, 8080"]);
-    check(&output(&[("Dockerfile", "FROM a\nEXPOSE 80 443\nCMD serve")]), &["!only one port"]);
+    check(&output(&[("Dockerfile", "FROM a\nEXPOSE 80 80/tcp 443\nCMD serve")]), &["!only one port"]);
+    check(&output(&[("Dockerfile", "FROM a\nEXPOSE 80 4433\nCMD serve")]), &["exposes 4433, 80"]);
 }
 
 #[test]
