@@ -77,6 +77,8 @@ pub fn volume_plan() -> VolumePlan {
         is_disposable: false,
         job_memory: None,
         is_of_preview: false,
+        sending: None,
+        receiving: None,
         writer: None,
         sharers: Vec::new(),
         snapshot: Default::default(),

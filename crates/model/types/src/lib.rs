@@ -59,6 +59,7 @@ mod time;
 pub mod upgrade;
 mod usage;
 pub mod volume;
+pub mod volume_move;
 pub mod wait;
 pub mod web_port;
 

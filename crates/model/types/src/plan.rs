@@ -317,6 +317,9 @@ pub struct EdgeRoute {
     /// If the environment may sleep: the /64 of each host whose agent has to [wake](crate::sleep) it for a request.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub wakes: BTreeSet<Ipv6Addr>,
+    /// Whether the environment is stopped for a moment, because its data moves. Requests wait for a plan without this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_paused: bool,
 }
 
 impl EdgeRoute {
@@ -334,6 +337,7 @@ impl EdgeRoute {
             rules,
             own_instances,
             password: None,
+            is_paused: false,
             is_stopped: false,
             wakes: BTreeSet::new(),
         }

@@ -1,7 +1,7 @@
 //! Volumes, as servers and agents tell each other of them: plans in one direction, reports in the other.
 //!
-//! A volume lives on one node for its whole life. A restore makes a new volume with a new id, which takes the name of
-//! the old one; the old one is fenced. Each volume has a backup repository of its own, so that one agent alone ever
+//! A volume lives on one node for its whole life. A restore or a move makes a new volume with a new id, which takes the
+//! name of the old one; the old one is fenced. Each volume has a backup repository of its own, so that one agent alone ever
 //! backs up to it.
 
 use crate::{
@@ -9,6 +9,7 @@ use crate::{
     database::{ArchiveReport, DatabaseServer, DatabaseUsage, Replay, WalBreak, WalEnd, WalStart},
     manifest::{BackupPolicy, SnapshotPolicy},
     microvm::MicroVm,
+    volume_move::{MoveHashes, Progress, Receiving, Sending},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,12 @@ pub struct VolumePlan {
     /// Whether its environment is a preview, whose jobs let those of other environments go first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_preview: bool,
+    /// Present while it is moved to another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sending: Option<Sending>,
+    /// Present while a move fills it from another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receiving: Option<Receiving>,
 }
 
 /// Where a host keeps a volume. Its snapshots and backups are the same in each case.
@@ -117,8 +124,8 @@ impl VolumePlan {
 pub enum DesiredVolume {
     /// The volume exists and may be used.
     Active,
-    /// The volume was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up
-    /// again.
+    /// The volume was replaced by a restore or a move. Its data and snapshots are kept, and nothing writes to it or backs
+    /// it up again.
     Fenced,
     /// The volume is removed from the node with its snapshots. The node leaves its backups alone.
     Deleted,
@@ -154,6 +161,10 @@ pub enum Origin {
     },
     /// The data of a database on the same node, upgraded to the new volume's version. It is attempted once.
     Upgrade {
+        volume: VolumeId,
+    },
+    /// The last data of a volume on another node. [`VolumePlan::receiving`] says where that is.
+    Move {
         volume: VolumeId,
     },
 }
@@ -205,6 +216,9 @@ pub struct VolumeReport {
     /// For a restored database: where the replay of the archived WAL ended. Its own history begins there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replayed: Option<WalEnd>,
+    /// The hashes by which the copies of its moves are compared.
+    #[serde(default, skip_serializing_if = "MoveHashes::is_empty")]
+    pub move_hashes: MoveHashes,
 }
 
 /// The copies of a volume that were read and found damaged. A proof that could not be run adds nothing to it.
@@ -401,6 +415,9 @@ pub struct Usage {
     /// Present if it holds a database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<DatabaseUsage>,
+    /// Present while a move fills it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_progress: Option<Progress>,
 }
 
 impl Usage {
