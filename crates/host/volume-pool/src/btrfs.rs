@@ -2,6 +2,7 @@
 
 use crate::sys::{self, field, put};
 use std::{
+    collections::VecDeque,
     fmt::Write as _,
     fs::File,
     io,
@@ -32,6 +33,8 @@ const ORPHAN_ITEM: u32 = 48;
 const EXTENT_DATA: u32 = 108;
 const ROOT_ITEM: u32 = 132;
 const DEVICE_EXTENT: u32 = 204;
+const INLINE_EXTENT: u8 = 0;
+const PREALLOCATED_EXTENT: u8 = 2;
 
 /// Whether a new snapshot can be written to. The values are its flags.
 #[derive(Clone, Copy)]
@@ -46,6 +49,31 @@ struct Search {
     object: u64,
     kind: u32,
     since: u64,
+}
+
+/// Reads the extents of a file in order, a page of them at a time. It leaves out what reads as zeros.
+pub(crate) struct Extents<'a> {
+    file: &'a File,
+    search: Search,
+    page: VecDeque<io::Result<Extent>>,
+    /// The offset in the file at which the next page begins; `None` after the last page.
+    next_page: Option<u64>,
+}
+
+/// A part of a file that holds data.
+pub(crate) struct Extent {
+    pub(crate) range: Range<u64>,
+    pub(crate) source: Source,
+}
+
+/// Where the data of an [`Extent`] is. It stays the same for the rest of an extent that is partly overwritten.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Source {
+    /// The transaction that wrote the data.
+    generation: u64,
+    address: u64,
+    /// The offset in the file that corresponds to `address`. It wraps around if that is before the file's start.
+    origin: u64,
 }
 
 pub(crate) fn create_subvolume(root: &File, name: &str) -> io::Result<()> {
@@ -141,7 +169,7 @@ pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
     let inode = file.metadata()?.ino();
     let extents = Search { tree: OWN_TREE, object: inode, kind: EXTENT_DATA, since: last_snapshot };
     extents.run(file, |_, item| {
-        let is_inline = item[20] == 0;
+        let is_inline = item[20] == INLINE_EXTENT;
         let generation = number_at(item, 0);
         if is_inline || generation <= last_snapshot {
             return;
@@ -166,32 +194,75 @@ fn with_name(root: &File, request: u32, name: &str) -> io::Result<()> {
     unsafe { sys::ioctl(root, request, &mut arguments) }.map(drop)
 }
 
+impl<'a> Extents<'a> {
+    pub(crate) fn of(file: &'a File) -> io::Result<Self> {
+        let search = Search { tree: OWN_TREE, object: file.metadata()?.ino(), kind: EXTENT_DATA, since: 0 };
+        Ok(Self { file, search, page: VecDeque::new(), next_page: Some(0) })
+    }
+
+    pub(crate) fn next_extent(&mut self) -> io::Result<Option<Extent>> {
+        while self.page.is_empty()
+            && let Some(from) = self.next_page
+        {
+            let add = |offset, item: &[u8]| self.page.extend(Extent::parse(offset, item).transpose());
+            self.next_page = self.search.run_page(self.file, from, add)?;
+        }
+        self.page.pop_front().transpose()
+    }
+}
+
+impl Extent {
+    /// Reads a `btrfs_file_extent_item` whose key has this offset. It is `None` if it reads as zeros.
+    fn parse(offset: u64, item: &[u8]) -> io::Result<Option<Self>> {
+        let kind = item[20];
+        if kind == INLINE_EXTENT {
+            // Only a file of less than one block has its data in the item.
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is too small for an image"));
+        }
+        let address = number_at(item, 21);
+        if kind == PREALLOCATED_EXTENT || address == 0 {
+            return Ok(None);
+        }
+
+        let origin = offset.wrapping_sub(number_at(item, 37));
+        let source = Source { generation: number_at(item, 0), address, origin };
+        Ok(Some(Self { range: offset..offset + number_at(item, 45), source }))
+    }
+}
+
 impl Search {
     /// Visits each item with the offset of its key, in order.
     fn run(&self, file: &File, mut visit: impl FnMut(u64, &[u8])) -> io::Result<()> {
+        let mut next_page = Some(0);
+        while let Some(from) = next_page {
+            next_page = self.run_page(file, from, &mut visit)?;
+        }
+        Ok(())
+    }
+
+    /// Visits as many items from the offset `from` on as one request returns. Returns the offset at which to go on.
+    fn run_page(&self, file: &File, from: u64, mut visit: impl FnMut(u64, &[u8])) -> io::Result<Option<u64>> {
         const HEAD: usize = 112;
         const RESULTS: usize = 64 << 10;
         let mut buffer = vec![0; HEAD + RESULTS];
-        let mut from = Some(0);
-        while let Some(offset) = from.take() {
-            let key = [self.tree, self.object, self.object, offset, u64::MAX, self.since, u64::MAX];
-            put(&mut buffer, 0, key.map(u64::to_ne_bytes).as_flattened());
-            put(&mut buffer, 56, [self.kind, self.kind, u32::MAX].map(u32::to_ne_bytes).as_flattened());
-            put(&mut buffer, 104, (RESULTS as u64).to_ne_bytes());
-            // SAFETY: the kernel accesses the head, and as many bytes after it as the head says.
-            unsafe { sys::ioctl(file, TREE_SEARCH_V2, &mut buffer) }?;
+        let key = [self.tree, self.object, self.object, from, u64::MAX, self.since, u64::MAX];
+        put(&mut buffer, 0, key.map(u64::to_ne_bytes).as_flattened());
+        put(&mut buffer, 56, [self.kind, self.kind, u32::MAX].map(u32::to_ne_bytes).as_flattened());
+        put(&mut buffer, 104, (RESULTS as u64).to_ne_bytes());
+        // SAFETY: the kernel accesses the head, and as many bytes after it as the head says.
+        unsafe { sys::ioctl(file, TREE_SEARCH_V2, &mut buffer) }?;
 
-            let item_count = u32::from_ne_bytes(field(&buffer, 64));
-            let mut rest = &buffer[HEAD..];
-            for _ in 0..item_count {
-                let offset = u64::from_ne_bytes(field(rest, 16));
-                from = offset.checked_add(1);
-                let item_bytes = u32::from_ne_bytes(field(rest, 28)) as usize;
-                let (item, after) = rest[32..].split_at(item_bytes);
-                visit(offset, item);
-                rest = after;
-            }
+        let item_count = u32::from_ne_bytes(field(&buffer, 64));
+        let mut rest = &buffer[HEAD..];
+        let mut next_page = None;
+        for _ in 0..item_count {
+            let offset = u64::from_ne_bytes(field(rest, 16));
+            next_page = offset.checked_add(1);
+            let item_bytes = u32::from_ne_bytes(field(rest, 28)) as usize;
+            let (item, after) = rest[32..].split_at(item_bytes);
+            visit(offset, item);
+            rest = after;
         }
-        Ok(())
+        Ok(next_page)
     }
 }

@@ -20,6 +20,7 @@
 
 mod btrfs;
 pub mod cache_disk;
+mod changes;
 mod error;
 mod ext4;
 mod fs_tools;
@@ -38,6 +39,7 @@ mod sys;
 mod volumes;
 mod wal_files;
 
+pub use changes::changed_ranges;
 pub use error::{Error, Fault};
 pub use ext4::Usage;
 pub use guest_mark::{GUEST_OWNER, is_marked, mark};

@@ -22,6 +22,8 @@ pub(crate) const DETACH_WAIT: DurationMs = DurationMs::from_secs(3);
 pub(crate) const ATTACH_ATTEMPTS: i32 = 4096;
 /// Up to this many files, each mount is preceded by a full check. It takes about a second then.
 pub(crate) const FULL_CHECK_INODES: u32 = 200_000;
+/// The most ranges that a comparison of two images returns. They take 4 MiB of memory.
+pub(crate) const CHANGED_RANGES: usize = 1 << 18;
 /// How long a program may run.
 pub(crate) const PROGRAM_TIME: DurationMs = DurationMs::from_secs(3600);
 /// Bytes of a program's output that are kept.

@@ -1,6 +1,7 @@
 //! Pools on real disks, with the real kernel and programs. They need root.
 
 mod cache_disk;
+mod changes;
 mod crashes;
 mod damage;
 mod full_disk;
