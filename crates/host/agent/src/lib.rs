@@ -8,8 +8,8 @@
 //! They keep running when the agent ends, and the next
 //! agent with the same data directory adopts them. After a reboot the agent starts them again from the stored plan.
 //!
-//! Stored data has four layers, and each imports only those before it: `volumes`, `volume_jobs`, `databases` and
-//! `volume_workers`.
+//! Stored data has five layers, and each imports only those before it: `volumes`, `volume_jobs`, `volume_moves`,
+//! `databases` and `volume_workers`.
 //!
 //! Images, the network, logs and the host have crates of their own: `holdfast_agent_images` and its neighbours.
 
@@ -32,6 +32,7 @@ mod secrets;
 mod sleep;
 mod state;
 mod volume_jobs;
+mod volume_moves;
 mod volume_workers;
 mod volumes;
 

@@ -1,10 +1,12 @@
 //! The task of each volume: it follows the plan, and runs the volume's jobs while it may be written.
 //!
-//! This is the top layer of stored data. It imports `volumes`, `volume_jobs` and `databases`, and puts them together.
+//! This is the top layer of stored data. It imports `volumes`, `volume_jobs`, `volume_moves` and `databases`, and puts
+//! them together.
 
 use crate::{
     databases::{self, Postgres},
     volume_jobs::{self, Failed, WantedBackup},
+    volume_moves,
     volumes::{
         VOLUME_CHECK_INTERVAL, Volume, Volumes,
         lifecycle::{Load, Next, StepError},
@@ -49,7 +51,10 @@ pub(crate) async fn run(volumes: Arc<Volumes>) {
         for volume in volumes.take_new() {
             let volumes = Arc::clone(&volumes);
             workers.spawn(async move {
-                run_worker(Arc::clone(&volume), &volumes).await;
+                tokio::select! {
+                    () = run_worker(Arc::clone(&volume), &volumes) => {}
+                    () = volume_moves::follow_up(&volume) => {}
+                }
                 volume
             });
         }
@@ -100,7 +105,7 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
             tracing::error!(volume = %volume.id, ?ended, "volume jobs exited; restarting them");
             running_jobs = None;
         }
-        let is_writable = is_planned && volume.blocker().is_none();
+        let is_writable = is_planned && may_run_jobs(&volume);
         if !is_writable && let Some(jobs) = running_jobs.take() {
             jobs.stop().await;
         }
@@ -123,7 +128,7 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
         }
 
         // Check the blocker again, because the step may have changed it.
-        if running_jobs.is_none() && is_planned && volume.blocker().is_none() {
+        if running_jobs.is_none() && is_planned && may_run_jobs(&volume) {
             running_jobs = Some(Jobs::start(&volume));
         }
 
@@ -132,6 +137,11 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
         let interval = if is_settled { AGENT_RECONCILE } else { VOLUME_CHECK_INTERVAL };
         let _ = timeout(interval.into(), changes.changed()).await;
     }
+}
+
+/// A volume that a move has made has no backups and no archive until it has taken the place of the old one.
+fn may_run_jobs(volume: &Volume) -> bool {
+    volume.blocker().is_none() && !volume.is_arriving()
 }
 
 /// Reports damage and unmounts. With `jobs` it also follows the plan.
@@ -247,6 +257,7 @@ async fn fill_from_origin(
             let source = find_source(volumes, *id)?;
             databases::origins::upgrade(volume, &source, cancel).await
         }
+        Some(Origin::Move { volume: from }) => volume_moves::receive(volume, *from, cancel).await,
         None | Some(Origin::Empty | Origin::Snapshot { .. }) => Ok(()),
     }
 }

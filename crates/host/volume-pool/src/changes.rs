@@ -14,6 +14,7 @@ use crate::{
     ext4::BLOCK,
     limits,
 };
+use rustix::{fs::SeekFrom, io::Errno};
 use std::{fs::File, io, ops::Range};
 
 /// Sorted ranges, of which there are never more than `limit`.
@@ -73,6 +74,25 @@ pub fn changed_ranges(base: &File, new: &File) -> io::Result<Vec<Range<u64>>> {
         offset = end;
     }
     Ok(changed.ranges)
+}
+
+/// Returns sorted byte ranges of an image outside of which it has only holes. It may be a plain image.
+pub(crate) fn data_ranges(image: &File) -> io::Result<Vec<Range<u64>>> {
+    let mut data = Ranges::new(limits::CHANGED_RANGES);
+    let mut end = 0;
+    while let Some(start) = next_data(image, end)? {
+        end = rustix::fs::seek(image, SeekFrom::Hole(start))?;
+        data.push(start..end);
+    }
+    Ok(data.ranges)
+}
+
+/// The offset of the first data at or after `from`; `None` if only a hole follows.
+pub(crate) fn next_data(image: &File, from: u64) -> io::Result<Option<u64>> {
+    match rustix::fs::seek(image, SeekFrom::Data(from)) {
+        Err(Errno::NXIO) => Ok(None),
+        found => Ok(Some(found?)),
+    }
 }
 
 impl<'a> Cursor<'a> {

@@ -9,12 +9,15 @@
 //! mnt/ID.backup  ID.aside   temporary: the snapshot of a backup, the copy of a verification
 //! mnt/ID.copy               temporary: a snapshot or a backup that is mounted to read its files
 //! mnt/ID.new  ID.aside.new  temporary: being filled
+//! mnt/ID.round-5f…          a snapshot that a move sends, with the id of its round
+//! mnt/ID.incoming           what a move has received; once the volume exists, the last round as it arrived
 //! volumes/                  a tmpfs, so that mounting needs no room on the host
 //! volumes/ID  ID.aside      where an image is mounted
 //! ```
 
 use crate::error::{Context, Error, if_exists};
 use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
 use std::{
     fmt, fs,
     path::{Path, PathBuf},
@@ -63,7 +66,13 @@ pub enum Snapshot {
     Numbered(u32),
     /// The one that a backup reads. The next one replaces it, and it is removed when the pool is next opened.
     Backup,
+    /// One that a move sends. It is kept until it is deleted, so that an interrupted round can be resumed.
+    Round(RoundId),
 }
+
+/// Names the content of an image in one round of a move. It is a random number, so no two contents get the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RoundId(pub u64);
 
 /// A subvolume of the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +80,7 @@ pub(crate) enum Entry {
     Ready(Image),
     New(Image),
     Snapshot(VolumeId, Snapshot),
+    Incoming(VolumeId),
 }
 
 /// The directory of a pool.
@@ -102,6 +112,8 @@ impl fmt::Display for Entry {
             Self::New(image) => write!(f, "{image}.new"),
             Self::Snapshot(id, Snapshot::Numbered(number)) => write!(f, "{id}.{number}"),
             Self::Snapshot(id, Snapshot::Backup) => write!(f, "{id}.backup"),
+            Self::Snapshot(id, Snapshot::Round(round)) => write!(f, "{id}.round-{:016x}", round.0),
+            Self::Incoming(id) => write!(f, "{id}.incoming"),
         }
     }
 }
@@ -110,6 +122,10 @@ impl Entry {
     fn parse(name: &str) -> Option<Self> {
         let (id, suffix) = name.split_once('.').unwrap_or((name, ""));
         let id = id.parse().ok()?;
+        if let Some(digits) = suffix.strip_prefix("round-") {
+            let round = RoundId(u64::from_str_radix(digits, 16).ok()?);
+            return Some(Self::Snapshot(id, Snapshot::Round(round)));
+        }
         Some(match suffix {
             "" => Self::Ready(Image::Volume(id)),
             "aside" => Self::Ready(Image::Aside(id)),
@@ -121,6 +137,7 @@ impl Entry {
             "import" => Self::Ready(Image::Import(id)),
             "import.new" => Self::New(Image::Import(id)),
             "backup" => Self::Snapshot(id, Snapshot::Backup),
+            "incoming" => Self::Incoming(id),
             number => Self::Snapshot(id, Snapshot::Numbered(number.parse().ok()?)),
         })
     }
@@ -128,7 +145,7 @@ impl Entry {
     pub(crate) fn volume(self) -> VolumeId {
         match self {
             Self::Ready(image) | Self::New(image) => image.volume(),
-            Self::Snapshot(id, _) => id,
+            Self::Snapshot(id, _) | Self::Incoming(id) => id,
         }
     }
 
@@ -138,7 +155,13 @@ impl Entry {
     }
 
     pub(crate) fn is_temporary(self) -> bool {
-        !matches!(self, Self::Ready(Image::Volume(_)) | Self::Snapshot(_, Snapshot::Numbered(_)))
+        let is_kept =
+            matches!(self, Self::Ready(Image::Volume(_)) | Self::Snapshot(_, Snapshot::Numbered(_)));
+        !is_kept && !self.is_of_move()
+    }
+
+    pub(crate) fn is_of_move(self) -> bool {
+        matches!(self, Self::Incoming(_) | Self::Snapshot(_, Snapshot::Round(_)))
     }
 
     /// The entry's name in messages.
@@ -203,8 +226,18 @@ impl Layout {
 
     /// The images in the pool that may be written to their full size.
     pub(crate) fn writable_images(&self) -> Result<Vec<PathBuf>, Error> {
-        let writable = self.entries()?.into_iter().filter(|entry| entry.is_writable());
-        Ok(writable.map(|entry| self.image(entry)).filter(|path| !is_plain(path)).collect())
+        let entries = self.entries()?;
+        let mut images = Vec::new();
+        for &entry in &entries {
+            // An incoming image is not written again once a volume has been made from it.
+            let is_complete =
+                matches!(entry, Entry::Incoming(id) if entries.contains(&Entry::Ready(id.into())));
+            let path = self.image(entry);
+            if entry.is_writable() && !is_complete && !is_plain(&path) {
+                images.push(path);
+            }
+        }
+        Ok(images)
     }
 
     pub(crate) fn mounts(&self) -> PathBuf {

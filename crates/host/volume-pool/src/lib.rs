@@ -14,7 +14,8 @@
 //! - No volume stays frozen.
 //! - The host neither mounts nor checks an image that a guest may have written.
 //!
-//! The pool keeps no records: the names of its subvolumes and the kernel's mounts are all of its state.
+//! The pool keeps no records: its state is the names of its subvolumes, the kernel's mounts, and the position of each
+//! [`Incoming`] image.
 //!
 //! [`Scratch`] is apart from the pool: a file system for what an instance writes outside of volumes.
 
@@ -26,15 +27,18 @@ mod ext4;
 mod fs_tools;
 mod guest_mark;
 mod guests;
+mod incoming;
 mod layout;
 mod ledger;
 mod limits;
 mod loop_device;
+mod outgoing;
 mod plain;
 mod pool;
 mod reservations;
 mod scratch;
 mod snapshots;
+pub mod stream;
 mod sys;
 mod volumes;
 mod wal_files;
@@ -43,7 +47,9 @@ pub use changes::changed_ranges;
 pub use error::{Error, Fault};
 pub use ext4::Usage;
 pub use guest_mark::{GUEST_OWNER, is_marked, mark};
-pub use layout::{Image, Snapshot};
+pub use incoming::{Incoming, Original};
+pub use layout::{Image, RoundId, Snapshot};
+pub use outgoing::{Outgoing, RoundImage};
 pub use pool::{Pool, cut_power, release};
 pub use scratch::{Scratch, ScratchUsage};
 pub use snapshots::SnapshotStats;

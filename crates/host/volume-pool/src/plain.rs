@@ -13,7 +13,7 @@ use crate::{
     loop_device::LoopDevice,
     pool::{Pool, allocate},
     sys,
-    wal_files::WalFiles,
+    wal_files::{Segments, WalFiles},
 };
 use holdfast_types::{
     ByteSize, VolumeId,
@@ -160,6 +160,7 @@ impl Pool {
     pub(crate) fn with_wal(
         &self,
         id: VolumeId,
+        segments: Segments,
         action: impl FnOnce() -> Result<(), Error>,
     ) -> Result<Duration, Error> {
         let image = Image::Wal(id);
@@ -175,7 +176,10 @@ impl Pool {
         // Complete segments are copied before the freeze, so that commits wait only for the rest.
         let copy = self.hold_back(id, 0).and_then(|()| live.copy_to(&data.join(WAL_DIR), size));
         let pause = copy.and_then(|mut copy| {
-            copy.add_complete(&data)?;
+            match segments {
+                Segments::ForRecovery => copy.add_complete(&data)?,
+                Segments::Retained => copy.add_retained()?,
+            }
             self.while_frozen(image, &sys::open(&wal)?, || copy.add_needed(&data).and_then(|()| action()))
         });
 

@@ -125,7 +125,12 @@ impl Pool {
         }
         let Some(root) = sys::mounted(&path)? else { return Ok(false) };
         // A restore or a verification writes much, and ends with a deletion or a new volume.
-        if self.layout.entries()?.iter().any(|entry| entry.is_temporary() && entry.is_writable()) {
+        let entries = self.layout.entries()?;
+        if entries.iter().any(|entry| entry.is_temporary() && entry.is_writable()) {
+            return Ok(false);
+        }
+        // A move would have to send relocated blocks again, and its last round would wait for the pool to grow.
+        if entries.iter().any(|entry| entry.is_of_move()) {
             return Ok(false);
         }
         if btrfs::is_cleaning(&root).context("inspect", &path)? {

@@ -9,6 +9,7 @@ use crate::{
     pool::Pool,
     reservations::Reservation,
     sys,
+    wal_files::Segments,
 };
 use holdfast_types::{ByteSize, VolumeId};
 use std::{
@@ -44,7 +45,7 @@ impl Pool {
         let root = self.root_containing(Entry::Ready(id.into()))?;
         let entry = Entry::Snapshot(id, which);
         match which {
-            Snapshot::Numbered(_) => self.refuse_existing(entry)?,
+            Snapshot::Numbered(_) | Snapshot::Round(_) => self.refuse_existing(entry)?,
             Snapshot::Backup => self.remove(&root, entry)?,
         }
         self.take(&root, id, entry, Access::ReadOnly)
@@ -193,7 +194,9 @@ impl Pool {
         // Flush once more right before the freeze, so that writers are paused for as short a time as possible.
         rustix::fs::syncfs(&dir).context("sync", &mount_point)?;
         let pause = if has_wal {
-            self.with_wal(id, || self.while_frozen(id.into(), &dir, create).map(drop))?
+            let is_for_move = matches!(entry, Entry::Snapshot(_, Snapshot::Round(_)));
+            let segments = if is_for_move { Segments::Retained } else { Segments::ForRecovery };
+            self.with_wal(id, segments, || self.while_frozen(id.into(), &dir, create).map(drop))?
         } else {
             self.while_frozen(id.into(), &dir, create)?
         };
@@ -207,7 +210,7 @@ impl Pool {
         Ok(SnapshotStats { pause, reserved })
     }
 
-    fn reserve_snapshot(&self, id: VolumeId) -> Result<(Reservation<'_>, ByteSize), Error> {
+    pub(crate) fn reserve_snapshot(&self, id: VolumeId) -> Result<(Reservation<'_>, ByteSize), Error> {
         let path = self.image_path(id);
         let bytes = btrfs::bytes_in_place(&sys::open(&path)?).context("measure", &path)?;
         let wal_bytes = match rustix::fs::statvfs(self.data_dir(Image::Wal(id))) {

@@ -50,6 +50,12 @@ pub(crate) fn sync(path: &Path) -> Result<(), Error> {
     open(path)?.sync_all().context("sync", path)
 }
 
+/// Starts to write a file's cached data to the disk, so that a later sync has little to wait for.
+pub(crate) fn start_writeback(file: &File) {
+    // SAFETY: the call accesses no memory. Its errors are reported by the later sync.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
 /// Makes a directory and its parents, for the owner only.
 pub(crate) fn make_dir(path: &Path) -> Result<(), Error> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).context("create", path)

@@ -27,6 +27,15 @@ pub(crate) struct WalFiles {
     path: PathBuf,
 }
 
+/// The segments that a snapshot gets.
+#[derive(Clone, Copy)]
+pub(crate) enum Segments {
+    /// Those that a recovery from the last checkpoint reads.
+    ForRecovery,
+    /// Also the earlier ones that replication slots hold. The database must not be running.
+    Retained,
+}
+
 /// A copy that is being made.
 pub(crate) struct WalCopy<'a> {
     from: &'a WalFiles,
@@ -111,6 +120,13 @@ impl WalCopy<'_> {
         segments.pop();
         self.add(segments)?;
         self.sync()
+    }
+
+    /// Copies all segments of a database that does not run, except those that wait to be used again.
+    pub(crate) fn add_retained(&mut self) -> Result<(), Error> {
+        let mut names = self.from.names()?;
+        names.retain(|name| self.from.is_segment_from(name, Lsn(0)));
+        self.add(names)
     }
 
     /// Copies the rest, with the history of timelines, while the WAL is frozen.

@@ -15,7 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, InstanceId,
-    limits::{EDGE_MARK, HOST_PROBE_PORT, WAKE_PORT},
+    limits::{EDGE_MARK, HOST_PROBE_PORT, MOVE_PORT, WAKE_PORT},
     network::RemoteInstance,
     plan::NodePlan,
 };
@@ -188,7 +188,8 @@ fn routed_udp(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
 
 /// The chain for what other hosts send to this host itself: answers, and the probes of agents and edges. Edges get a
 /// reset, because the kernel limits the rate of ICMP errors. Their marked UDP sockets are connected to one instance each.
-/// The agent itself checks that a connection which wakes an environment comes from an edge.
+/// The agent itself checks that a connection which wakes an environment comes from an edge, and that one which
+/// fetches a volume comes from the node in its plan.
 fn from_overlay() -> String {
     format!(
         "chain from_overlay {{
@@ -197,6 +198,7 @@ fn from_overlay() -> String {
     meta l4proto udp socket mark {EDGE_MARK} accept
     icmpv6 type echo-request accept
     tcp dport {WAKE_PORT} accept
+    tcp dport {MOVE_PORT} accept
     tcp dport {HOST_PROBE_PORT} reject with tcp reset
     {REFUSE}
   }}"

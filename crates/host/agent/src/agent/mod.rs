@@ -29,7 +29,7 @@ use crate::{
         plan_store::{OpenError, PlanStore},
     },
     volume_jobs::Copies,
-    volume_workers,
+    volume_moves, volume_workers,
     volumes::{self, Volumes},
 };
 use futures_util::FutureExt as _;
@@ -316,6 +316,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).store_reports().boxed());
         tasks.spawn(Arc::clone(&inner).send_reports().boxed());
         tasks.spawn(volume_workers::run(Arc::clone(&shared.volumes)).boxed());
+        tasks.spawn(volume_moves::listen(Arc::clone(&shared.volumes)).boxed());
         tasks.spawn(Arc::clone(&shared.volumes).watch().boxed());
         tasks.spawn(Arc::clone(&inner).send_volume_reports().boxed());
         tasks.spawn(Arc::clone(&inner).renew_leases().boxed());

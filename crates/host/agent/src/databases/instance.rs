@@ -3,7 +3,7 @@
 use super::settings::{self, SESSION_OPTIONS};
 use crate::runtime::DatabaseSetup;
 use holdfast_types::{
-    InstanceId,
+    InstanceId, VolumeId,
     database::{DATA_DIR, PORT, SCRIPT, VOLUME_PATH},
     manifest::File,
     plan::InstanceSpec,
@@ -31,7 +31,7 @@ const FILES: [(&str, &str); 11] = [
 ];
 
 /// Adds PostgreSQL's files and variables to the specification of a database. Call this after its secrets are filled in.
-fn complete(spec: &mut InstanceSpec) {
+fn complete(spec: &mut InstanceSpec, moved_from: Option<VolumeId>) {
     let Some(database) = &spec.database else { return };
 
     let configuration = settings::configuration(database, spec.memory);
@@ -58,10 +58,14 @@ fn complete(spec: &mut InstanceSpec) {
     spec.variables.extend(variables.map(|(name, value)| (name.to_owned(), value)));
 
     if let Some(mount) = spec.volumes.first() {
-        // Ids begin with their creation time, so this is a lower bound for the ids of all instances on this volume.
-        let first_instance = InstanceId::from_parts(mount.volume.time(), 0);
+        // Ids begin with their creation time, so this is a lower bound for the ids of all instances on this volume, or on the
+        // one that it was moved from.
+        let first_instance = InstanceId::from_parts(moved_from.unwrap_or(mount.volume).time(), 0);
         spec.variables.insert("HOLDFAST_VOLUME".to_owned(), mount.volume.to_string());
         spec.variables.insert("HOLDFAST_VOLUME_FIRST_INSTANCE".to_owned(), first_instance.to_string());
+    }
+    if let Some(old_volume) = moved_from {
+        spec.variables.insert("HOLDFAST_VOLUME_MOVED_FROM".to_owned(), old_volume.to_string());
     }
 }
 

@@ -21,7 +21,7 @@ use holdfast_agent_network::{
 };
 use holdfast_os::{Clock, SystemClock};
 use holdfast_types::{
-    InstanceId,
+    InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
 };
 use std::{io, sync::Arc};
@@ -34,6 +34,7 @@ pub(super) struct Inputs {
     pub(super) secrets: Option<SecretsFile>,
     pub(super) volumes: Vec<Bind>,
     pub(super) access: Access,
+    pub(super) moved_from: Option<VolumeId>,
 }
 
 impl Subsystems {
@@ -54,7 +55,7 @@ impl Subsystems {
 
     /// Gives an instance an address, creates its container, and connects it to the network. Does not start its program.
     async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
-        let Inputs { spec, image, layers, secrets, volumes, access } = inputs;
+        let Inputs { spec, image, layers, secrets, volumes, access, moved_from } = inputs;
         let reservation = Reservation::planned(self.plans.borrow().as_deref(), id, &spec)?;
 
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(network_failed)?;
@@ -74,6 +75,7 @@ impl Subsystems {
             secrets,
             volumes,
             access,
+            moved_from,
             network: Some(NetworkSettings {
                 ipv4: endpoint.address,
                 nameserver: self.network.addresses.gateway(),

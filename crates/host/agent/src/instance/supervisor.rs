@@ -594,6 +594,7 @@ impl Supervisor {
             secrets: prepared.secrets.clone(),
             volumes: binds,
             access: prepared.volumes.access_to_prepare(),
+            moved_from: prepared.volumes.moved_from(),
         };
 
         let tenant = Tenant::of(spec);

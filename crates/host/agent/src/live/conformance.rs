@@ -81,6 +81,7 @@ impl Fixture {
     pub(super) async fn create(&self, app: &Instance) -> Result<(), StartError> {
         let bind = |mount: &Mount| Bind { source: self.volume(), mount: mount.clone() };
         let parts = Parts {
+            moved_from: None,
             reservation: Reservation::unchecked(app.spec.memory),
             layers: crate::runtime::folders::Layers::new(),
             spec: Arc::new(self.spec(app)),

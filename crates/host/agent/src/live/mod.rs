@@ -19,6 +19,7 @@ mod firewall;
 mod instance;
 mod logs;
 mod microvms;
+mod moves;
 mod network;
 mod probe;
 mod processes;

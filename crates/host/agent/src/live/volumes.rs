@@ -61,7 +61,7 @@ impl Host {
     }
 
     /// The detail of the wait that an instance reports now.
-    async fn wait_waiting(&self, id: InstanceId, wanted: Reason) -> String {
+    pub(super) async fn wait_waiting(&self, id: InstanceId, wanted: Reason) -> String {
         let now = || match self.control.seen(id).pop() {
             Some(Change::Waiting { reason, detail }) if reason == wanted => Some(detail),
             _ => None,
@@ -75,7 +75,7 @@ impl Host {
     }
 
     /// Kills the agent, and waits until its threads, which a real kill would end too, have dropped the control plane.
-    async fn kill_agent_and_threads(&mut self) {
+    pub(super) async fn kill_agent_and_threads(&mut self) {
         self.kill_agent().await;
         wait_until("the threads of the agent have ended", || Arc::strong_count(&self.control) == 1).await;
     }

@@ -26,7 +26,7 @@ use holdfast_agent_host::{
 use holdfast_agent_images::{UnpackedImage, rootfs};
 use holdfast_guest::shared::{program_check, programs};
 use holdfast_types::{
-    InstanceId,
+    InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
 };
 use serde_json::Value;
@@ -43,8 +43,8 @@ impl<F: FnOnce(Value, &Identity) -> Result<Value, StartError> + Send + 'static> 
 /// What the instance of a database needs beyond its specification. Both functions ignore other instances.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DatabaseSetup {
-    /// Adds files and variables, after the secrets are filled in.
-    pub(crate) complete: fn(&mut InstanceSpec),
+    /// Adds files and variables, after the secrets are filled in. The second argument is [`Parts::moved_from`].
+    pub(crate) complete: fn(&mut InstanceSpec, Option<VolumeId>),
     /// Returns the rules for `nft` in the network namespace of the instance, if it needs any.
     pub(crate) isolation_rules: fn(&InstanceSpec) -> Option<String>,
 }
@@ -95,6 +95,7 @@ impl Host<'_> {
             config,
             mut volumes,
             access,
+            moved_from,
             network,
             on_prepared,
         } = parts;
@@ -117,7 +118,7 @@ impl Host<'_> {
         let view = rootfs::view(&paths, &image.layers).map_err(root_failed)?;
         let identity = user::of_instance(&view.root, spec, &image.config)?;
         expand(&mut effective_spec, image, secrets.as_ref())?;
-        (self.database_setup.complete)(&mut effective_spec);
+        (self.database_setup.complete)(&mut effective_spec, moved_from);
 
         let wanted_volume_count = volumes.len().max(spec.volumes.len());
         folders::check(spec, &layers)?;

@@ -256,6 +256,8 @@ pub(crate) struct Parts {
     pub(crate) config: Option<PathBuf>,
     pub(crate) volumes: Vec<Bind>,
     pub(crate) access: Access,
+    /// The volume whose data a move has brought into its first volume.
+    pub(crate) moved_from: Option<VolumeId>,
     /// `None`: it will have only its loopback interface.
     pub(crate) network: Option<NetworkSettings>,
     /// Called when the directory of the instance is prepared, before any output.

@@ -199,6 +199,7 @@ impl OneOffs {
         let volumes =
             spec.volumes.iter().map(|mount| Bind { source: data.clone(), mount: mount.clone() }).collect();
         let parts = Parts {
+            moved_from: None,
             reservation: reservation.clone(),
             layers: super::folders::Layers::new(),
             volumes,

@@ -89,7 +89,10 @@ impl Attachment {
                 return;
             };
             let is_new = volume.record().report.condition == Condition::Creating;
-            if !is_new || began.elapsed() >= Duration::from(VOLUME_CHECK_INTERVAL) {
+            if is_new && volume.is_arriving() {
+                // The instance has all that it can get without the volume, so the move may stop the app.
+                report(Self::in_use());
+            } else if !is_new || began.elapsed() >= Duration::from(VOLUME_CHECK_INTERVAL) {
                 report(blocker);
             }
             changes.next(VOLUME_CHECK_INTERVAL).await;
@@ -100,6 +103,11 @@ impl Attachment {
     pub(crate) fn predecessor(&self) -> Option<InstanceSpec> {
         let last = self.volumes().next()?.record().writer.clone()?;
         if last.id == self.writer.id { None } else { Some(last.spec) }
+    }
+
+    /// The volume whose data a move has brought into its first volume.
+    pub(crate) fn moved_from(&self) -> Option<VolumeId> {
+        self.volumes().next()?.record().moved_from
     }
 
     /// Whether the instance is the writer of all its volumes.

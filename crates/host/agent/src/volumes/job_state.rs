@@ -3,12 +3,16 @@
 use crate::metrics::NamedCount;
 use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
 use holdfast_os::SealingKey;
-use holdfast_types::{database::DatabaseUsage, volume::BackupStore};
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+use holdfast_types::{database::DatabaseUsage, volume::BackupStore, volume_move::Progress};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
 };
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 /// Restores that run at the same time on one node. One environment gets two.
 const NODE_RESTORES: usize = 5;
@@ -36,6 +40,12 @@ pub(crate) struct JobState {
     pub(crate) upload_wanted: Notify,
     /// Notified when a series of WAL needs its base backup.
     pub(crate) series_begun: Notify,
+    /// Held while the snapshots of a move's rounds are taken, read or deleted.
+    pub(crate) sending: Mutex<()>,
+    /// Ends the newest connection over which the volume is sent.
+    pub(crate) move_connection: parking_lot::Mutex<CancellationToken>,
+    /// Present while a move fills the volume.
+    pub(crate) move_progress: parking_lot::Mutex<Option<Progress>>,
 }
 
 /// What the jobs of all volumes share.
@@ -47,6 +57,8 @@ pub(crate) struct Node {
     pub(crate) restores: TenantPool,
     /// The key of the node's copies of backup stores. Locked while one of them is used.
     pub(crate) key: parking_lot::Mutex<Option<SealingKey>>,
+    /// The time up to which the moves from this node have used their share of the disk and the link.
+    pub(crate) moves_booked_until: parking_lot::Mutex<Instant>,
     pub(crate) backups: Counter,
     pub(crate) verifications: Counter,
 }
@@ -64,6 +76,7 @@ impl Default for Node {
             turn: Mutex::default(),
             restores: TenantPool::new("restores", NODE_RESTORES),
             key: parking_lot::Mutex::default(),
+            moves_booked_until: parking_lot::Mutex::new(Instant::now()),
             backups: Counter::default(),
             verifications: Counter::default(),
         }

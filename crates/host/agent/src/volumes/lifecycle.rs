@@ -17,6 +17,7 @@ use super::record::{RecordError, RecordStore, error_text};
 use holdfast_types::{
     ByteSize, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, VolumePlan},
+    volume_move::Stage,
 };
 
 /// What the life of a volume needs of the pool. Each change is atomic, and durable when it returns.
@@ -91,7 +92,7 @@ pub(crate) enum Load {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     Nothing,
-    /// Fill it from the backup or the database that is its origin, and advance again.
+    /// Fill it from the backup or the volume that is its origin, and advance again.
     Restore,
 }
 
@@ -164,11 +165,15 @@ impl Lifecycle<'_> {
             Some(Origin::Snapshot { volume, number }) => {
                 self.storage.create_from_snapshot(self.id, *volume, *number)?;
             }
-            // Each attempt would stop the database again.
-            Some(Origin::Upgrade { .. }) if self.condition() != Condition::Creating => {
+            // Each attempt would stop the app or the database again.
+            Some(Origin::Upgrade { .. } | Origin::Move { .. }) if self.condition() != Condition::Creating => {
                 return Ok(Next::Nothing);
             }
-            Some(Origin::Backup { .. } | Origin::Copy { .. } | Origin::Upgrade { .. }) => {
+            // The move waits for its turn.
+            Some(Origin::Move { .. }) if self.plan.receiving.is_none() => return Ok(Next::Nothing),
+            Some(
+                Origin::Backup { .. } | Origin::Copy { .. } | Origin::Upgrade { .. } | Origin::Move { .. },
+            ) => {
                 return Ok(Next::Restore);
             }
         }
@@ -202,7 +207,9 @@ impl Lifecycle<'_> {
         let record = self.record.get();
         let is_large_enough = record.report.size >= size;
         let waits_until_idle = load == Load::InUse && record.grows_when_idle == Some(size);
-        let is_writable = record.report.condition == Condition::Ready && !record.is_fenced;
+        // The last round of a move may be read from the volume itself.
+        let is_leaving = self.plan.sending.is_some_and(|sending| sending.stage != Stage::Copying);
+        let is_writable = record.report.condition == Condition::Ready && !record.is_fenced && !is_leaving;
         if is_large_enough || waits_until_idle || !is_writable {
             return Ok(());
         }

@@ -23,6 +23,6 @@ pub(crate) mod snapshots;
 mod volume;
 
 pub(crate) use attachment::{Attachment, VOLUME_CHECK_INTERVAL, runs_commands};
-pub(crate) use record::{Record, RecordError, Writer, error_text, millis};
+pub(crate) use record::{LastRound, Record, RecordError, Writer, error_text, millis};
 pub(crate) use set::Volumes;
 pub(crate) use volume::{Context, FreezeError, Volume};

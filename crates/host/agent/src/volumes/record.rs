@@ -9,6 +9,7 @@ use holdfast_os::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId, limits, plan::InstanceSpec, volume::VolumeReport,
 };
+use holdfast_volume_pool::{RoundId, RoundImage};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
@@ -28,12 +29,30 @@ pub(crate) struct Record {
     pub(crate) is_fenced: bool,
     /// The upgrade that has stopped its database. No instance gets the volume while the plan wants that one.
     pub(crate) held_for: Option<VolumeId>,
+    /// Present once a move has barred its writers. No instance, copy or job gets the volume while the plan has that move.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_round: Option<LastRound>,
+    /// The volume whose data a move has brought into this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moved_from: Option<VolumeId>,
     /// The instance that has it, or had it last. Of a shared volume: the last of the process that runs its commands.
     pub(crate) writer: Option<Writer>,
     /// The volume's usage at earlier times.
     pub(crate) samples: Samples,
     /// The state of snapshots, backups and verifications.
     pub(crate) jobs: job_record::State,
+}
+
+/// The last round of a move, on its source.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LastRound {
+    /// The new volume, which names the move.
+    pub(crate) to: VolumeId,
+    pub(crate) id: RoundId,
+    /// Whether the round is read from the unmounted volume, because that cannot have a snapshot.
+    pub(crate) is_in_place: bool,
+    /// The number under which its snapshot is listed after the move.
+    pub(crate) snapshot: Option<u32>,
 }
 
 /// An instance that got a volume.
@@ -73,6 +92,22 @@ pub(crate) struct RecordStore {
     /// Never locked while the disk is used.
     current: Mutex<Arc<Record>>,
     clock: Arc<dyn Clock>,
+}
+
+impl Record {
+    /// Notes the number of the last round's snapshot, so that no other snapshot gets it.
+    pub(crate) fn number_last_round(&mut self, number: u32) {
+        self.jobs.snapshots.last = self.jobs.snapshots.last.max(number);
+        if let Some(last) = &mut self.last_round {
+            last.snapshot = Some(number);
+        }
+    }
+}
+
+impl LastRound {
+    pub(crate) fn image(self) -> RoundImage {
+        if self.is_in_place { RoundImage::LastInPlace(self.id) } else { RoundImage::LastSnapshot(self.id) }
+    }
 }
 
 impl RecordStore {

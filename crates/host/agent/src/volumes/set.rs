@@ -33,7 +33,7 @@ pub(crate) struct Volumes {
     new: Mutex<Vec<Arc<Volume>>>,
     applied: Notify,
     measured: Mutex<NodeVolumes>,
-    /// Notified when a volume has got or given back its room.
+    /// Notified when a volume has got or given back its room, and when its move is ready for the last round.
     pub(crate) room_changed: Notify,
 }
 
@@ -265,11 +265,18 @@ impl Volumes {
 
         let mut measured = self.measured.lock();
         let has_same_volumes = measured.usage.keys().eq(usage.keys());
-        if !has_same_volumes {
+        // The log stops an app as soon as the moves of its volumes have estimates.
+        if !has_same_volumes || estimated_moves(&measured.usage) != estimated_moves(&usage) {
             self.room_changed.notify_one();
         }
         *measured = NodeVolumes { room, unsupported, usage };
     }
+}
+
+/// Counts the volumes whose moves know how long their last round would take.
+fn estimated_moves(usage: &BTreeMap<VolumeId, Usage>) -> usize {
+    let moves = usage.values().filter_map(|usage| usage.move_progress.as_ref());
+    moves.filter(|progress| progress.last_round.is_some()).count()
 }
 
 /// Checks a volume for errors and measures its usage. Returns `None` if the volume takes no space or cannot be measured.
@@ -283,6 +290,12 @@ fn inspect(volume: &Volume) -> Option<Usage> {
 
     match record.report.condition {
         Condition::Deleted => return None,
+        // The image that a move fills has the room of the volume, also while no task works on it.
+        Condition::Creating if pool.incoming_path(volume.id).exists() => {
+            let free = volume.plan.borrow().size;
+            let move_progress = volume.jobs.move_progress.lock().clone();
+            return Some(Usage { free, move_progress, ..Usage::default() });
+        }
         Condition::Creating | Condition::Failed(_) if activity.is_none() => return None,
         Condition::Creating | Condition::Failed(_) => {
             // A job is still filling the volume, so report its planned size.
@@ -327,6 +340,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         memory_wait,
         grows_when_idle: record.grows_when_idle.is_some(),
         database: archive_state::database_usage(volume),
+        move_progress: None,
     })
 }
 

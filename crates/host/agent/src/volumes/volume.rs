@@ -3,7 +3,7 @@
 use super::{
     job_state::{self, JobState},
     lifecycle::{Lifecycle, Load},
-    record::{Record, RecordError, RecordStore},
+    record::{LastRound, Record, RecordError, RecordStore},
 };
 use crate::{
     control_link::ControlLink,
@@ -23,6 +23,7 @@ use holdfast_types::{
     microvm::MicroVm,
     plan::{Desired, NodePlan, Reason},
     volume::{Condition, DesiredVolume, Mount, Origin, Sharing, Storage, VolumePlan},
+    volume_move::Stage,
 };
 use holdfast_volume_pool::Image;
 use parking_lot::Mutex;
@@ -92,6 +93,8 @@ pub(crate) struct State {
 pub(crate) enum Holder {
     /// Files are copied into or out of it.
     Copy,
+    /// A move stores that nothing may write any more.
+    Move,
     /// An instance that has not become ready yet.
     Starting,
     /// An instance that has become ready.
@@ -227,6 +230,9 @@ impl Volume {
         if !claim.take_if(Holder::Copy, |claim| !claim.has_rivals()) {
             return Err(ClaimError::InUse);
         }
+        if let Some(revocation) = self.revocation() {
+            return Err(ClaimError::Unusable(revocation));
+        }
 
         if self.context.pool.is_plain(Image::Wal(self.id)) {
             claim.move_to_storage(Storage::Pooled).await?;
@@ -239,6 +245,42 @@ impl Volume {
 
         self.update(|record| record.jobs.mark_used(SystemClock.now())).await?;
         Ok(claim)
+    }
+
+    /// Durably keeps all writers from it while the plan has the move of this round. Returns false, and does nothing, if a
+    /// claim or a process has the volume: an app that is still stopping is not disturbed. Blocks.
+    pub(crate) fn bar_writers(&self, last: LastRound) -> Result<bool, RecordError> {
+        let mut is_free = false;
+        self.state.send_if_modified(|state| {
+            is_free = state.holder.is_none() && !self.has_processes();
+            if is_free {
+                state.holder = Some(Holder::Move);
+            }
+            false
+        });
+        if !is_free {
+            return Ok(false);
+        }
+
+        // The next holder finds the bar before it mounts the volume or starts its program.
+        let stored = self.update_blocking(|record| record.last_round = Some(last));
+        self.state.send_modify(|state| state.holder = None);
+        stored.map(|()| true)
+    }
+
+    /// Whether a move has barred its writers, and the plan still has that move.
+    fn is_barred(&self) -> bool {
+        let planned = self.plan.borrow().sending.map(|sending| sending.to);
+        self.record().last_round.is_some_and(|last| Some(last.to) == planned)
+    }
+
+    /// Whether a move makes it, and the old volume is still the one that counts.
+    pub(crate) fn is_arriving(&self) -> bool {
+        let plan = self.plan.borrow();
+        match plan.receiving {
+            Some(receiving) => receiving.stage != Stage::Moved,
+            None => matches!(plan.origin, Some(Origin::Move { .. })),
+        }
     }
 
     /// A claim that is not held.
@@ -277,6 +319,9 @@ impl Volume {
         let condition = &record.report.condition;
         if desired == DesiredVolume::Deleted || *condition == Condition::Deleted {
             return Some(self.error(Reason::VolumeUnavailable, "was deleted"));
+        }
+        if self.is_barred() {
+            return Some(self.error(Reason::VolumeUnavailable, "is being moved to another node"));
         }
         if desired == DesiredVolume::Fenced || record.is_fenced {
             return Some(self.error(Reason::VolumeUnavailable, "was replaced by a restore"));
@@ -353,6 +398,11 @@ impl Volume {
     /// Unmounts it if no instance needs it. One that is between two runs does: mounting takes time. Blocks.
     pub(crate) fn unmount_if_unused(&self) -> Result<(), holdfast_volume_pool::Error> {
         let _turn = self.operation.lock();
+        // Unmounting frees the cache of all its files, and the last round of a move would have to wait for that.
+        if self.plan.borrow().sending.is_some_and(|sending| sending.stage == Stage::Finishing) {
+            return Ok(());
+        }
+
         let plan = self.context.plans.borrow().clone();
         let mut instances = plan.iter().flat_map(|plan| plan.instances.values());
         let is_wanted = instances.any(|planned| {

@@ -185,10 +185,12 @@ prepare_database() {
 reindex() { each_database -v all="$1" -f $files/reindex.sql; }
 
 # Whether the files were written in another volume, and have come here by a restore, a recovery or a copy. Version 1.0 did not
-# note the volume, but it noted its instance, and ids sort by their time.
+# note the volume, but it noted its instance, and ids sort by their time. After a move the data goes on without a break, so
+# it keeps its logins and its logical slots.
 is_from_other_volume() {
     if [ -L $top/volume ]; then
-        [ "$(readlink $top/volume)" != "$HOLDFAST_VOLUME" ]
+        noted=$(readlink $top/volume)
+        [ "$noted" != "$HOLDFAST_VOLUME" ] && [ "$noted" != "${HOLDFAST_VOLUME_MOVED_FROM:-}" ]
     else
         # shellcheck disable=SC3012 # Dash and BusyBox compare texts too.
         [ "$(readlink $top/prepared)" \< "$HOLDFAST_VOLUME_FIRST_INSTANCE" ]
