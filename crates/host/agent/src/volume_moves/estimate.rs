@@ -25,7 +25,7 @@ impl Estimate {
         self.last_round
     }
 
-    /// Notes a round of so many bytes, and the time from its snapshot until the receiver had synced it.
+    /// Notes a round of so many bytes, and the time from its start until the receiver had synced it.
     pub(super) fn add_round(&mut self, bytes: u64, took: Duration) {
         let has_stopped_shrinking = self.previous_bytes.is_some_and(|previous| bytes >= previous / 4 * 3);
         self.previous_bytes = Some(bytes);

@@ -7,6 +7,7 @@ mod damage;
 mod full_disk;
 mod guests;
 mod lifecycle;
+mod moves;
 mod plain;
 
 use holdfast_types::{ByteSize, VolumeId};
