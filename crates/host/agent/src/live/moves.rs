@@ -1,11 +1,12 @@
 //! Moves of a volume between two agents. Both use one address on the loopback interface as their place in the overlay.
 
 use super::{
-    volumes::{VOLUME, host_with_writer, writer},
+    volumes::{VOLUME, writer},
     *,
 };
 use holdfast_types::{
     limits::MOVE_PORT,
+    manifest::BackupPolicy,
     volume::{Condition, DesiredVolume, Mount, Origin},
     volume_move::{Pace, Progress, Receiving, RoundHash, Sending, Stage},
 };
@@ -26,28 +27,36 @@ struct Move {
     target: Host,
     old: Instance,
     new: Instance,
+    /// What the plans of both volumes have in common.
+    volume: VolumePlan,
     pace: Pace,
+    is_guest_written: bool,
 }
 
 impl Move {
-    async fn new() -> Self {
+    async fn new(volume: VolumePlan) -> Self {
         for address in [NODE_ADDRESS, INSTANCE_ADDRESS] {
             run("ip", &["address", "add", &format!("{address}/128"), "dev", "lo", "nodad"]);
         }
-        let (source, old) = host_with_writer().await;
+        let mut source = Host::new();
+        let old = writer("a", 1);
+        source.start_agent().await;
+        source.plan_volume(&[&old], |plan| *plan = VolumePlan { writer: Some(old.id), ..volume.clone() });
+        source.wait_log("+a").await;
+
         let mut target = Host::new();
         target.start_agent().await;
         let mut new = writer("b", 1);
         new.spec.volumes = vec![Mount::new(NEW_VOLUME, "/data")];
-        Self { source, target, old, new, pace: Pace::Gentle }
+        Self { source, target, old, new, volume, pace: Pace::Gentle, is_guest_written: false }
     }
 
     /// Gives both nodes their plans for a stage.
     fn plan(&self, stage: Stage) {
-        let mut new_volume = fixtures::volume_plan();
+        let mut new_volume = self.volume.clone();
         new_volume.origin = Some(Origin::Move { volume: VOLUME });
         new_volume.receiving =
-            Some(Receiving { from: VOLUME, peer: NETWORK, stage, is_guest_written: false });
+            Some(Receiving { from: VOLUME, peer: NETWORK, stage, is_guest_written: self.is_guest_written });
         if stage == Stage::Moved {
             new_volume.origin = None;
             new_volume.writer = Some(self.new.id);
@@ -55,7 +64,7 @@ impl Move {
         self.target.control.planned_volumes.lock().insert(NEW_VOLUME, new_volume);
         self.target.control.declare(&[&self.new]);
 
-        let mut old_volume = fixtures::volume_plan();
+        let mut old_volume = self.volume.clone();
         old_volume.origin = None;
         old_volume.sending = Some(Sending { to: NEW_VOLUME, peer: NETWORK, stage, pace: self.pace });
         let mut old = self.old.stopped();
@@ -103,7 +112,8 @@ impl Move {
         eventually!("the target has hashed", self.new_report().move_hashes.received.is_some());
         assert!(matches!(report.move_hashes.sent, Some(RoundHash::Content(_))), "{report:?}");
         assert_eq!(report.move_hashes.sent, self.new_report().move_hashes.received);
-        eventually!("the target drops its round", subvolumes(&self.target) == [NEW_VOLUME.to_string()]);
+        let kept_round = format!("{NEW_VOLUME}.incoming");
+        eventually!("the target drops its round", !subvolumes(&self.target).contains(&kept_round));
         report
     }
 }
@@ -132,7 +142,9 @@ fn ask(from: &str, to: VolumeId) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_waits_for_exit_and_survives_restarts_of_both_agents() {
-    let mut setup = Move::new().await;
+    let backup = Some(BackupPolicy::default());
+    let mut setup = Move::new(VolumePlan { backup, ..fixtures::volume_plan() }).await;
+    let repository = setup.target.set_store("store", "secret").with_file_name(NEW_VOLUME.to_string());
     std::fs::write(setup.source.in_volume("hold"), "").expect("written");
     setup.plan(Stage::Copying);
     setup.wait_ready_to_finish().await;
@@ -153,16 +165,21 @@ async fn move_waits_for_exit_and_survives_restarts_of_both_agents() {
 
     setup.wait_received().await;
     assert!(setup.source.control.volumes.lock()[&VOLUME].snapshots.is_empty());
+    assert!(!exists(&repository), "no job runs before the move is complete");
     let report = setup.complete("+a-a+b").await;
+    eventually!(format!("a first backup: {:?}", setup.new_report()), !setup.new_report().backups.is_empty());
     assert_eq!(report.snapshots.iter().map(|snapshot| snapshot.number).collect::<Vec<_>>(), [1]);
     eventually!("no round is left", subvolumes(&setup.source) == [VOLUME.to_string(), format!("{VOLUME}.1")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bar_of_a_move_outlasts_power_cut_and_ends_with_the_move() {
-    let mut setup = Move::new().await;
+    let mut setup = Move::new(fixtures::volume_plan()).await;
+    setup.is_guest_written = true;
     setup.plan(Stage::Finishing);
     setup.wait_received().await;
+    let new_image = setup.target.paths().pool.join(format!("mnt/{NEW_VOLUME}/image"));
+    assert!(holdfast_volume_pool::is_marked(&new_image), "the plan gives the mark that the sender lacks");
 
     // Even a plan that names a writer does not lift the bar.
     setup.source.kill_agent_and_threads().await;
@@ -186,4 +203,17 @@ async fn bar_of_a_move_outlasts_power_cut_and_ends_with_the_move() {
     setup.target.control.declare(&[]);
     eventually!("the new volume is deleted", setup.new_report().condition == Condition::Deleted);
     assert!(!exists(&setup.target.paths().pool.join("pool.img")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disposable_volume_moves_once_while_stopped() {
+    let mut setup = Move::new(VolumePlan { is_disposable: true, ..fixtures::volume_plan() }).await;
+    setup.pace = Pace::Limited(ByteSize::from_mib(1));
+    setup.plan(Stage::Copying);
+    setup.wait_ready_to_finish().await;
+    assert_eq!(setup.progress().round, 0);
+
+    setup.plan(Stage::Finishing);
+    setup.wait_received().await;
+    assert!(setup.complete("+a-a+b").await.snapshots.is_empty());
 }

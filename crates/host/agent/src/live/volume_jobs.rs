@@ -36,7 +36,7 @@ fn noise(length: usize) -> Vec<u8> {
 
 impl Host {
     /// Makes a directory the backup store, and returns the volume's repository.
-    fn set_store(&self, name: &str, password: &str) -> PathBuf {
+    pub(super) fn set_store(&self, name: &str, password: &str) -> PathBuf {
         let dir = self.dir.path().join(name);
         std::fs::create_dir_all(&dir).expect("made");
         let url = dir.display().to_string();

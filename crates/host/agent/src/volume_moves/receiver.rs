@@ -81,7 +81,7 @@ async fn fetch_rounds(
     from: VolumeId,
     cancel: &CancellationToken,
 ) -> Result<(), MoveError> {
-    volume.update(move |record| record.moved_from = Some(from)).await?;
+    volume.update(move |record| record.note_move_from(from)).await?;
     let position = volume.run_blocking(|volume| open_incoming(volume)?.position()).await?;
     if is_finished(position) {
         return Ok(());

@@ -5,7 +5,7 @@
 //! [`Attachment`]. A volume that is not in the plan is left alone.
 //!
 //! This is the lowest layer of stored data. It holds the state of jobs and databases, because that is stored with the
-//! record, but it never calls them. It may import `runtime`, but not `volume_jobs`, `databases` or `volume_workers`.
+//! record, but it never calls them. It may import `runtime`, but not the layers above it, from `volume_jobs` on.
 
 pub(crate) mod archive_state;
 mod attachment;

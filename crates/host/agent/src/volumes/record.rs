@@ -7,7 +7,7 @@
 use super::{growth::Samples, job_record};
 use holdfast_os::{Clock, Disk, DiskError, Slot, SlotError, if_exists};
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, VolumeId, limits, plan::InstanceSpec, volume::VolumeReport,
+    ByteSize, DurationMs, InstanceId, Timestamp, VolumeId, limits, plan::InstanceSpec, volume::VolumeReport,
 };
 use holdfast_volume_pool::{RoundId, RoundImage};
 use parking_lot::Mutex;
@@ -95,6 +95,12 @@ pub(crate) struct RecordStore {
 }
 
 impl Record {
+    /// Notes that a move fills the volume. Its data has long been in use, so its first backup is not delayed.
+    pub(crate) fn note_move_from(&mut self, old_volume: VolumeId) {
+        self.moved_from = Some(old_volume);
+        self.jobs.mark_used(Timestamp::ZERO);
+    }
+
     /// Notes the number of the last round's snapshot, so that no other snapshot gets it.
     pub(crate) fn number_last_round(&mut self, number: u32) {
         self.jobs.snapshots.last = self.jobs.snapshots.last.max(number);
