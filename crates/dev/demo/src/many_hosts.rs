@@ -5,7 +5,9 @@ use crate::{
     scenario::{dependencies, heading, indent},
     summary::{BOOT_WAIT_S, START_S, Summary},
 };
-use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Direction, pause};
+use holdfast_testkit::{
+    Database, Failure, Hosts, Numbers, Outcome, Process, Site, Traffic, net::Direction, pause,
+};
 use std::{
     path::Path,
     process::Command,
@@ -18,6 +20,8 @@ const DETECTION: Duration = Duration::from_secs(2);
 const HOLD: Duration = Duration::from_secs(5);
 /// The path at which the app calls its database by name, and an external server.
 const UPSTREAM_PATH: &str = "/asks";
+/// The app with data on the host that is drained.
+const DATABASE: Database = Database::Sqlite;
 
 /// A run of the demo.
 pub struct Scenario {
@@ -57,7 +61,8 @@ impl Scenario {
 
     fn show(&self, arguments: &[&str]) -> Outcome {
         println!("   $ holdfast {}", arguments.join(" "));
-        println!("{}", indent(&self.site.hosts.cli(arguments)?.executed()?.stdout));
+        let output = self.site.hosts.cli(arguments)?.executed()?;
+        println!("{}", indent(&(output.stdout + &output.stderr)));
         Ok(())
     }
 
@@ -139,13 +144,34 @@ impl Scenario {
     }
 
     fn drain(&mut self) -> Outcome {
-        heading("drain h2, activate it, and spread the instances again");
-        self.show(&["nodes", "drain", "h2", "--wait"])?;
+        heading(
+            "SQLite on h2 takes numbers; drain h2 with its data, activate it, and spread the instances again",
+        );
+        let numbers = self.start_database()?;
+        self.show(&["nodes", "drain", "h2", "--move-data", "--to", "h0", "--yes"])?;
         self.site.wait_empty(2)?;
+        numbers.wait_written(20)?;
+        println!("   SQLite runs on h0, and has all {} numbers that it has acknowledged", numbers.check()?);
+        let why =
+            "a TCP client loses its connection while the app stops, sends the rest of its data, and starts";
+        self.summary.add_outage("a database moves with its host's drain", &numbers.take(), 2 * START_S, why);
+        drop(numbers);
+        self.site.hosts.run(&["stop", "--app", DATABASE.name()])?;
+
         self.site.wait_full_strength(&[0, 1])?;
         self.show(&["nodes", "activate", "h2"])?;
         self.site.spread()?;
         self.end_phase("drain a host", "an instance leaves the routes when its replacement is ready")
+    }
+
+    /// Deploys a database with a volume on h2, and starts a client that writes to it through the edge on h0.
+    fn start_database(&self) -> Outcome<Numbers> {
+        let hosts = &self.site.hosts;
+        let layout = hosts.dir().join("databases");
+        DATABASE.build(&layout)?;
+        hosts.run(&["nodes", "label", "h2", "db=yes"])?;
+        hosts.deploy(&DATABASE.manifest(&layout, DATABASE.route(), "1"))?;
+        Numbers::start(DATABASE, hosts.host(0))
     }
 
     fn kill_host(&mut self) -> Outcome {

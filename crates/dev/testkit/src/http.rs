@@ -22,7 +22,7 @@ use tokio_rustls::{
 };
 
 /// The `Host` header of requests without TLS.
-pub(crate) const PLAIN_HOST: &str = "plain.example";
+pub const PLAIN_HOST: &str = "plain.example";
 
 /// The destination of requests.
 #[derive(Clone)]

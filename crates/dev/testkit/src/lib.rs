@@ -63,7 +63,7 @@ mod receiver;
 pub use receiver::Receiver;
 
 mod http;
-pub use http::{Connection, PlainResponse, Target, get_blocking, get_from_host, get_plain};
+pub use http::{Connection, PLAIN_HOST, PlainResponse, Target, get_blocking, get_from_host, get_plain};
 
 mod metrics;
 pub use metrics::{CLOSED_FIRST, Metrics, OPEN};

@@ -243,6 +243,7 @@ const SAMPLES: &[&str] = &[
     "volumes copy-out data - --snapshot 1",
     "volumes delete data --force --reason unused",
     "volumes trust data --reason ours",
+    "move db --to two --rate 20Mi --max-pause 1m --deadline 2h",
     "backups show",
     "backups enable s3://backups/holdfast --key-file recovery.key",
     "backups list s3://backups/holdfast --key-file recovery.key",

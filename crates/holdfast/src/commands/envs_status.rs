@@ -241,7 +241,7 @@ fn note_lines(status: &EnvStatus) -> Vec<String> {
             }
         }
         if volume.state == VolumeState::Fenced {
-            notes.push(fenced_note(volume));
+            notes.push(volume.after_move.clone().unwrap_or_else(|| fenced_note(volume)));
         }
     }
 

@@ -39,6 +39,7 @@ mod login;
 mod logs;
 mod memory_caps;
 mod microvms;
+mod moves;
 mod next_step;
 mod node_label_drain;
 mod node_links;
@@ -308,6 +309,14 @@ pub enum Daily {
     #[command(add = Uses::READ | Uses::ENV)]
     #[command(add = Listing::new(Group::AddressesAndData, 60))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
+    /// Move your app to another machine with its data, or show its moves
+    ///
+    /// The volumes are copied while the app runs. Then it stops for a moment, in which HTTP requests wait, and starts on
+    /// the new machine. Nothing is lost, and no backup store is needed. Without --to, this lists the moves, or with
+    /// --wait follows the one that is under way.
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::new(Group::AddressesAndData, 65))]
+    Move(moves::MoveArgs),
     /// Back up the whole cluster, and recover it on a new machine
     #[command(add = Uses::READ)]
     #[command(add = Listing::new(Group::AddressesAndData, 70))]
@@ -529,6 +538,7 @@ fn may_follow_deploy(command: &Daily) -> bool {
             | Daily::Db(_)
             | Daily::Git(_)
             | Daily::Rollback(_)
+            | Daily::Move(_)
             | Daily::Restart { .. }
             | Daily::Scale { .. }
             | Daily::Stop { .. }
@@ -596,6 +606,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Db(OptionalVerb { verb }) => db::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
+        Daily::Move(args) => moves::run(context, args).await,
         Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,
 
         Daily::Tokens(OptionalVerb { verb }) => tokens_whoami::run(context, global, verb).await,

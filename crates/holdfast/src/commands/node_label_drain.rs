@@ -36,7 +36,11 @@ pub fn settings(changes: Vec<LabelChange>) -> NodeSettings {
 pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure> {
     let done = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
     write_progress::print_receipt(context, done).await?;
+    wait_until_empty(context, node).await
+}
 
+/// Waits until a draining node has no instances.
+pub async fn wait_until_empty(context: &Context, node: &str) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
     loop {

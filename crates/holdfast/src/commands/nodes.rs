@@ -4,10 +4,10 @@ use super::{
     confirm::{self, Action, OptionalReasonArgs, quoted},
     confirm_text,
     delete::{self, NodeArgs},
-    join_token, node_label_drain, write_progress,
+    join_token, moves, node_label_drain, write_progress,
 };
 use crate::{
-    args::declarations::Uses,
+    args::{YesArgs, declarations::Uses},
     context::{Context, fresh_request_id},
     failure::Failure,
     output,
@@ -23,11 +23,22 @@ pub enum NodesVerb {
     List,
     /// Drain a node: move its instances to other nodes, and place no new ones on it
     ///
-    /// Returns at once. With --wait it returns when the node has no instances left.
+    /// Returns at once. With --wait it returns when the node has no instances left. Processes with volumes stay, unless you
+    /// pass --move-data.
     #[command(add = Uses::WRITE | Uses::WAIT)]
     Drain {
         /// The name or id of the node
         node: String,
+        /// Also move its volumes, one app after the other, and wait until the node is empty
+        #[arg(long)]
+        move_data: bool,
+        /// The node that gets the volumes [default: any that has room]
+        #[arg(long, value_name = "NODE", requires = "move_data")]
+        to: Option<String>,
+        #[command(flatten)]
+        options: moves::MoveOptions,
+        #[command(flatten)]
+        yes: YesArgs,
     },
     /// Set or remove labels of a node; the label `zone` names its zone
     #[command(add = Uses::WRITE)]
@@ -111,10 +122,17 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
         NodesVerb::Remove(args) => return delete::node(context, "remove", routes::NODE_REMOVE, args).await,
         NodesVerb::Links => return super::node_links::list(context).await,
         NodesVerb::RotateKey { node } => context.write(routes::NODE_ROTATE_KEY, &[&node], &()).await?,
-        NodesVerb::Drain { node } if context.is_wait_explicit => {
+        NodesVerb::Drain { node, move_data: true, to, options, yes } => {
+            return moves::drain(context, &node, to, &options, yes).await;
+        }
+        NodesVerb::Drain { options, .. } if options.is_given() => {
+            let what = "--max-pause, --rate and --deadline are about the moves of volumes";
+            return Err(Failure::usage(what, "the same command with --move-data"));
+        }
+        NodesVerb::Drain { node, .. } if context.is_wait_explicit => {
             return node_label_drain::drain_and_wait(context, &node).await;
         }
-        NodesVerb::Drain { node } => context.write(routes::NODE_DRAIN, &[&node], &()).await?,
+        NodesVerb::Drain { node, .. } => context.write(routes::NODE_DRAIN, &[&node], &()).await?,
         NodesVerb::Label { node, changes } => {
             context.write(routes::NODE_SETTINGS, &[&node], &node_label_drain::settings(changes)).await?
         }

@@ -37,34 +37,6 @@ fn advice_after_a_restore_has_met_damage_takes_the_next_backup() -> Outcome {
     Ok(())
 }
 
-#[test]
-#[ignore = "a long run"]
-fn advice_for_a_drained_host_moves_every_row() -> Outcome {
-    let cluster = VolumeCluster::new(2)?;
-    cluster.hosts.deploy(&manifest(18))?;
-    cluster.sql("prod", "create table orders (id int)")?;
-    add_orders(&cluster, 100)?;
-    cluster.run(&["nodes", "drain", "h1", "--no-wait"])?;
-
-    let advice = cluster.hosts.wait("the advice", || {
-        let nodes = cluster.hosts.cli(&["nodes"]).ok()?;
-        let output = nodes.stdout + &nodes.stderr;
-        Some(output.split_once("to move it, run ")?.1.lines().next()?.replace("NODE", "h0"))
-    })?;
-    for command in advice.split(", then ") {
-        let arguments: Vec<&str> = command.split(' ').skip(1).collect();
-        if arguments.contains(&"restore") {
-            cluster.guarded(&arguments)?.executed()?;
-        } else {
-            cluster.run(&arguments)?;
-        }
-    }
-
-    assert_eq!(cluster.row("shop", "db")?["node"], "h0");
-    assert_eq!(cluster.hosts.wait("the database", || cluster.sql("prod", COUNT).ok())?, "100");
-    Ok(())
-}
-
 /// The volume holds 256 MiB of WAL for the store, and this writes about five times as much.
 #[test]
 #[ignore = "a long run"]

@@ -6,6 +6,7 @@ mod faults;
 mod fixture;
 mod histories;
 mod imports;
+mod moves;
 mod ordinary_use;
 mod refusals;
 mod renames;

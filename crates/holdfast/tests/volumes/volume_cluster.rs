@@ -55,7 +55,8 @@ impl VolumeCluster {
         self.hosts.cli(&arguments)
     }
 
-    fn with(start: impl FnOnce(&Path, &Path) -> Outcome<VolumeSite>) -> Outcome<Self> {
+    /// A site that `start` makes from the program and a directory.
+    pub fn with(start: impl FnOnce(&Path, &Path) -> Outcome<VolumeSite>) -> Outcome<Self> {
         let dir = tempfile::Builder::new().prefix("holdfast-volumes-").tempdir().expect("a directory");
         let site = start(&program(), dir.path())?;
         Ok(Self { site, _dir: dir })

@@ -12,7 +12,7 @@ use crate::{
     routing_table::{LeftOut, Table},
     target_ejection::Host,
 };
-use holdfast_types::{Generation, InstanceId, plan::EdgePlan};
+use holdfast_types::{Generation, InstanceId, RouteId, plan::EdgePlan};
 use parking_lot::{Mutex, RwLock};
 use std::sync::{
     Arc, Weak,
@@ -33,6 +33,8 @@ pub struct ActiveTable {
     pub ejections: AtomicU64,
     /// Notified when another table is in effect. Only [`crate::host_health::watch`] waits for it.
     pub table_replaced: Notify,
+    /// Notified at the same time, for all requests that wait for the end of a pause.
+    resumed: Notify,
 }
 
 impl ActiveTable {
@@ -47,6 +49,7 @@ impl ActiveTable {
             started: Instant::now(),
             ejections: AtomicU64::new(0),
             table_replaced: Notify::new(),
+            resumed: Notify::new(),
         }
     }
 
@@ -75,7 +78,19 @@ impl ActiveTable {
         backends.forget_unused(plan, &table.instances().collect());
         self.changed.notify_one();
         self.table_replaced.notify_one();
+        self.resumed.notify_waiters();
         table.left_out.clone()
+    }
+
+    /// Waits until the table in effect does not pause a route. It holds no table meanwhile.
+    pub async fn until_resumed(&self, route: RouteId) {
+        loop {
+            let resumed = self.resumed.notified();
+            if !self.table().by_id(route).is_some_and(|route| route.is_paused) {
+                return;
+            }
+            resumed.await;
+        }
     }
 
     /// The newest generation such that no connection uses an older table any more.

@@ -108,6 +108,8 @@ pub struct Route {
     pub password: Option<PasswordHash>,
     /// Whether a user has stopped its process.
     pub is_stopped: bool,
+    /// Whether its requests wait for a later plan, because its environment moves.
+    pub is_paused: bool,
     /// Present if its environment may sleep.
     pub waker: Option<Arc<Waker>>,
     /// The instances that its ranges may admit.
@@ -264,6 +266,7 @@ impl Table {
                 rules: route.rules.clone(),
                 password: route.password.clone(),
                 is_stopped: route.is_stopped,
+                is_paused: route.is_paused,
                 waker: backends.waker(route),
                 own_instances: OwnInstances::of(route),
                 backends: own_backends,

@@ -299,6 +299,9 @@ impl Receipt {
             | EventKind::VolumeTaskRequested => {
                 Some(("the work on the volume", "holdfast volumes show VOLUME"))
             }
+            EventKind::VolumeMoveRequested | EventKind::VolumeMovePauseAllowed => {
+                Some(("the move", "holdfast move --wait"))
+            }
             EventKind::CertificateRequested => Some(("the order", "holdfast certs")),
             EventKind::NodeDraining => Some(("the drain", "holdfast nodes")),
             EventKind::NodeKeyRetired => Some(("the change of its key", "holdfast nodes links")),

@@ -48,6 +48,7 @@ mod log_merge;
 mod logs;
 pub mod memory_caps;
 mod microvms;
+mod moves;
 mod node_client;
 mod node_server_selector;
 mod nodes;
@@ -150,6 +151,10 @@ pub use logs::{
     RemoteLogsAsk, log_lines,
 };
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
+pub use moves::{
+    DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow, MoveState, MovingVolume,
+    PlannedMove,
+};
 pub use node_client::NodeClient;
 pub use nodes::{
     DrainStatus, EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, MachineTokenRequest, NodeMessage,

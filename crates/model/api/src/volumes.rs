@@ -98,6 +98,9 @@ pub struct VolumeRow {
     pub replaces: Option<VolumeId>,
     /// The volume that took its name, or takes it when it is restored.
     pub replaced_by: Option<VolumeId>,
+    /// For the old volume of a move: whether its data has arrived and when it is deleted, as sentences.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_move: Option<String>,
     /// The number of the volume's backups.
     pub backup_count: usize,
     /// The last backup attempt, if it failed.
@@ -127,6 +130,8 @@ pub enum VolumeState {
     Creating,
     /// The node fills the volume from a snapshot or a backup.
     Restoring,
+    /// A move fills the volume from the one on another node whose place it is to take.
+    Receiving,
     /// The volume could not be created or restored. Its node tries again.
     Failed,
     /// A process mounts it, but no instance has it now.
@@ -139,7 +144,7 @@ pub enum VolumeState {
     Damaged,
     /// The node of the volume is offline.
     NodeLost,
-    /// A restore has replaced it. It is kept, and never written again.
+    /// A restore or a move has replaced it. It is kept, and never written again.
     Fenced,
     /// The node has not removed the volume yet.
     Deleting,
@@ -150,7 +155,10 @@ pub enum VolumeState {
 impl From<VolumeState> for StateLabel {
     fn from(state: VolumeState) -> Self {
         let class = match state {
-            VolumeState::Creating | VolumeState::Restoring | VolumeState::Deleting => StateClass::Busy,
+            VolumeState::Creating
+            | VolumeState::Restoring
+            | VolumeState::Receiving
+            | VolumeState::Deleting => StateClass::Busy,
             VolumeState::Attached | VolumeState::InUse => StateClass::Good,
             VolumeState::Detached | VolumeState::Fenced | VolumeState::Deleted => StateClass::Idle,
             VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost => StateClass::Bad,
@@ -165,6 +173,7 @@ impl VolumeState {
         match self {
             Self::Creating => "creating",
             Self::Restoring => "restoring",
+            Self::Receiving => "receiving",
             Self::Failed => "failed",
             Self::Attached => "attached",
             Self::InUse => "in use",
@@ -657,6 +666,7 @@ impl Listed for VolumeRow {
                     | VolumeState::Deleting
                     | VolumeState::Deleted
                     | VolumeState::Restoring
+                    | VolumeState::Receiving
                     | VolumeState::Failed
             )
         });

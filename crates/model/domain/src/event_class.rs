@@ -22,7 +22,7 @@ use crate::{
     undelete::UndeleteEvent,
     upgrades::UpgradeEvent,
     users::second_factor::SecondFactorEvent,
-    volumes::{VolumeChange, VolumeEvent},
+    volumes::{VolumeChange, VolumeEvent, moves::MoveChange},
     webhooks::WebhookEvent,
 };
 use holdfast_types::{
@@ -419,6 +419,14 @@ fn class_of_volume(event: &VolumeEvent) -> Class<'static> {
         VolumeEvent::RestoreStarted { restore, .. } | VolumeEvent::CopyStarted { restore, .. } => {
             MAJOR.grows_env(Kind::Volumes, restore.env)
         }
+        VolumeEvent::MoveTargetCreated { restore, .. } => STEP.charges_env(Kind::Volumes, restore.env),
+        VolumeEvent::Move { volume, change } => match change {
+            MoveChange::Moved | MoveChange::Abandoned(_) => NOTABLE,
+            MoveChange::PauseAllowed { .. } => {
+                MAJOR.charges(Kind::Volumes, Payer::Env(EnvOf::Volume(*volume)))
+            }
+            _ => MAJOR,
+        },
         VolumeEvent::Resized { volume, .. } => MAJOR.claims(EnvOf::Volume(*volume)),
         VolumeEvent::TaskRequested { volume, task, .. } => {
             let env = EnvOf::Volume(*volume);
@@ -432,7 +440,7 @@ fn class_of_volume(event: &VolumeEvent) -> Class<'static> {
         VolumeEvent::Changed { change, .. } => {
             if matches!(change, VolumeChange::Condition(Condition::Failed(_))) { NOTABLE } else { MAJOR }
         }
-        VolumeEvent::Deleted { .. } => MINOR,
+        VolumeEvent::Deleted { .. } | VolumeEvent::MoveSourceDeleted { .. } => MINOR,
         VolumeEvent::AlertRaised { .. } => NOTABLE,
         VolumeEvent::Attached { .. }
         | VolumeEvent::Fenced { .. }

@@ -38,6 +38,14 @@
 //! - `WebhookEvent::CommitProven`: [`Event::feature`]. It is written only while a heartbeat channel exists.
 //! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
 //! - `VolumePlan.is_of_preview`: the same.
+//! - `VolumeEvent::MoveTargetCreated`: [`Event::feature`]. A request for a move asks the gate before it lists anything.
+//! - `VolumeEvent::Move`: [`Event::feature`].
+//! - `VolumeEvent::MoveSourceDeleted`: [`Event::feature`].
+//! - `VolumeChange::MoveHashed`: `volumes/agent_reports.rs` records it only after a move.
+//! - `Origin::Move`: only `VolumeEvent::MoveTargetCreated` stores it.
+//! - `VolumePlan.sending`: only a move sets it.
+//! - `VolumePlan.receiving`: the same.
+//! - `EdgeRoute.is_paused`: the same.
 
 use crate::{decide::Rejection, event::Event, state::State};
 use holdfast_types::upgrade::ProgramVersion;
@@ -64,7 +72,7 @@ impl Event {
         match self {
             // Version 1.0 does not check the number in this event. It has to stop here, and not at some later event.
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
-            Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
+            Self::Volume(event) if event.refines_history() || event.is_of_move() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
             Self::Run(event) if event.is_new_in_1_1() => Some(Feature::V1_1),
             Self::DeployFailed { failure, .. } if failure.is_new_in_1_1() => Some(Feature::V1_1),

@@ -275,7 +275,10 @@ fn would_shadow(state: &State, route: &Route) -> bool {
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {
-        let backends = ready_backends(state, route);
+        // A paused route has no backends, so that edges report when its open requests have ended.
+        let is_paused = matches!(route.matches, RouteMatch::Http { .. }) && state.holds_requests(route.env);
+        let backends = if is_paused { Vec::new() } else { ready_backends(state, route) };
+
         // Leave out a route without backends if it would take requests away from a route that can serve them.
         if backends.is_empty() && would_shadow(state, route) {
             continue;
@@ -295,6 +298,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         let prefixes_to_wake = state
             .instances_of(route.env)
             .filter(|(_, instance)| instance.is_woken_by_edges() && route.leads_to(&instance.process))
+            .filter(|(id, _)| !state.awaits_move(*id))
             .filter_map(|(_, instance)| state.nodes.get(&instance.node))
             .map(|node| node.prefix)
             .collect();
@@ -310,6 +314,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             password: None,
             is_stopped,
             wakes: prefixes_to_wake,
+            is_paused,
         };
         routes.insert(*id, edge_route);
     }

@@ -16,7 +16,6 @@ use holdfast_types::{
     manifest::EnvLabel,
     plan::RouteMatch,
     registry::{Repository, login_name},
-    volume::Origin,
 };
 use std::collections::BTreeSet;
 
@@ -121,7 +120,7 @@ pub(crate) fn check_fork(
         return Err(PreviewRefusal::Fork("config.namespaces"));
     }
 
-    let has_copied_volume = after.volumes.of_env(env.id).any(|(_, volume)| volume.origin != Origin::Empty);
+    let has_copied_volume = after.volumes.of_env(env.id).any(|(_, volume)| volume.was_filled);
     if has_copied_volume || release.is_some_and(|release| copies_database(release)) {
         return Err(PreviewRefusal::Fork("data of another environment"));
     }

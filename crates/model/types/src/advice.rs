@@ -50,6 +50,20 @@ pub enum Advice {
         /// The volume.
         volume: VolumeId,
     },
+    /// Move data to another node, with the processes that have it.
+    Move {
+        /// A volume; absent means all of the environment.
+        volume: Option<String>,
+        /// The node.
+        to: String,
+    },
+    /// Drain a node, and move all volumes off it.
+    MoveDataOff {
+        /// The node.
+        node: String,
+    },
+    /// Abandon the moves of the environment.
+    CancelMove,
     /// Stop a process.
     Stop {
         /// The process; absent means all of the environment.
@@ -88,26 +102,6 @@ pub enum DatabaseSource {
     Backup(String),
 }
 
-impl Advice {
-    /// The steps that move a volume to another node without losing a write. `process` is as in [`Self::Stop`].
-    pub fn move_volume(volume: &str, process: Option<&str>, to: &str) -> [Self; 4] {
-        let process = process.map(str::to_owned);
-        let from = VolumeSource::Backup("latest".to_owned());
-        [
-            Self::Stop { process: process.clone() },
-            Self::BackUp { volume: volume.to_owned() },
-            Self::RestoreVolume { volume: volume.to_owned(), from, to: Some(to.to_owned()) },
-            Self::Start { process },
-        ]
-    }
-
-    /// Several commands as part of a sentence: `holdfast stop, then holdfast start`.
-    pub fn in_order(steps: &[Self]) -> String {
-        let commands: Vec<String> = steps.iter().map(Self::to_string).collect();
-        commands.join(", then ")
-    }
-}
-
 impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -127,6 +121,10 @@ impl fmt::Display for Advice {
             }
             Self::BackUp { volume } => write!(f, "holdfast volumes backup {volume}"),
             Self::DeleteVolume { volume } => write!(f, "holdfast volumes delete {volume}"),
+            Self::Move { volume: Some(volume), to } => write!(f, "holdfast move --volume {volume} --to {to}"),
+            Self::Move { volume: None, to } => write!(f, "holdfast move --to {to}"),
+            Self::MoveDataOff { node } => write!(f, "holdfast nodes drain {node} --move-data"),
+            Self::CancelMove => f.write_str("holdfast move --cancel"),
             Self::Stop { process: Some(process) } => write!(f, "holdfast stop {process}"),
             Self::Stop { process: None } => f.write_str("holdfast stop"),
             Self::Start { process: Some(process) } => write!(f, "holdfast start {process}"),

@@ -30,6 +30,10 @@ crate::named_enum! {
         TokenCreated = "token.created",
         /// A volume is to be created on its node.
         VolumeCreated = "volume.created",
+        /// A move may stop its app for another time.
+        VolumeMovePauseAllowed = "volume.move_pause_allowed",
+        /// Volumes are to move to another node.
+        VolumeMoveRequested = "volume.move_requested",
         /// A volume is to get another size.
         VolumeResized = "volume.resized",
         /// The restore of a volume has begun.

@@ -34,6 +34,7 @@ use futures_util::future::BoxFuture;
 use holdfast_types::{
     HostName,
     manifest::{HttpOptions, HttpVersion},
+    sleep::WAKE_TIMEOUT,
 };
 use hyper::{
     Method, Request, Response, StatusCode, Version,
@@ -556,6 +557,19 @@ async fn borrow(
         // while an uncounted request uses an instance of the old plan (the invariant `acked_means_unused`).
         let table: Arc<Table> = client.shared.active.table();
         let route = table.by_id(exchange.route());
+
+        // The app moves to another host. Its requests wait as long as they would for a sleeping app.
+        if route.is_some_and(|route| route.is_paused) {
+            drop(table);
+            let resumed = client.shared.active.until_resumed(exchange.route());
+            if Box::pin(tokio::time::timeout(WAKE_TIMEOUT.into(), resumed)).await.is_err() {
+                exchange.report(&format!(
+                    "the app is moving to another host, and has not started within {WAKE_TIMEOUT}"
+                ));
+                return Err(Refusal::Unavailable);
+            }
+            continue;
+        }
 
         let waker = route.and_then(|route| route.waker.as_ref());
         let is_awake = exchange.hold.try_enter(waker);

@@ -226,6 +226,19 @@ operations! {
         guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/delete") => Nothing;
     /// Let a container have a volume that a microVM has written
     VOLUME_TRUST: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/trust").on_cluster() => Nothing;
+    /// List the moves of an environment's volumes that are under way, and the last ones that have ended
+    MOVES: List<crate::MoveRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/moves", Read).query(&["at_least"]).by_leader() => Nothing;
+    /// Get what a move would do
+    MOVE_PLAN: One<crate::MovePlan> =
+        get("/v1/orgs/{org}/apps/{app}/envs/{env}/moves/plan", May(Deploy))
+            .query(&["to", "process", "volume", "from"]).by_leader() => Nothing;
+    /// Move volumes to another node, with the processes that have them
+    MOVE_START: Write<crate::MoveRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/moves", Deploy) => Nothing;
+    /// Let a move stop its app for a longer time (the move of a drain: only an operator of the cluster)
+    MOVE_ALLOW_PAUSE: Write<crate::MovePauseRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/moves/{id}/pause", Deploy) => Nothing;
+    /// Abandon a move (the move of a drain: only an operator of the cluster)
+    MOVE_CANCEL: Order = order("/v1/orgs/{org}/apps/{app}/envs/{env}/moves/{id}/cancel", Deploy) => Nothing;
     /// Get the backup store of an org's volumes, without its secrets
     BACKUP_STORE: One<crate::BackupStoreRow> = one("/v1/orgs/{org}/backup-store") => Nothing;
     /// Set the backup store; a generated password is returned only once
@@ -322,6 +335,8 @@ operations! {
         get("/v1/nodes/{node}/graphs", May(ReadServer)).query(&["range", "since", "until"]).by_leader_first() => Nothing;
     /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate) => Nothing;
+    /// Get the moves that would take all volumes off a node
+    DRAIN_PLAN: One<crate::MovePlan> = get("/v1/nodes/{node}/drain/plan", May(Operate)).query(&["to"]).by_leader() => Nothing;
     /// Change the labels, the capacity or the drain limit of a node
     NODE_SETTINGS: Write<NodeSettings> = write("/v1/nodes/{node}/settings", Operate) => Nothing;
     /// Activate a node

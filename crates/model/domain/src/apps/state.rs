@@ -94,6 +94,7 @@ impl State {
         self.previews.remove(&id);
         self.forget_marks(id);
         self.runs.forget_env(id);
+        self.forget_moves(id);
 
         if let Some(org) = self.apps.get(&env.app).map(|app| app.org) {
             for node in &env.past_hosts {

@@ -54,6 +54,9 @@ impl Sharer<'_> {
             };
             return Err(conflict(format!("volume {}", declared.name), is, "be mounted"));
         }
+        for (id, volume) in self.volumes(state) {
+            state.check_not_paused(id, volume)?;
+        }
         volume_handover::common_node(state, self.name.as_str(), &self.volumes(state))
     }
 
@@ -102,7 +105,7 @@ impl State {
         release.and_then(|release| release.declared_volume(&volume.name)).is_some_and(|it| it.is_shared())
     }
 
-    /// Whether an instance was allocated with any volume, its own or shared. It cannot move to another node then.
+    /// Whether an instance was allocated with any volume, its own or shared. Only a move of those takes it to another node.
     pub fn has_volumes(&self, instance: InstanceId) -> bool {
         self.volumes.of_instance(instance).next().is_some()
     }

@@ -152,7 +152,8 @@ impl<'a> ReplicaSlot<'a> {
     /// Rejects volumes that it cannot mount: shared ones that cannot be used, or those of a guest for a container.
     pub(crate) fn check_mounts(self, state: &State) -> Result<(), Rejection> {
         self.sharer().node(state)?;
-        for (_, volume) in self.volumes(state) {
+        for (id, volume) in self.volumes(state) {
+            state.check_not_paused(id, volume)?;
             microvms::check_mount(state, self.manifest, self.process, volume)?;
         }
         Ok(())
@@ -174,8 +175,8 @@ pub(crate) fn common_node(
     let one = first.short_name();
     let volume = other.short_name();
     let is = format!("is on {there}, and {user} also mounts {one}, which is on {here}");
-    let steps = Advice::in_order(&Advice::move_volume(&volume, None, &here));
-    let instead = format!("to bring them to one node, run {steps}");
+    let command = Advice::Move { volume: Some(volume.clone()), to: here };
+    let instead = format!("to bring them to one node, run {command}");
     Err(VolumeRefusal::Busy { volume, is, instead }.into())
 }
 
@@ -245,7 +246,7 @@ impl State {
         Some(successor)
     }
 
-    fn successors(&self, id: InstanceId) -> impl Iterator<Item = (InstanceId, &Predecessors)> {
+    pub(crate) fn successors(&self, id: InstanceId) -> impl Iterator<Item = (InstanceId, &Predecessors)> {
         self.predecessors
             .iter()
             .filter(move |(_, predecessors)| predecessors.awaited.contains(&id))
@@ -271,6 +272,9 @@ impl State {
 
     /// Whether a plan may name an instance as a writer.
     pub(crate) fn may_start(&self, id: InstanceId) -> bool {
+        if self.awaits_moved_dependency(id) {
+            return false;
+        }
         self.awaited(id).all(|(other, predecessor)| {
             // The agent keeps the two apart only if one of them has a volume of both to itself.
             let are_exclusive = self.volumes.of_instance(id).any(|(_, volume)| {

@@ -268,7 +268,10 @@ impl<'a> Inventory<'a> {
         };
         inventory.add_declared_groups();
         for (id, instance) in state.replicas_of(env_id) {
-            inventory.add_replica(id, instance);
+            // An instance that waits on the target of a move counts only when its volumes have arrived.
+            if !(instance.is_live() && state.awaits_move(id)) {
+                inventory.add_replica(id, instance);
+            }
         }
         inventory.hold_back();
         inventory.await_answers();
@@ -394,7 +397,7 @@ impl<'a> Inventory<'a> {
         };
 
         let is_on_wrong_node = self.is_leaving(instance) || self.misplaced.contains(&id);
-        // Volumes cannot move, so only an instance without them is replaced because of its node.
+        // Volumes move only when a user says so, so only an instance without them is replaced because of its node.
         if is_on_wrong_node && !self.state.has_volumes(id) {
             return false;
         }
@@ -610,7 +613,7 @@ impl<'a> Inventory<'a> {
 
         // Processes with volumes take over their own memory.
         for (id, instance) in self.state.replicas_of(self.env_id) {
-            let group = &self.groups[&instance.process];
+            let Some(group) = self.groups.get(&instance.process) else { continue };
             let is_outgoing = !staying.contains(&id) && !group.has_volumes && !group.awaits_task;
             if is_outgoing && instance.holds_memory() {
                 fleet.give_back(instance);

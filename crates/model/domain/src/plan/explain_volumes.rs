@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvHealth, Name, NodeId, VolumeId,
-    advice::{ANY_NODE, Advice, VolumeSource},
+    advice::{Advice, VolumeSource},
     env_fault::{EnvFault, VolumeFault},
     volume::Condition,
 };
@@ -28,11 +28,13 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
             || (group.shares_volumes && state.has_volumes(replica.id))
     })?;
 
-    let (_, volume) = state.volumes.of_instance(staying.id).next()?;
+    let (id, volume) = state.volumes.of_instance(staying.id).next()?;
+    if state.volumes.replacement(id).is_some_and(|(_, new)| new.is_unfinished_move()) {
+        return None;
+    }
     let name = volume.short_name();
-    let process = if group.shares_volumes { None } else { Some(staying.instance.process.as_str()) };
-    let steps = Advice::in_order(&Advice::move_volume(&name, process, ANY_NODE));
-    Some(format!("it stays, because volume {name} is on this node; to move it, run {steps}"))
+    let command = Advice::MoveDataOff { node: state.node_name(node) };
+    Some(format!("it stays, because volume {name} is on this node; to move it, run {command}"))
 }
 
 /// The snapshots from before a deploy's release got its volumes.
@@ -155,6 +157,9 @@ fn recovery_advice(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> 
     let Some((_, new)) = state.volumes.replacement(id) else { return advice.to_string() };
 
     let node = state.node_name(new.node);
+    if new.is_unfinished_move() {
+        return format!("first cancel its move to {node} with {}; {advice}", Advice::CancelMove);
+    }
     match &new.report.condition {
         Condition::Failed(why) if new.report.damage.is_empty() => {
             format!("its restore on {node} failed: {why}")

@@ -15,8 +15,8 @@
 //!   desired count unchanged. With `recreate` no old instance runs beside a new one, except on lost nodes.
 //! - an instance on an offline node is given up only when enough others are available. A `unique` one is replaced only
 //!   when it is known to have stopped.
-//! - an instance with volumes runs only on their node. One that has a volume to itself is replaced only by a hand-over,
-//!   which stops it first.
+//! - an instance with volumes runs only on their node. One that has a volume to itself is replaced only by a hand-over
+//!   or a move, which stop it first.
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
@@ -46,6 +46,7 @@ mod task_runs;
 mod verdict;
 mod volume_alerts;
 mod volume_handover;
+mod volume_moves;
 mod volume_placement;
 mod waits;
 mod wrong_ports;
@@ -67,6 +68,7 @@ pub use rollout::{Round, next_wake, rollout};
 pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, Verdicts};
 pub use volume_alerts::Fullness;
+pub use volume_moves::{DrainedEnv, MoveWait, move_progress, move_wait, plan_drain, plan_move};
 pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};
 

@@ -62,6 +62,10 @@ impl Round {
         let mut pass = Pass { inventory: &inventory, steps: Vec::new(), round: self };
 
         pass.release_drained();
+        if pass.reconcile_moves() {
+            return pass.bounded();
+        }
+
         pass.activate_routes();
         pass.withdraw_failed();
         pass.end_waiting();
@@ -143,6 +147,9 @@ impl Pass<'_, '_> {
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
             let id = replica.id;
             let instance = replica.instance;
+            if inventory.is_stopped_by_move(id) {
+                continue;
+            }
 
             // Once an instance has been ready, edges may route to it until they acknowledge a plan without it.
             // `callers_behind` lists the agents that call it directly and have not acknowledged the change either.
@@ -335,7 +342,9 @@ impl Pass<'_, '_> {
         let would_overlap = state.replicas_of(env).any(|(_, instance)| {
             let may_run = instance.holds_memory() && state.is_reachable(instance.node);
             let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
-            may_run && !is_serving && inventory.groups[&instance.process].awaits_task
+            may_run
+                && !is_serving
+                && inventory.groups.get(&instance.process).is_some_and(|group| group.awaits_task)
         });
         let is_blocked = (strategy == Strategy::Recreate && would_overlap)
             || state.blocking_instance(env, release, name).is_some();
@@ -636,6 +645,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     }
 
     times.extend(inventory.run_wakes());
+    times.extend(inventory.move_wakes());
     times.into_iter().filter(|time| *time > now).min()
 }
 

@@ -246,7 +246,7 @@ impl Pass<'_, '_> {
             let has_predecessors = state.predecessors.contains_key(&id);
             let has_own_volumes = state.replica_of(id).is_some();
             let awaits_shared_volume = instance.is_live() && has_predecessors && !has_own_volumes;
-            if !awaits_shared_volume {
+            if !awaits_shared_volume || state.awaits_move(id) {
                 continue;
             }
 

@@ -338,13 +338,17 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
         let fault = EnvFault::Symptom { process, symptom: Symptom::NoRoomToWake, detail: detail.to_owned() };
         return Some(inventory.info_line(Degraded, fault));
     }
-    if inventory.env.rolling.is_some() || !state.is_split(env_id) {
+    if inventory.env.rolling.is_some() || state.is_moving(env_id) || !state.is_split(env_id) {
         return None;
     }
 
-    let steps = Advice::in_order(&Advice::move_volume("NAME", None, ANY_NODE));
+    // The host with the largest volume is the one to keep.
+    let current = state.volumes.of_env(env_id).filter(|(_, volume)| volume.is_current());
+    let largest = current.max_by_key(|(_, volume)| volume.size);
+    let to = largest.map_or_else(|| ANY_NODE.to_owned(), |(_, volume)| state.node_name(volume.node));
+    let command = Advice::Move { volume: None, to };
     let detail = format!(
-        "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together with {steps}"
+        "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together with {command}"
     );
     Some(inventory.info_line(Healthy, EnvFault::Symptom { process, symptom: Symptom::CannotSleep, detail }))
 }
@@ -404,7 +408,7 @@ fn held_up_job(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> Opti
     if volume.is_current() {
         return memory_wait.map(|why| (VolumeFault::Unproven, format!("volume {label}: {why}")));
     }
-    if !volume.is_pending || volume.desired != DesiredVolume::Active {
+    if !volume.is_pending || volume.is_unfinished_move() || volume.desired != DesiredVolume::Active {
         return None;
     }
 

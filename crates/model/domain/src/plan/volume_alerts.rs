@@ -101,6 +101,7 @@ fn findings(
         }
         None => None,
     };
+    let unproven = state.move_mismatch(volume).or(unproven);
 
     [
         (Alert::VolumeDamaged, damage),
@@ -134,7 +135,7 @@ fn last_proven_copy(volume: &Volume) -> String {
 
 impl Observed {
     /// The usage of a volume, by the last lease of its node.
-    pub(crate) fn volume_usage(&self, id: VolumeId, volume: &Volume) -> Option<&Usage> {
+    pub fn volume_usage(&self, id: VolumeId, volume: &Volume) -> Option<&Usage> {
         self.agent(volume.node)?.volumes.as_ref()?.usage.get(&id)
     }
 }

@@ -198,11 +198,11 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
         }
     }
 
-    // Collect the sizes of existing volumes. A volume has several copies while it is being restored or moved.
+    // Collect the sizes of existing volumes. A volume has several copies while it is being restored.
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
     let mut snapshot_bytes = 0;
     for (_, volume) in state.volumes.of_env(env) {
-        if volume.desired == DesiredVolume::Deleted {
+        if volume.desired == DesiredVolume::Deleted || volume.is_passing_copy() {
             continue;
         }
 
@@ -228,7 +228,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     }
     let counted = copies.values().flatten().copied().fold(snapshot_bytes, u64::saturating_add);
 
-    // Leave one extra copy of each volume out of `declared`, so that a restore or move works even at the quota.
+    // Leave one extra copy of each volume out of `declared`, so that a restore works even at the quota.
     let extra_copies: u64 =
         copies.values().filter(|sizes| sizes.len() > 1).filter_map(|sizes| sizes.iter().min()).sum();
     Usage { declared: counted.saturating_sub(extra_copies), counted, held: 0 }

@@ -281,7 +281,9 @@ impl ActivityIndex {
             Event::Run(RunEvent::Created { new, .. }) if new.cause == Cause::Request => new.name.to_string(),
             Event::Volume(VolumeEvent::Created { name, replica, .. }) => replica_name(name, *replica),
             Event::Volume(
-                VolumeEvent::RestoreStarted { restore, .. } | VolumeEvent::CopyStarted { restore, .. },
+                VolumeEvent::RestoreStarted { restore, .. }
+                | VolumeEvent::CopyStarted { restore, .. }
+                | VolumeEvent::MoveTargetCreated { restore, .. },
             ) => replica_name(&restore.name, restore.replica),
             Event::NodeEnrolled { name, .. }
             | Event::Webhook(

@@ -10,7 +10,8 @@ use crate::{
 };
 use holdfast_types::{
     NodeId, Timestamp, VolumeId, limits,
-    volume::{Backup, Condition, Damage, DesiredVolume, Failure, Task, TaskResult, VolumeReport},
+    volume::{Backup, Condition, Damage, DesiredVolume, Failure, Origin, Task, TaskResult, VolumeReport},
+    volume_move::{MoveHashes, RoundHash},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,7 @@ pub(super) fn decide(
     if !state.supports(Feature::V1_1) {
         report.damage = Damage::default();
         report.replayed = None;
+        report.move_hashes = MoveHashes::default();
     }
 
     // A report with an old sequence number is ignored, with one exception. An agent that has lost its data restarts
@@ -53,7 +55,10 @@ pub(super) fn decide(
     } else {
         Vec::new()
     };
-    let finishes_restore = volume.is_pending && changes.contains(&VolumeChange::Condition(Condition::Ready));
+    // The planner finishes a move, because all its volumes take their names together.
+    let finishes_restore = volume.is_pending
+        && !volume.is_unfinished_move()
+        && changes.contains(&VolumeChange::Condition(Condition::Ready));
 
     let mut events = Vec::new();
     for change in changes {
@@ -142,6 +147,12 @@ fn free_texts(report: &mut VolumeReport) -> Vec<&mut String> {
     texts.extend(report.backup_failure.as_mut().map(|failure| &mut failure.error));
     texts.extend(report.verify_failure.as_mut().map(|failure| &mut failure.error));
 
+    let MoveHashes { received, sent } = &mut report.move_hashes;
+    for hash in [received, sent] {
+        if let Some(RoundHash::Unreadable(text)) = hash {
+            texts.push(text);
+        }
+    }
     if let Condition::Failed(text) | Condition::Damaged(text) = &mut report.condition {
         texts.push(text);
     }
@@ -200,6 +211,18 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
         && let Some(end) = new.replayed
     {
         changes.push(VolumeChange::Replayed(end));
+    }
+
+    // Each hash is recorded once, and only for a volume of a move.
+    let mut hashes = old.move_hashes.clone();
+    if hashes.sent.is_none() && volume.move_check.is_some() {
+        hashes.sent = new.move_hashes.sent.clone();
+    }
+    if hashes.received.is_none() && matches!(volume.origin, Origin::Move { .. }) {
+        hashes.received = new.move_hashes.received.clone();
+    }
+    if hashes != old.move_hashes {
+        changes.push(VolumeChange::MoveHashed(hashes));
     }
 
     // A failure with the same error as the last one is not recorded again.
@@ -416,6 +439,7 @@ impl Volume {
             VolumeChange::Archive(archive) => report.archive = archive,
             VolumeChange::Damage(damage) => report.damage = damage,
             VolumeChange::Replayed(end) => report.replayed = Some(end),
+            VolumeChange::MoveHashed(hashes) => report.move_hashes = hashes,
             VolumeChange::HandedOver(handover) => report.handover = Some(handover),
             VolumeChange::TasksEnded(results) => self.end_tasks(results),
         }

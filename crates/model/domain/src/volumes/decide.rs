@@ -15,7 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, DeployId, EnvId, Name, NodeId, VolumeId,
-    advice::{ANY_NODE, Advice},
+    advice::Advice,
     limits,
     volume::{Condition, DesiredVolume, Origin, Task},
 };
@@ -61,6 +61,7 @@ pub(crate) fn decide(
         VolumeCommand::RestoreBeside { apply, restore, rooms } => {
             databases::restore_beside(state, apply, restore, rooms, context)
         }
+        VolumeCommand::Move(command) => super::moves::decide(state, command, context),
         VolumeCommand::Delete { volume, force, shown, confirmed } => {
             delete(state, *volume, *force, shown, confirmed)
         }
@@ -207,6 +208,7 @@ fn find_usable<'a>(
         (DesiredVolume::Deleted, _) | (_, Condition::Deleted) => "deleted",
         (DesiredVolume::Fenced, _) => "fenced",
         (_, Condition::Damaged(_)) => "damaged",
+        _ if volume.is_unfinished_move() => "being moved",
         _ if volume.is_pending => "being restored",
         _ => return Ok(volume),
     };
@@ -236,7 +238,7 @@ fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<De
 
 /// Finds an unfinished restore that reads from a volume: from the snapshot with this number, or else from any part of
 /// it.
-fn restore_reading_from(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
+pub(super) fn restore_reading_from(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
     let node = state.volumes.get(id)?.node;
     for (other_id, other) in state.volumes.on_node(node) {
         let reads_volume = match other.origin {
@@ -268,6 +270,9 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
         let situation = format!("is on node {}, which is offline", state.node_name(volume.node));
         return Err(busy(volume, situation, "try again when the node is back"));
     }
+    if state.is_paused(id, volume) {
+        return Err(busy(volume, "is in the last round of its move", "try again when that has ended"));
+    }
     at_most("tasks that wait for one volume", volume.tasks.len() + 1, limits::VOLUME_TASKS)?;
 
     let name = volume.short_name();
@@ -284,7 +289,7 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
                 return Err(missing(format!("snapshot {number} of volume {name}")));
             }
             if let Some(restore) = restore_reading_from(state, id, Some(number)) {
-                return Err(restore_in_progress(volume, restore));
+                return Err(restore_in_progress(state, volume, restore));
             }
             format!("the deletion of snapshot {number}")
         }
@@ -310,7 +315,12 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
     Ok(decision_for_env(state, volume.env, vec![requested], format!("requested {what} of volume {name}")))
 }
 
-pub(super) fn restore_in_progress(volume: &Volume, restore: VolumeId) -> Rejection {
+/// The refusal for a volume that the unfinished volume `restore` reads or replaces.
+pub(super) fn restore_in_progress(state: &State, volume: &Volume, restore: VolumeId) -> Rejection {
+    if let Some(new) = state.volumes.get(restore).filter(|new| new.is_unfinished_move()) {
+        let is = format!("is being moved to {}", state.node_name(new.node));
+        return busy(volume, is, format!("wait for that, or cancel it with {}", Advice::CancelMove));
+    }
     let instead = format!("wait for that, or abandon it with holdfast volumes delete {restore}");
     busy(volume, "is being restored", instead)
 }
@@ -360,6 +370,9 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
         return Err(conflict(format!("volume {name}"), "deleted", "be deleted again"));
     }
 
+    if volume.is_unfinished_move() {
+        return Err(restore_in_progress(state, volume, id));
+    }
     if let Some(process) = attached_to(state, volume) {
         let instead = if volume.is_current() && volume.database.is_some() {
             format!("remove [databases.{name}] from the manifest and apply it, which keeps the data")
@@ -375,11 +388,11 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     }
 
     if let Some((restore, _)) = state.volumes.replacement(id) {
-        return Err(restore_in_progress(volume, restore));
+        return Err(restore_in_progress(state, volume, restore));
     }
     let any_snapshot = None;
     if let Some(restore) = restore_reading_from(state, id, any_snapshot) {
-        return Err(restore_in_progress(volume, restore));
+        return Err(restore_in_progress(state, volume, restore));
     }
 
     if volume.lacks_proven_copy() && !force {
@@ -456,7 +469,7 @@ fn remaining<'a>(
 
 impl State {
     /// Rejects the removal of a node that has volumes. Fenced and kept ones go with an offline node, and a
-    /// volume that is both goes with any node.
+    /// volume that is both goes with any node. So does the old volume of a move that has arrived intact.
     ///
     /// # Errors
     /// One of its volumes is not deleted, or is kept for an undelete.
@@ -464,9 +477,10 @@ impl State {
         let blocking = self
             .volumes
             .on_node(node)
-            .filter(|(_, volume)| volume.desired == DesiredVolume::Active || volume.offline.is_none());
-        let steps = Advice::in_order(&Advice::move_volume("NAME", None, ANY_NODE));
-        let instead = format!("delete them, or move each with {steps}");
+            .filter(|(_, volume)| volume.desired == DesiredVolume::Active || volume.offline.is_none())
+            .filter(|(_, volume)| !volume.has_moved_intact());
+        let drain = Advice::MoveDataOff { node: self.node_name(node) };
+        let instead = format!("move those in use with {drain}, and delete the others");
         let what = format!("node {}", self.node_name(node));
         remaining(what.clone(), blocking, instead)?;
 

@@ -18,9 +18,10 @@ pub const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
 const CONFIRMED_VOLUMES_MAX: usize = 16;
 
 impl Volume {
-    /// Whether its deletion loses data of which no backup was proven. Nothing has written to a restore that is pending.
+    /// Whether its deletion loses data of which no backup was proven. Nothing has written to a restore that is pending,
+    /// and the data of a volume that has moved lives on.
     pub fn lacks_proven_copy(&self) -> bool {
-        !self.is_pending && self.last_proven().is_none()
+        !self.is_pending && !self.has_moved_intact() && self.last_proven().is_none()
     }
 
     /// The writes that its deletion loses: all since its newest proven backup, or since the WAL that the log knows to follow it.

@@ -6,7 +6,7 @@
 //!       └──────── deleted: the restore is abandoned ─────────────┘
 //! ```
 //! A restore makes a new volume. The old one keeps the name and its writer until the new one is ready, so a restore
-//! that fails changes nothing.
+//! that fails changes nothing. A [move](moves) does the same with the present data, on another node.
 //!
 //! Invariant `one_writer`: a plan names one writer of a volume at most, or else instances that all declare it as shared;
 //! and none for a fenced one.
@@ -23,6 +23,7 @@ mod kept;
 mod left_behind;
 mod microvm_trust;
 pub(crate) mod mounts;
+pub mod moves;
 mod preview_backups;
 mod recovery_advice;
 mod recovery_points;
@@ -56,6 +57,7 @@ use holdfast_types::{
     volume::{
         Backup, Condition, Damage, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport,
     },
+    volume_move::MoveHashes,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -114,6 +116,20 @@ pub enum VolumeEvent {
         #[serde(with = "crate::codec::as_text")]
         restore: Box<Restored>,
     },
+    /// A volume is made to take the place of one on another node. The event that asks for its move follows.
+    MoveTargetCreated {
+        volume: VolumeId,
+        #[serde(with = "crate::codec::as_text")]
+        restore: Box<Restored>,
+    },
+    /// A step of the move that has this volume as the first of its new ones.
+    Move {
+        volume: VolumeId,
+        #[serde(with = "crate::codec::as_text")]
+        change: moves::MoveChange,
+    },
+    /// The old volume of a move has expired, and its node removes it. Its backups stay.
+    MoveSourceDeleted { volume: VolumeId },
 }
 
 /// The volume that a restore makes.
@@ -170,6 +186,8 @@ pub enum VolumeChange {
     Damage(Damage),
     /// The restore of its database has replayed the archived WAL up to here.
     Replayed(WalEnd),
+    /// The last round of a move was hashed.
+    MoveHashed(MoveHashes),
 }
 
 impl VolumeChange {
@@ -197,6 +215,7 @@ impl VolumeChange {
             Self::Archive(_) => "volume.archive_changed",
             Self::Damage(_) => "volume.damage_changed",
             Self::Replayed(_) => "volume.wal_replayed",
+            Self::MoveHashed(_) => "volume.move_hashed",
         }
     }
 }
@@ -215,12 +234,26 @@ impl VolumeEvent {
         }
     }
 
+    /// Whether it belongs to a move, which version 1.0 does not know.
+    pub(crate) const fn is_of_move(&self) -> bool {
+        matches!(
+            self,
+            Self::MoveTargetCreated { .. }
+                | Self::Move { .. }
+                | Self::MoveSourceDeleted { .. }
+                | Self::Changed { change: VolumeChange::MoveHashed(_), .. }
+        )
+    }
+
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let (kind, volume) = match self {
             Self::Created { volume, .. } => ("volume.created", volume),
             Self::RestoreStarted { volume, .. } => ("volume.restore_started", volume),
             Self::CopyStarted { volume, .. } => ("volume.copy_started", volume),
+            Self::MoveTargetCreated { volume, .. } => ("volume.move_target_created", volume),
+            Self::Move { volume, change } => (change.kind(), volume),
+            Self::MoveSourceDeleted { volume } => ("volume.move_source_deleted", volume),
             Self::Attached { volume, .. } => ("volume.attached", volume),
             Self::Queued { volume, .. } => ("volume.handover_queued", volume),
             Self::Trusted { volume, .. } => ("volume.trusted", volume),
@@ -263,6 +296,8 @@ pub enum VolumeCommand {
     Restore { restore: Restore, rooms: Rooms, shown: Content, confirmed: Confirmed },
     /// Decides `apply`, which creates an environment with a database, and restores that from the volume `restore.of`.
     RestoreBeside { apply: Box<crate::decide::Command>, restore: Restore, rooms: Rooms },
+    /// Asks for a move, or takes one a step further.
+    Move(moves::MoveCommand),
     /// Deletes a volume, or abandons a restore. `shown` is what [`Content::of_volume`] gave.
     Delete { volume: VolumeId, force: bool, shown: Content, confirmed: Confirmed },
     /// Lets a container have a volume that a guest has written. `shown` is what [`Content::of_trust`] gave.
@@ -310,6 +345,13 @@ pub enum VolumeRefusal {
         mebibytes(.room.bytes() >> 20)
     )]
     RoomIsKept { node: Name, room: ByteSize, wanted: ByteSize, kept: ByteSize },
+    #[error(
+        "{owner} has no volumes, so there is no data to move. Holdfast chooses the nodes of such processes; `placement` in the \
+         manifest restricts that choice, and a drain takes them off a node"
+    )]
+    NothingToMove { owner: String },
+    #[error("no node can take its volumes: {why}")]
+    NoTarget { why: String },
     #[error("node {node} cannot take volumes: {why}")]
     Node { node: Name, why: String },
     #[error("no node can take a volume of {wanted}: {why}")]

@@ -20,7 +20,7 @@ impl State {
         let desired = volume.planned();
         let is_active = desired == DesiredVolume::Active;
         let is_being_filled = is_active && volume.ready.is_none();
-        let is_backed_up = is_active && !self.volumes.is_rehearsal;
+        let is_backed_up = is_active && !self.volumes.is_rehearsal && !volume.is_unfinished_move();
 
         Some(VolumePlan {
             env: volume.env,
@@ -39,6 +39,8 @@ impl State {
             is_disposable: volume.is_disposable,
             job_memory: self.job_memory(volume),
             is_of_preview: self.supports(Feature::V1_1) && self.is_preview(volume.env),
+            sending: self.sending(id, volume),
+            receiving: self.receiving(id, volume),
         })
     }
 

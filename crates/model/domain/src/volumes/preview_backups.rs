@@ -36,7 +36,11 @@ impl Volume {
         }
         let origin = match &self.origin {
             Origin::Backup { repository, .. } => Some(repository),
-            Origin::Empty | Origin::Snapshot { .. } | Origin::Copy { .. } | Origin::Upgrade { .. } => None,
+            Origin::Empty
+            | Origin::Snapshot { .. }
+            | Origin::Copy { .. }
+            | Origin::Upgrade { .. }
+            | Origin::Move { .. } => None,
         };
         let urls = origin.into_iter().chain(self.source.as_ref().map(|backup| &backup.repository));
         urls.filter_map(|url| Some(RepositoryName::of(url)?.volume)).collect()

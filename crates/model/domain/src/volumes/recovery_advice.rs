@@ -217,6 +217,9 @@ impl State {
         let to = if self.is_node_lost(volume) { Some(ANY_NODE.to_owned()) } else { None };
 
         if let Some(point) = history.usable().find(|point| self.can_read(point, None)) {
+            // After a move, the newest copy may be a snapshot on the old node, and only that node can restore it.
+            let is_on_old_node = !point.is_stored() && point.owner.node != volume.node;
+            let to = if is_on_old_node { Some(self.node_name(point.owner.node)) } else { to };
             let command = if volume.database.is_some() {
                 Advice::RestoreDatabase { database: name, from: DatabaseSource::Default, to }
             } else {

@@ -244,11 +244,11 @@ impl State {
         branches
     }
 
-    /// The volume of the same name that a volume was restored or upgraded from.
+    /// The volume of the same name that a volume was restored, upgraded or moved from.
     fn parent_of(&self, child: &Volume) -> Option<(VolumeId, &Volume)> {
         let id = match &child.origin {
             Origin::Empty | Origin::Copy { .. } => return None,
-            Origin::Snapshot { volume, .. } | Origin::Upgrade { volume } => *volume,
+            Origin::Snapshot { volume, .. } | Origin::Upgrade { volume } | Origin::Move { volume } => *volume,
             Origin::Backup { repository, id, .. } => {
                 let mut volumes = self.volumes.of_env(child.env);
                 match volumes.find(|(_, volume)| volume.report.backups.iter().any(|backup| backup.id == *id))
@@ -390,7 +390,9 @@ impl<'a> Branch<'a> {
                     None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
                 }
             }
-            Origin::Empty | Origin::Copy { .. } | Origin::Upgrade { .. } => return branch,
+            Origin::Empty | Origin::Copy { .. } | Origin::Upgrade { .. } | Origin::Move { .. } => {
+                return branch;
+            }
         };
 
         // For a database, the restore may have replayed the write-ahead log (WAL) beyond the last of those backups.
@@ -564,6 +566,11 @@ impl<'a> Branch<'a> {
             }
         }
 
+        // The last snapshot of a move was taken after the database had stopped, so no WAL has more.
+        if self.volume.is_last_before_move(snapshot) {
+            stage = Stage::SnapshotAfterWal;
+        }
+
         let integrity = if damage.snapshots.contains(&snapshot.number) {
             Integrity::Damaged
         } else {
@@ -628,6 +635,11 @@ impl Volume {
     /// The number of the last snapshot that was taken before one of its backups, or 0.
     fn snapshot_before(&self, backup: &Backup) -> u32 {
         self.snapshot_before.get(&backup.id).copied().unwrap_or(0)
+    }
+
+    /// Whether a snapshot is the one that a move has sent as its last round. No other is reported after the fence.
+    fn is_last_before_move(&self, snapshot: &Snapshot) -> bool {
+        self.move_check.is_some() && snapshot.number > self.last_snapshot_in_use
     }
 
     /// Whether a snapshot is about to be deleted.

@@ -118,10 +118,10 @@ impl Restore {
         let pending = replaces.and_then(|id| state.volumes.replacement(id));
         if let Some(old) = old
             && let Some((id, other)) = pending
-            && other.report.condition == Condition::Creating
-            && !state.is_revoked(other.node)
+            && (other.is_unfinished_move()
+                || (other.report.condition == Condition::Creating && !state.is_revoked(other.node)))
         {
-            return Err(restore_in_progress(old, id));
+            return Err(restore_in_progress(state, old, id));
         }
 
         let resolved = self.resolve(state, rooms)?;
@@ -302,7 +302,8 @@ impl Restore {
     ) -> Result<NodeId, Rejection> {
         let node = match (self.to, required_node, old) {
             (Some(to), Some(required_node), _) if to != required_node => {
-                let why = "must be the snapshot's own; to move a volume, restore a backup";
+                let why =
+                    "must be the snapshot's own; to take the present data to another node, use holdfast move";
                 return Err(Rejection::Invalid { what: "the node".to_owned(), why });
             }
             (Some(node), ..) | (_, Some(node), _) => node,

@@ -1,6 +1,10 @@
 //! What the log knows of volumes.
 
-use super::{Restored, VolumeEvent, replica_name};
+use super::{
+    Restored, VolumeEvent,
+    moves::{Move, MoveCheck, MoveId},
+    replica_name,
+};
 use crate::{
     alert_kinds::{Alert, RaisedAlert},
     event::{Actor, Envelope, Event, Subject},
@@ -45,7 +49,9 @@ pub struct Volume {
     /// The content that the volume was first filled with.
     #[serde(with = "crate::codec::as_text")]
     pub origin: Origin,
-    /// The time of the snapshot or backup that it was filled with, if the log knows it.
+    /// Whether its data began as a copy of other data. A move does not change that.
+    pub(crate) was_filled: bool,
+    /// The time of the snapshot or backup that it was filled with, if the log knows it; or the time of its move.
     pub as_of: Option<Timestamp>,
     /// The backup that it comes from; for a snapshot, the last proven one before that.
     pub source: Option<Backup>,
@@ -54,7 +60,7 @@ pub struct Volume {
     /// How often another node was given one of its passwords, to restore a volume that is forgotten now.
     pub forgotten_loans: u32,
     /// The time of the newest backup that was ever proven.
-    best_proven: Option<Timestamp>,
+    pub(super) best_proven: Option<Timestamp>,
     pub desired: DesiredVolume,
     /// Present if its node keeps it after its deletion: the state that it had before.
     pub(super) kept_as: Option<DesiredVolume>,
@@ -68,6 +74,8 @@ pub struct Volume {
     /// For each of its backups: the number of the last snapshot that was taken before it, or 0.
     pub(super) snapshot_before: BTreeMap<String, u32>,
     pub(super) last_snapshot: LastSnapshot,
+    /// For the old volume of a move: the number of the last snapshot from before the move's own.
+    pub(super) last_snapshot_in_use: u32,
     /// An instance has been ready with it.
     pub(super) has_served: bool,
     /// It was found damaged before it had ever served, so it was filled with that damage. This outlasts its deletion.
@@ -103,6 +111,8 @@ pub struct Volume {
     pub(super) is_declared_off: bool,
     /// The volume that took its name.
     pub replaced_by: Option<VolumeId>,
+    /// Present if a move has made that volume: whether all data has arrived there.
+    pub move_check: Option<MoveCheck>,
     pub created: Timestamp,
     /// The request that created it.
     pub request: Option<RequestId>,
@@ -115,7 +125,7 @@ pub struct Volume {
     #[serde(with = "crate::codec::as_text")]
     pub backup: Option<BackupPolicy>,
     /// Whether that release says that its data can be lost.
-    pub(super) is_disposable: bool,
+    pub is_disposable: bool,
     /// Whether it began empty, and every release has said so. Only then a deletion removes it at once.
     pub(super) was_always_disposable: bool,
     /// Present if it holds a database: the server that has last answered with it.
@@ -210,6 +220,9 @@ pub struct Volumes {
     /// The cluster is a copy beside one that runs. It schedules no backups or tasks, sends no webhooks or notifications,
     /// and orders no certificates.
     pub is_rehearsal: bool,
+    /// The moves that are under way, and the last ones of each environment.
+    pub moves: OrdMap<MoveId, Arc<Move>>,
+    pub(super) moves_by_env: OrdSet<(EnvId, MoveId)>,
     pub(super) names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
     /// The volumes of each node, without those that are gone.
@@ -266,7 +279,7 @@ impl Volumes {
     }
 
     /// Notes with the volume that has made a backup that `heir` is restored from that backup.
-    fn add_heir(&mut self, source: &Backup, heir: VolumeId) {
+    pub(super) fn add_heir(&mut self, source: &Backup, heir: VolumeId) {
         let owner = self
             .all
             .iter()
@@ -341,8 +354,12 @@ impl State {
         release.database_server(&release.declared_volume(name)?.name).map(Box::new)
     }
 
-    /// Whether an instance is on an offline node, and a restore that declared that node off has fenced its volume.
+    /// Whether an instance cannot be in the way of another, although it has not stopped: it waits for a move, or it is on
+    /// an offline node, and a restore that declared that node off has fenced its volume.
     pub fn is_fenced_off(&self, instance: InstanceId) -> bool {
+        if self.awaits_move(instance) {
+            return true;
+        }
         self.volumes.of_instance(instance).any(|(_, volume)| {
             let by = volume.replaced_by.and_then(|by| self.volumes.get(by));
             volume.offline.is_some() && by.is_some_and(|by| by.is_declared_off)
@@ -413,7 +430,9 @@ impl State {
                 replaces: None,
                 database: None,
             },
-            VolumeEvent::CopyStarted { restore, .. } => *restore,
+            VolumeEvent::CopyStarted { restore, .. } | VolumeEvent::MoveTargetCreated { restore, .. } => {
+                *restore
+            }
             VolumeEvent::RestoreStarted { restore, confirmed, .. } => {
                 // The user may have confirmed that the old volume's node is switched off. Accept that only if the node
                 // really is offline.
@@ -468,18 +487,13 @@ impl State {
                 // This time never goes back, even if the backup is pruned later.
                 volume.best_proven = volume.best_proven.max(last_proven);
                 self.volumes.update_source_backups(id);
+                self.compare_move_hashes(id);
             }
-            VolumeEvent::Fenced { by: successor_id, .. } => {
-                volume.replaced_by = Some(successor_id);
-                let name_key = (volume.env, volume.name.clone(), volume.replica);
-                self.end_volume(envelope, id, DesiredVolume::Fenced);
-
-                // The restored volume takes over the name.
-                let Some(successor) = self.volumes.edit(successor_id) else { return };
-                successor.is_pending = false;
-                self.volumes.names.insert(name_key, successor_id);
+            VolumeEvent::Fenced { by, .. } => self.fence_volume(envelope, id, by),
+            VolumeEvent::Move { change, .. } => self.apply_move(envelope, id, change),
+            VolumeEvent::Deleted { .. } | VolumeEvent::MoveSourceDeleted { .. } => {
+                self.end_volume(envelope, id, DesiredVolume::Deleted)
             }
-            VolumeEvent::Deleted { .. } => self.end_volume(envelope, id, DesiredVolume::Deleted),
             VolumeEvent::RepositoriesRemoved { was_gone, .. } => {
                 volume.repositories =
                     if was_gone { Repositories::RemovedForGood } else { Repositories::Removed };
@@ -492,6 +506,18 @@ impl State {
             }
             _ => {}
         }
+    }
+
+    /// Fences a volume, and gives its name to the pending volume that replaces it.
+    pub(super) fn fence_volume(&mut self, envelope: &Envelope, id: VolumeId, successor_id: VolumeId) {
+        let Some(volume) = self.volumes.edit(id) else { return };
+        volume.replaced_by = Some(successor_id);
+        let name_key = (volume.env, volume.name.clone(), volume.replica);
+        self.end_volume(envelope, id, DesiredVolume::Fenced);
+
+        let Some(successor) = self.volumes.edit(successor_id) else { return };
+        successor.is_pending = false;
+        self.volumes.names.insert(name_key, successor_id);
     }
 
     /// Adds the record of a new volume. `is_declared_off` is set if an operator has confirmed that the replaced
@@ -531,6 +557,7 @@ impl State {
             repositories: Repositories::Present,
             is_disposable,
             was_always_disposable: is_disposable && origin == Origin::Empty,
+            was_filled: !matches!(origin, Origin::Empty | Origin::Move { .. }),
             has_database_files: database.is_some() && origin != Origin::Empty,
             database,
             label: format!("{}/{}", self.env_label(env), replica_name(&name, replica)),
@@ -551,6 +578,7 @@ impl State {
             report: VolumeReport::default(),
             snapshot_before: BTreeMap::new(),
             last_snapshot: LastSnapshot::default(),
+            last_snapshot_in_use: 0,
             has_served: false,
             was_born_damaged: false,
             manual: BTreeSet::new(),
@@ -568,6 +596,7 @@ impl State {
             replaces,
             is_declared_off,
             replaced_by: None,
+            move_check: None,
             created: envelope.at,
             request: envelope.request,
             ended: None,
@@ -585,7 +614,7 @@ impl State {
     }
 
     /// Fences or deletes a volume: its name is free, and its tasks are dropped.
-    fn end_volume(&mut self, envelope: &Envelope, id: VolumeId, desired: DesiredVolume) {
+    pub(super) fn end_volume(&mut self, envelope: &Envelope, id: VolumeId, desired: DesiredVolume) {
         let Some(volume) = self.volumes.edit(id) else { return };
         let name_key = volume.is_current().then(|| (volume.env, volume.name.clone(), volume.replica));
         volume.desired = desired;
@@ -680,6 +709,7 @@ impl State {
 
         if let Subject::Instance(instance) = envelope.event.subject() {
             self.follow_instance(envelope, instance);
+            self.follow_arrivals(envelope, instance);
             return;
         }
 

@@ -4,6 +4,7 @@ mod databases;
 mod lent;
 mod memory_caps;
 mod microvms;
+mod moves;
 mod previews;
 mod renames;
 mod shared;
@@ -58,6 +59,9 @@ struct Fixture {
     running: BTreeMap<InstanceId, (NodeId, InstanceSpec)>,
     /// The fewest ready instances since the last apply.
     least_ready: usize,
+    link: moves::Link,
+    /// The nodes that can pull no image.
+    without_images: BTreeSet<NodeId>,
 }
 
 impl Fixture {
@@ -67,7 +71,16 @@ impl Fixture {
         let nodes: Vec<NodeId> = ["a", "b", "c"][..hosts].iter().map(host).collect();
         sim.add_edge("edge");
         let pools = nodes.iter().map(|node| (*node, 1000)).collect();
-        Self { sim, nodes, pools, pressed: BTreeSet::new(), running: BTreeMap::new(), least_ready: 0 }
+        Self {
+            sim,
+            nodes,
+            pools,
+            pressed: BTreeSet::new(),
+            running: BTreeMap::new(),
+            least_ready: 0,
+            link: moves::Link::default(),
+            without_images: BTreeSet::new(),
+        }
     }
 
     fn with(hosts: usize, manifest: Manifest) -> Self {
@@ -108,8 +121,11 @@ impl Fixture {
         for (node, pool) in &self.pools {
             let ready = self.sim.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
             let sizes: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
-            let room = mib(pool - sizes.values().sum::<u64>());
-            let usage = sizes.keys().map(|id| (*id, Usage { used: mib(50), ..Usage::default() })).collect();
+            let mut usage = self.receiving_usage(*node);
+            let receiving: u64 =
+                usage.keys().map(|id| self.sim.state.volumes.all[id].size.bytes() >> 20).sum();
+            let room = mib(pool - receiving - sizes.values().sum::<u64>());
+            usage.extend(sizes.keys().map(|id| (*id, Usage { used: mib(50), ..Usage::default() })));
             let agent = self.sim.agent_status(*node);
             agent.volumes = Some(Arc::new(NodeVolumes { room, unsupported: None, usage }));
             agent.pressure = self.pressed.contains(node).then_some(Reason::DiskFull);
@@ -133,7 +149,7 @@ impl Fixture {
     fn agent(&mut self, node: NodeId) {
         let plan = self.plan(node);
         for (id, wanted) in &plan.volumes {
-            if self.sim.state.volumes.all[id].report.size < wanted.size {
+            if !self.follow_move(*id, wanted) && self.sim.state.volumes.all[id].report.size < wanted.size {
                 self.report(*id, |report| (report.condition, report.size) = (Condition::Ready, wanted.size));
             }
         }
@@ -144,12 +160,16 @@ impl Fixture {
             let image = &wanted.spec.image.reference;
             let is_held =
                 |mount| self.running.values().flat_map(|(_, it)| &it.volumes).any(|it| it.excludes(mount));
-            let waits =
-                wanted.spec.volumes.iter().any(|it| !plan.volumes[&it.volume].admits(*id) || is_held(it));
+            let waits = wanted.spec.volumes.iter().any(|it| {
+                plan.volumes.get(&it.volume).is_none_or(|planned| !planned.admits(*id)) || is_held(it)
+            });
             let waiting = |reason| Change::Waiting { reason, detail: String::new() };
             let change = match found.state {
                 InstanceState::Allocated => Change::Preparing,
                 InstanceState::Preparing if image.ends_with("missing") => waiting(Reason::ImageUnavailable),
+                InstanceState::Preparing if self.without_images.contains(&node) => {
+                    waiting(Reason::ImageUnavailable)
+                }
                 InstanceState::Preparing if waits => waiting(Reason::VolumeInUse),
                 InstanceState::Preparing => self.start(node, *id, &wanted.spec),
                 InstanceState::Booting if image.ends_with("broken") => crashed(Reason::Exited),

@@ -38,7 +38,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         ]),
     Action::new("drain", "Drain", &routes::NODE_DRAIN)
         .command("nodes drain {node}")
-        .note("It takes no new instances, and its instances move to other hosts."),
+        .note("It takes no new instances, and its instances move to other hosts. Those with volumes stay until you move their apps."),
     Action::new("activate", "Activate", &routes::NODE_ACTIVATE)
         .command("nodes activate {node}")
         .note("It takes new instances again."),

@@ -105,12 +105,13 @@ fn to_api(env: &EnvironmentRef, EnvVerdict { health, summary, reasons }: EnvVerd
 /// Lists the warnings about an environment's runtime and data, and then what agents report about its instances. Notes
 /// that are already among the `reasons` of the verdict are left out.
 fn notes(
-    Snapshot { state, observed, .. }: &Snapshot,
+    Snapshot { state, observed, now, .. }: &Snapshot,
     env: &EnvironmentRef,
     reasons: &[plan::Difference],
 ) -> Vec<String> {
     let label = EnvLabel { app: env.app.clone(), env: env.record.name.clone() };
-    let mut notes = Vec::from_iter(placed_before_warning(state, env.org, Some(&label)));
+    let mut notes = crate::volumes::moves::status_notes(state, observed, *now, env.id);
+    notes.extend(placed_before_warning(state, env.org, Some(&label)));
     if let Some(release) = manifest_diff::target(state, &env.record) {
         notes.extend(release.manifest.data_warnings(&release.images, &state.wanted(&env.record)));
     }

@@ -7,6 +7,7 @@ pub mod backup_store;
 pub(crate) mod copy;
 pub(crate) mod empty_starts;
 pub(crate) mod hidden_files;
+pub(crate) mod moves;
 mod problems;
 mod repositories;
 pub(crate) mod restore_delete;

@@ -16,13 +16,17 @@ use holdfast_types::{
 impl Rows<'_> {
     /// The problems of a volume, the most serious first.
     pub(super) fn problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
-        if volume.desired != DesiredVolume::Active {
+        // What holds up a move is told with that move.
+        if volume.desired != DesiredVolume::Active || volume.is_unfinished_move() {
             return Vec::new();
         }
 
         let mut problems = Vec::new();
         problems.extend(self.bad_condition(id, volume));
         problems.extend(self.offline_node(id, volume));
+        if let Some(mismatch) = self.state.move_mismatch(volume) {
+            problems.push(VolumeProblem::new(format!("it {mismatch}"), "check the app's data"));
+        }
         problems.extend(self.refused_clients(id, volume));
         problems.extend(self.nearly_full(id, volume));
 

@@ -102,7 +102,9 @@ fn describe_origin(planned: &Restoration) -> String {
     let backup_description = &planned.copy;
     match (&new.origin, backup_description) {
         (Origin::Empty, _) => "nothing".to_owned(),
-        (Origin::Copy { volume } | Origin::Upgrade { volume }, _) => volume.to_string(),
+        (Origin::Copy { volume } | Origin::Upgrade { volume } | Origin::Move { volume }, _) => {
+            volume.to_string()
+        }
         (Origin::Snapshot { volume, number }, _) => {
             let time = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
             format!("snapshot {number}{time} of {volume}")
@@ -247,7 +249,8 @@ fn effect_on_processes(state: &State, new: &Restored, node: &str) -> Option<Stri
         format!("From then on {process} runs on {node}, with the new volume.")
     } else {
         format!(
-            "{process} is then down until you restore these volumes to {node} too: {}.",
+            "{process} is then down until these volumes are on {node} too: {}. To move them with their present data, run: \
+             holdfast move --to {node}",
             elsewhere.join(", ")
         )
     })
@@ -377,8 +380,20 @@ fn preview_deletion(state: &State, id: VolumeId, volume: &Volume, loss: Loss) ->
         will.push(format!("The restore is abandoned. The volume that is in use as {name} stays as it is."));
         return shown;
     }
+    if volume.has_moved_intact() {
+        will.push(format!(
+            "It is the old copy from before a move. All its data has arrived in {name}, which stays as it is."
+        ));
+        shown.irreversible = vec!["Its snapshots are deleted too.".to_owned()];
+        shown
+            .invariants
+            .push(proof(HAS_PROVEN_COPY, "both hosts of its move have reported the same hash".to_owned()));
+        return shown;
+    }
     let is_replaced = volume.replaced_by.is_some();
-    if is_replaced {
+    if volume.move_check.is_some() {
+        will.push(format!("It is the old copy from before a move, and is not known to have arrived. The moved {name} stays as it is."));
+    } else if is_replaced {
         will.push(format!("It is the old copy that a restore replaced. The restored {name} stays as it is."));
     }
 

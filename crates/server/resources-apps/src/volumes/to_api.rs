@@ -7,7 +7,7 @@ use holdfast_api::{
 use holdfast_domain::{
     NodeHealth, State,
     plan::Observed,
-    volumes::{DataCopy, History, RecoveryPoint, Rooms, Volume},
+    volumes::{DataCopy, History, RecoveryPoint, Rooms, Volume, moves::MoveCheck},
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId,
@@ -49,12 +49,39 @@ fn describe_proven_copy(volume: &Volume, now: Timestamp) -> String {
     copy.map_or_else(|| "no proven copy".to_owned(), |copy| format!("last proven copy: {copy}"))
 }
 
+/// What becomes of the old volume of a move, as sentences; none for any other volume.
+fn old_volume_note(state: &State, id: VolumeId, volume: &Volume) -> Option<String> {
+    let check = volume.move_check?;
+    if volume.desired != DesiredVolume::Fenced {
+        return None;
+    }
+
+    let old = format!(
+        "The old copy of {} from before its move is kept on {}",
+        volume.short_name(),
+        node_name(state, volume.node)
+    );
+    Some(match (check, state.source_expiry(id, volume)) {
+        (MoveCheck::Matched, Some(expiry)) => {
+            format!("{old} until {expiry}. All its data has arrived: the hashes match.")
+        }
+        (MoveCheck::Matched, None) => format!("{old}, because it may be needed for a restore."),
+        (MoveCheck::Pending, _) => {
+            format!("{old}. It is deleted a day after the move, if both hosts have reported the same hash.")
+        }
+        (MoveCheck::Differs | MoveCheck::Impossible, _) => {
+            format!("{old} until you delete it, because its data is not known to have arrived.")
+        }
+    })
+}
+
 /// The lifecycle state of a volume.
 pub fn state_of(state: &State, volume: &Volume) -> VolumeState {
     match (volume.desired, &volume.report.condition) {
         (DesiredVolume::Deleted, _) if volume.is_gone_or_kept() => VolumeState::Deleted,
         (DesiredVolume::Deleted, _) => VolumeState::Deleting,
         (DesiredVolume::Fenced, _) => VolumeState::Fenced,
+        _ if volume.is_unfinished_move() => VolumeState::Receiving,
         (_, Condition::Damaged(_) | Condition::Deleted) => VolumeState::Damaged,
         _ if volume.offline.is_some() => VolumeState::NodeLost,
         (_, Condition::Failed(_)) => VolumeState::Failed,
@@ -161,6 +188,7 @@ impl<'a> Rows<'a> {
             recovery_points: Vec::new(),
             replaces: volume.replaces,
             replaced_by,
+            after_move: old_volume_note(state, id, volume),
             backup_count: report.backups.len(),
             backup_failure: report.backup_failure.clone(),
             verify_failure: report.verify_failure.clone(),

@@ -7,6 +7,7 @@ use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
     ByteSize, EnvId, Name, NodeId, ReleaseId, SecretKey,
+    advice::Advice,
     image::Pins,
     manifest::{self, Manifest},
     volume::DesiredVolume,
@@ -331,16 +332,20 @@ pub fn of_unknown_volumes(state: &State, observed: &Observed) -> Vec<String> {
 
 /// The volumes that stay on a node that is disabled or lost.
 pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
+    let name = node_name(state, node);
     let current = state.volumes.on_node(node).filter(|(_, volume)| volume.is_current());
-    current.take(LISTED_NAMES_MAX).map(move |(id, volume)| {
-        format!(
-            "The volume {} stays on {}, and its process cannot start elsewhere until you run: holdfast volumes \
-             restore {} --to NODE",
-            volume.label,
-            node_name(state, node),
-            name_or_id(id, volume)
-        )
-    })
+
+    let mut texts = Vec::new();
+    for (id, volume) in current.take(LISTED_NAMES_MAX) {
+        let stays =
+            format!("The volume {} stays on {name}, and its process cannot start elsewhere", volume.label);
+        texts.push(if volume.offline.is_some() {
+            format!("{stays} until you run: holdfast volumes restore {} --to NODE", name_or_id(id, volume))
+        } else {
+            format!("{stays}. To take it along, first run: {}", Advice::MoveDataOff { node: name.clone() })
+        });
+    }
+    texts.into_iter()
 }
 
 /// The fenced and the kept volumes that are forgotten with a node.

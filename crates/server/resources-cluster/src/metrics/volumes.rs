@@ -12,7 +12,8 @@ pub(super) const METRICS_NODES: usize = 1024;
 /// Writes the metrics of volumes: their states, their usage, the age of their backups, and the room for new ones.
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     use VolumeState::{
-        Attached, Creating, Damaged, Deleting, Detached, Failed, Fenced, InUse, NodeLost, Restoring,
+        Attached, Creating, Damaged, Deleting, Detached, Failed, Fenced, InUse, NodeLost, Receiving,
+        Restoring,
     };
     if !http.core.leads() {
         return;
@@ -21,8 +22,10 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let (observed, now) = http.core.observed();
     let state = http.core.state();
     let volume_states: Vec<_> = state.volumes.all.values().map(|volume| state_of(&state, volume)).collect();
-    let variants =
-        [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting];
+    let variants = [
+        Creating, Restoring, Receiving, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced,
+        Deleting,
+    ];
     let counts = variants.map(|variant| {
         let count = volume_states.iter().filter(|volume_state| **volume_state == variant).count();
         (variant.as_str().replace(' ', "_"), count)

@@ -10,7 +10,7 @@ use holdfast_domain::{
     runs::RunEvent,
     secrets::{SecretEvent, VersionDetails},
     view::{CrashSeries, VersionEffect, VersionRow},
-    volumes::VolumeEvent,
+    volumes::{VolumeEvent, moves::MoveChange},
 };
 use holdfast_server_core::{Core, truncated};
 use holdfast_server_services::{
@@ -77,6 +77,10 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("user.recovery_code_used", "used a recovery code"),
     ("user.unlinked", "unlinked user {} from the login provider"),
     ("volume.failed", "could not create volume {}"),
+    ("volume.move_abandoned", "abandoned the move of volume {}"),
+    ("volume.move_pause_allowed", "accepted another pause for the move of volume {}"),
+    ("volume.move_requested", "began to move volume {}"),
+    ("volume.moved", "moved volume {}"),
     ("volume.resized", "resized volume {} to {size}"),
     ("volume.store_set", "set the backup store of org {}"),
 ];
@@ -103,6 +107,7 @@ pub(super) fn row(
     };
     let detail = match event {
         Event::DeployFailed { failure, .. } => Some(failure.description()),
+        Event::Volume(VolumeEvent::Move { change: MoveChange::Abandoned(why), .. }) => Some(why.to_string()),
         Event::Incident(event) => event.summary().map(str::to_owned),
         Event::InstanceChanged { change: Change::Ended(end), .. } => Some(end.detail.clone()),
         Event::InstanceChanged { change: Change::Crashed { detail, .. }, .. } => Some(detail.clone()),

@@ -677,7 +677,11 @@ fn limit_volumes(reported: &NodeVolumes, node: NodeId, state: &State) -> NodeVol
         let Some(usage) = reported.usage.get(&id) else { continue };
         let activity = usage.activity.as_deref().map(limit_text);
         let memory_wait = usage.memory_wait.as_deref().map(limit_text);
-        usage_by_volume.insert(id, Usage { activity, memory_wait, ..*usage });
+        let mut move_progress = usage.move_progress.clone();
+        if let Some(progress) = &mut move_progress {
+            progress.error = progress.error.as_deref().map(limit_text);
+        }
+        usage_by_volume.insert(id, Usage { activity, memory_wait, move_progress, ..*usage });
     }
 
     let unsupported = reported.unsupported.as_deref().map(limit_text);

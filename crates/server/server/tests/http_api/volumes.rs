@@ -6,6 +6,7 @@ mod env_deletion;
 mod held_up_jobs;
 mod images;
 mod microvms;
+mod moves;
 mod preview_backups;
 mod renames;
 mod store_check;

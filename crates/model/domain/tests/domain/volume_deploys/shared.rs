@@ -24,13 +24,13 @@ fn app(tag: &str, volumes: Vec<Volume>) -> Manifest {
     Manifest { volumes, ..manifest("shop", tag, &processes, Some("shop.example")) }
 }
 
-fn uploads(tag: &str) -> Manifest {
+pub(super) fn uploads(tag: &str) -> Manifest {
     app(tag, vec![shared("data", &["web", "worker"])])
 }
 
 impl Fixture {
     /// The processes that run with the current volume `data`.
-    fn sharers(&self) -> Vec<&str> {
+    pub(super) fn sharers(&self) -> Vec<&str> {
         let (data, node) = self.data(0);
         let has_it =
             self.running.values().filter(|(_, spec)| spec.volumes.iter().any(|it| it.volume == data));

@@ -5,12 +5,16 @@ use crate::sim_cluster::{SimCluster, name};
 use holdfast_domain::{
     Alert, Event,
     state::Predecessors,
-    volumes::{Restored, VolumeChange as Change, VolumeEvent},
+    volumes::{
+        Restored, VolumeChange as Change, VolumeEvent,
+        moves::{Abandonment, MoveChange, MoveOptions, MovedVolume},
+    },
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, NodeId, OrgId, Timestamp, VolumeId,
     database::{ArchiveReport, Lsn, WalBreak, WalEnd},
     volume::{Condition, Damage, Failure, Handover, Origin, Task, TaskResult},
+    volume_move::{MoveHashes, RoundHash},
 };
 
 const AT: Timestamp = Timestamp::from_ms(1_800_000_000_000);
@@ -74,6 +78,12 @@ pub fn events() -> Vec<Event> {
     });
     let before = InstanceId::from_u128(6);
     let predecessors = Predecessors { awaited: vec![before], memory_of: Some(before) };
+    let moved = Box::new(Restored {
+        origin: Origin::Move { volume: old },
+        as_of: None,
+        source: None,
+        ..*restore.clone()
+    });
     let all = [
         VolumeEvent::Created { volume, env, name: name("data"), replica: 1, node, size: SIZE },
         VolumeEvent::CopyStarted { volume, restore: restore.clone() },
@@ -90,5 +100,25 @@ pub fn events() -> Vec<Event> {
         VolumeEvent::AlertCleared { volume, alert: Alert::VolumeBackupFailed },
     ];
     let changed = changes().into_iter().map(|change| VolumeEvent::Changed { volume, report: 5, change });
-    all.into_iter().chain(changed).map(Event::Volume).collect()
+    all.into_iter().chain(changed).chain(move_events(volume, old, moved)).map(Event::Volume).collect()
+}
+
+fn move_events(volume: VolumeId, old: VolumeId, restore: Box<Restored>) -> Vec<VolumeEvent> {
+    let volumes = vec![MovedVolume { source: old, target: volume }];
+    let steps = [
+        MoveChange::Requested { volumes, options: MoveOptions::default(), is_of_drain: true },
+        MoveChange::Started,
+        MoveChange::PauseAllowed { max_pause: DurationMs::from_secs(90) },
+        MoveChange::Paused { processes: [name("db")].into(), holds_requests: true },
+        MoveChange::Moved,
+        MoveChange::Abandoned(Abandonment::Obstacle("why".into())),
+        MoveChange::Resumed,
+    ];
+    let hashes = MoveHashes { received: Some(RoundHash::Unreadable("why".into())), sent: None };
+
+    let mut events = vec![VolumeEvent::MoveTargetCreated { volume, restore }];
+    events.extend(steps.map(|change| VolumeEvent::Move { volume, change }));
+    events.push(VolumeEvent::Changed { volume, report: 5, change: Change::MoveHashed(hashes) });
+    events.push(VolumeEvent::MoveSourceDeleted { volume: old });
+    events
 }

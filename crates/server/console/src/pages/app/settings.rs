@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     actions::Action,
-    components::{Column, Tone, badge, card, or_dash, table, time, unreadable},
+    components::{Column, Tone, badge, card, list, or_dash, table, time, unreadable},
     form_fields::{Field, FormData, Kind, REASON},
     page_context::ApiResult,
     pages::{routes::routes_table, volumes::volumes_table},
 };
 use axum::response::Response;
 use holdfast_api::{
-    CertificateRow, CertificateState, DnsName, DnsStatus, ReleaseManifest, RouteRow, SecretRow,
+    CertificateRow, CertificateState, DnsName, DnsStatus, MoveRow, ReleaseManifest, RouteRow, SecretRow,
     SecretsStatus, routes,
 };
 use holdfast_types::{
@@ -50,12 +50,32 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("Deletes its instances, routes, secrets and volumes too. The next page says what is kept, and for how long.")
         .fields(&[REASON])
         .confirm("{app}/{env}"),
+    Action::new("move", "Move to another host", &routes::MOVE_START)
+        .command("move {process} --to {to} --app {app} --env {env}")
+        .note(
+            "The volumes are copied while the app runs. Then it stops for a moment, in which HTTP requests wait. Snapshots stay \
+             on the old host, and are deleted with the old volumes after a day.",
+        )
+        .fields(&[
+            Field::new("to", "New host", Kind::Text),
+            Field::new("process", "Process, if not all", Kind::Optional),
+        ]),
+    Action::new("allow-pause", "Accept the pause", &routes::MOVE_ALLOW_PAUSE)
+        .command("move --max-pause {max_pause} --app {app} --env {env}")
+        .note("The app stops when the rest of its data can be copied in that time.")
+        .fields(&[Field::new("max_pause", "Longest pause", Kind::Text)]),
+    Action::new("cancel-move", "Cancel the move", &routes::MOVE_CANCEL)
+        .command("move --cancel --app {app} --env {env}")
+        .note("The app and its data stay where they are."),
 ];
 
 // The positions of actions in `ACTIONS`.
 const SET_SECRET: usize = 0;
 const UNSET_SECRET: usize = 1;
 const DELETE_ENV: usize = 2;
+const MOVE: usize = 3;
+const ALLOW_PAUSE: usize = 4;
+const CANCEL_MOVE: usize = 5;
 
 /// How long the page waits for DNS. A later refresh has the answer.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,6 +113,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let secrets = page.get(&routes::SECRETS, &names, "").await;
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
+    let volumes = volume_list(&app).await;
 
     // A preview is an environment that expires. Deleting any other environment needs the same role as deleting a
     // volume.
@@ -115,7 +136,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
             (card("variables", "Variables of the manifest", &variables_part))
             (secrets_card(&app, &secrets))
             (card("routes", "Routes", &routes_part))
-            (card("volumes", "Volumes", &volume_list(&app)))
+            (card("volumes", "Volumes", &volumes))
             (card("manifest", "Manifest", &text_part))
             @if has_delete_form { section .card.acts #danger { h2 { "Danger zone" } (delete_form) } }
         }
@@ -408,15 +429,42 @@ fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp)
     }
 }
 
-fn volume_list(app: &AppPage) -> Markup {
+async fn volume_list(app: &AppPage) -> Markup {
     if app.status.volumes.is_empty() {
         return html! {
             p .none { "No volumes: files are lost when an instance ends. Add " code { "[[volumes]]" } " to the manifest." }
         };
     }
+
+    let moves = match app.page.get(&routes::MOVES, &app.names(), "").await {
+        Ok(moves) => move_list(app, &moves.rows),
+        Err(problem) => unreadable("The moves", &problem),
+    };
     html! {
         p .note { "The page of a volume has its graph and its backups, and grows it." }
         (volumes_table(&app.page, "List of volumes", &app.status.volumes, false))
+        div #moves data-renewed { (moves) }
+    }
+}
+
+/// Shows the moves of the environment, with the forms for one that is under way, or else the form that starts one.
+fn move_list(app: &AppPage, moves: &[MoveRow]) -> Markup {
+    let page = &app.page;
+    let forms = match moves.iter().find(|row| row.state.can_be_cancelled()) {
+        None => app.forms().collapsed(page, [&ACTIONS[MOVE]]),
+        Some(open) => {
+            let forms = app.forms().hidden("id", open.id);
+            let cancel = &ACTIONS[CANCEL_MOVE];
+            html! {
+                @if open.needed_pause.is_some() { (forms.open(page, &ACTIONS[ALLOW_PAUSE])) }
+                (forms.button(page, cancel, cancel.title))
+            }
+        }
+    };
+
+    html! {
+        @if !moves.is_empty() { (list("move-list", "Moves, newest first", moves.iter().rev(), page.now)) }
+        (forms)
     }
 }
 

@@ -19,6 +19,9 @@ static LEFT_OUT: &[Declared] = declared! {
     APP_DELETE, PURGE, MEMORY_FIT, SCHEDULE_PAUSE, SCHEDULE_RESUME, RUN_STOP, RUN_CONFIRM, VOLUME_GROW,
     PUSHED_IMAGE_REMOVE, REQUEST_VOID,
 
+    // It starts on another node only the instances that ran already, as they were. `volumes/moves.rs` tests who may.
+    MOVE_START, MOVE_ALLOW_PAUSE, MOVE_CANCEL,
+
     // It only starts a poll, whose result the histories record directly.
     GIT_NOTIFY,
 

@@ -1,0 +1,342 @@
+//! Moves of volumes to another node: what one would do, its start, its progress, and its cancellation.
+//!
+//! Progress comes from leases, which only the leader has. So it answers these reads.
+
+use super::to_api::node_name;
+use holdfast_api::{
+    Code, DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow, MoveState,
+    MovingVolume, Page, PlannedMove, operation::Permission, rounded_duration, rounded_size,
+};
+use holdfast_domain::{
+    Command, State,
+    plan::{self, MoveWait, Observed},
+    volumes::{
+        Rooms, VolumeCommand,
+        moves::{self, Abandonment, Move, MoveCommand, MoveId, MoveOptions, MovePhase, Selection},
+    },
+};
+use holdfast_server_http::{
+    Caller, FromPath, PathParams, Read, Result, Write,
+    lookup::{self, EnvironmentRef},
+    missing, refused,
+    submission::would_be_refused,
+};
+use holdfast_types::{
+    ByteSize, DurationMs, EnvId, NodeId, RoleScope, Timestamp, plan::RouteMatch, volume_move::Pace,
+};
+use std::collections::BTreeSet;
+
+/// A move that a path names.
+pub(crate) struct MoveRef {
+    id: MoveId,
+}
+
+impl FromPath for MoveRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let env = EnvironmentRef::find(state, caller, path)?;
+        let text = &path["id"];
+        let Some((id, record)) = state.moves_of(env.id).find(|(id, _)| id.to_string() == *text) else {
+            return Err(missing(format_args!("move {text}")).with_hint("holdfast move"));
+        };
+
+        // Otherwise a tenant could keep an operator from emptying a host.
+        if record.is_of_drain {
+            caller.must(state, Permission::Operate, &RoleScope::Cluster)?;
+        }
+        Ok(Self { id })
+    }
+}
+
+/// `GET …/envs/{env}/moves`
+pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<MoveRow>> {
+    let (observed, now) = read.http.core.observed();
+    Ok(Page { rows: rows_of_env(&read.state, &observed, now, env.id), next: None })
+}
+
+/// `GET …/envs/{env}/moves/plan`
+pub(crate) async fn plan(read: Read<MoveQuery>, env: EnvironmentRef) -> Result<MovePlan> {
+    let state = &read.state;
+    let (observed, _) = read.http.core.observed();
+    let request = domain_request(state, env.id, &read.query)?;
+    let planned =
+        plan::plan_move(state, &observed, &request).map_err(|rejection| would_be_refused(&rejection))?;
+
+    let mut answer = MovePlan::default();
+    add_to_plan(&mut answer, state, &observed, &request, &planned);
+    if request.selection == Selection::Environment && !planned.is_empty() {
+        answer.notes.extend(staying_processes_note(state, &request, &planned));
+    }
+    Ok(answer)
+}
+
+/// `GET /v1/nodes/{node}/drain/plan`
+pub(crate) async fn plan_drain(read: Read<DrainPlanQuery>, node: NodeId) -> Result<MovePlan> {
+    let state = &read.state;
+    let (observed, now) = read.http.core.observed();
+    let to = read.query.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
+    if to == Some(node) {
+        return Err(refused(Code::InvalidRequest, "the data has to go to another node").with_path("to"));
+    }
+
+    let mut answer = MovePlan::default();
+    for drained in plan::plan_drain(state, &observed, node, to, now) {
+        match drained.plan {
+            Ok((request, planned)) => add_to_plan(&mut answer, state, &observed, &request, &planned),
+            Err(rejection) => answer.refusals.push(format!("{}: {rejection}", state.env_label(drained.env))),
+        }
+    }
+    for (id, record) in &state.volumes.moves {
+        if record.from == node && !record.phase.has_ended() {
+            answer.under_way.extend(row(state, &observed, now, *id, record));
+        }
+    }
+    Ok(answer)
+}
+
+/// `POST …/envs/{env}/moves`
+pub(crate) async fn start(write: Write<MoveRequest>, env: EnvironmentRef) -> Result<Command> {
+    let state = &write.state;
+    let body = &write.body;
+    // Both take from the other tenants of the two hosts.
+    if body.pace == Pace::Unlimited || body.is_of_drain {
+        write.caller.must(state, Permission::Operate, &RoleScope::Cluster)?;
+    }
+
+    let mut request = domain_request(state, env.id, &body.query())?;
+    request.is_of_drain = body.is_of_drain;
+    request.options.pace = body.pace;
+    request.options.max_pause = body.max_pause.unwrap_or(request.options.max_pause);
+    request.options.deadline = body.deadline.unwrap_or(request.options.deadline);
+
+    let observed = write.http.core.heartbeats().snapshot();
+    plan::plan_move(state, &observed, &request).map_err(|rejection| would_be_refused(&rejection))?;
+    Ok(command(MoveCommand::Request { request, rooms: Rooms::of(&observed) }))
+}
+
+/// `POST …/moves/{id}/cancel`
+pub(crate) async fn cancel(_: Write, found: MoveRef) -> Result<Command> {
+    Ok(command(MoveCommand::Abandon { id: found.id, why: Abandonment::Cancelled }))
+}
+
+/// `POST …/moves/{id}/pause`
+pub(crate) async fn allow_pause(write: Write<MovePauseRequest>, found: MoveRef) -> Result<Command> {
+    Ok(command(MoveCommand::AllowPause { id: found.id, max_pause: write.body.max_pause }))
+}
+
+const fn command(command: MoveCommand) -> Command {
+    Command::Volume(VolumeCommand::Move(command))
+}
+
+/// Looks up the names of a request. The result has the default options.
+fn domain_request(state: &State, env: EnvId, query: &MoveQuery) -> Result<moves::MoveRequest> {
+    if query.to.is_empty() {
+        return Err(refused(Code::InvalidRequest, "name the node that gets the data").with_path("to"));
+    }
+    let selection = match (&query.process, &query.volume) {
+        (None, None) => Selection::Environment,
+        (Some(process), None) => Selection::Process(process.clone()),
+        (None, Some(name)) => {
+            let mut volumes = state.volumes.of_env(env);
+            let found = volumes.find(|(_, volume)| volume.is_current() && volume.short_name() == *name);
+            let (id, _) = found
+                .ok_or_else(|| missing(format_args!("volume {name}")).with_hint("holdfast volumes list"))?;
+            Selection::Volume(id)
+        }
+        (Some(_), Some(_)) => {
+            return Err(
+                refused(Code::InvalidRequest, "name a process or a volume, not both").with_path("volume")
+            );
+        }
+    };
+
+    let from = query.from.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
+    let to = lookup::node_named(state, &query.to)?;
+    Ok(moves::MoveRequest { env, selection, from, to, options: MoveOptions::default(), is_of_drain: false })
+}
+
+/// Adds the moves of one request to a plan, with what their user should know.
+fn add_to_plan(
+    answer: &mut MovePlan,
+    state: &State,
+    observed: &Observed,
+    request: &moves::MoveRequest,
+    planned: &[moves::PlannedMove],
+) {
+    let label = state.env_label(request.env);
+    for one in planned {
+        answer.moves.extend(describe(state, observed, request.env, one, request.to));
+
+        let from = node_name(state, one.from);
+        for volume in one.volumes.iter().filter_map(|id| state.volumes.get(*id)) {
+            let name = &volume.label;
+            let snapshots = volume.report.snapshots.len();
+            if snapshots > 0 {
+                answer.notes.push(format!(
+                    "The snapshots of {name} ({snapshots}) do not move. They stay on {from} with the old volume, for a day."
+                ));
+            }
+            if volume.is_disposable {
+                answer.notes.push(format!(
+                    "The disposable volume {name} is copied whole while its process is stopped."
+                ));
+            }
+        }
+    }
+
+    let has_other_routes =
+        state.routes_of(request.env).any(|(_, route)| !matches!(route.matches, RouteMatch::Http { .. }));
+    if has_other_routes && !planned.is_empty() {
+        answer.notes.push(format!(
+            "Only HTTP requests wait. Clients of the other routes of {label} have to connect again."
+        ));
+    }
+}
+
+/// Tells the user who moves a whole environment which of its processes do not come along.
+fn staying_processes_note(
+    state: &State,
+    request: &moves::MoveRequest,
+    planned: &[moves::PlannedMove],
+) -> Option<String> {
+    let mut staying = BTreeSet::new();
+    for (id, instance) in state.replicas_of(request.env) {
+        let is_moved = planned.iter().any(|one| one.processes.contains(&instance.process));
+        let follows = instance.may_sleep() || state.has_volumes(id);
+        if instance.is_live() && instance.node != request.to && !is_moved && !follows {
+            staying.insert(instance.process.as_str());
+        }
+    }
+    if staying.is_empty() {
+        return None;
+    }
+    let names = Vec::from_iter(staying).join(", ");
+    Some(format!("Processes without volumes stay where they are: {names}. A drain takes them off a host."))
+}
+
+fn describe(
+    state: &State,
+    observed: &Observed,
+    env_id: EnvId,
+    planned: &moves::PlannedMove,
+    to: NodeId,
+) -> Option<PlannedMove> {
+    let env = state.envs.get(&env_id)?;
+    let app = state.apps.get(&env.app)?;
+
+    let mut volumes = Vec::new();
+    for id in &planned.volumes {
+        let Some(volume) = state.volumes.get(*id) else { continue };
+        let used = observed.volume_usage(*id, volume).map(|usage| usage.used);
+        volumes.push(MovingVolume { name: volume.short_name(), id: *id, size: volume.size, used });
+    }
+
+    Some(PlannedMove {
+        org: state.orgs.get(&app.org)?.name.clone(),
+        app: app.name.clone(),
+        env: env.name.clone(),
+        from: node_name(state, planned.from),
+        to: node_name(state, to),
+        volumes,
+        processes: planned.processes.iter().cloned().collect(),
+    })
+}
+
+/// The moves of an environment, oldest first.
+pub(crate) fn rows_of_env(state: &State, observed: &Observed, now: Timestamp, env: EnvId) -> Vec<MoveRow> {
+    state.moves_of(env).filter_map(|(id, record)| row(state, observed, now, id, record)).collect()
+}
+
+fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &Move) -> Option<MoveRow> {
+    let sources = record.sources();
+    let processes = state.processes_with(record.env, &sources);
+    let planned = moves::PlannedMove { from: record.from, volumes: sources.into_iter().collect(), processes };
+    let what = describe(state, observed, record.env, &planned, record.to)?;
+
+    let wait = plan::move_wait(state, observed, id, now);
+    let needed_pause = if let Some(MoveWait::Consent(pause)) = wait { Some(pause) } else { None };
+    let move_state = match record.phase {
+        MovePhase::Queued => MoveState::Queued,
+        MovePhase::Copying if needed_pause.is_some() => MoveState::Asking,
+        MovePhase::Copying => MoveState::Copying,
+        MovePhase::Paused => MoveState::Paused,
+        MovePhase::Starting => MoveState::Starting,
+        MovePhase::Done => MoveState::Done,
+        MovePhase::Returning => MoveState::Returning,
+        MovePhase::Abandoned => MoveState::Abandoned,
+    };
+
+    let pause = pause_of(record);
+    let progress = match (record.phase, wait, &record.abandonment) {
+        (.., Some(why)) => why.to_string(),
+        (_, Some(MoveWait::Copy), _) => copy_progress(observed, record),
+        (_, Some(wait), _) => wait.to_string(),
+        (MovePhase::Queued, ..) => "it is about to begin".to_owned(),
+        (MovePhase::Copying | MovePhase::Paused, ..) => {
+            "the app stops, and the rest of its data is copied".to_owned()
+        }
+        (MovePhase::Starting, ..) => format!("the data has arrived, and the app starts on {}", what.to),
+        _ => match pause {
+            Some(pause) => format!("the app was stopped for {}", pause_text(pause)),
+            None => "no instance had to stop".to_owned(),
+        },
+    };
+
+    Some(MoveRow {
+        id,
+        what,
+        request_id: record.request,
+        requested: record.requested,
+        state: move_state,
+        progress,
+        needed_pause,
+        pause,
+    })
+}
+
+/// For how long a move has stopped its app; none if it has not, or still does.
+fn pause_of(record: &Move) -> Option<DurationMs> {
+    let pause = record.pause.as_ref().filter(|pause| !pause.processes.is_empty())?;
+    Some(pause.ended?.since(pause.began))
+}
+
+/// A pause to a tenth of a second, as long as that matters.
+fn pause_text(pause: DurationMs) -> String {
+    match pause.as_ms() {
+        ms @ ..60_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
+        _ => rounded_duration(pause),
+    }
+}
+
+/// `copying, 1.2 GiB of 4 GiB`; in later rounds `copying what has changed, …`.
+fn copy_progress(observed: &Observed, record: &Move) -> String {
+    let mut received = 0u64;
+    let mut total = 0u64;
+    let mut is_first_round = false;
+    for progress in plan::move_progress(observed, record) {
+        is_first_round |=
+            progress.is_none_or(|progress| progress.round <= 1 && progress.last_round.is_none());
+        received = received.saturating_add(progress.map_or(0, |progress| progress.received.bytes()));
+        total = total.saturating_add(progress.map_or(0, |progress| progress.total.bytes()));
+    }
+    if total == 0 {
+        return "the copy begins".to_owned();
+    }
+
+    let verb = if is_first_round { "copying" } else { "copying what has changed" };
+    let received = rounded_size(ByteSize::from_bytes(received));
+    format!("{verb}, {received} of {}", rounded_size(ByteSize::from_bytes(total)))
+}
+
+/// One line for each move of an environment that is under way, for its status.
+pub(crate) fn status_notes(state: &State, observed: &Observed, now: Timestamp, env: EnvId) -> Vec<String> {
+    let mut notes = Vec::new();
+    for row in rows_of_env(state, observed, now, env).into_iter().filter(|row| !row.state.has_ended()) {
+        let PlannedMove { from, to, .. } = &row.what;
+        let mut note = format!("Moving {} from {from} to {to}: {}.", row.volume_names(), row.progress);
+        if row.state == MoveState::Asking {
+            note += " To answer, run: holdfast move --wait";
+        }
+        notes.push(note);
+    }
+    notes
+}
