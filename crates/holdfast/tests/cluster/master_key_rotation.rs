@@ -1,9 +1,12 @@
 //! Master key rotation on three members: each has its own key file, and the leader rewraps the data keys.
 
 use crate::cluster::{ALL, others, run_confirmed};
+use crate::support::{CliExt as _, wait_until};
 use holdfast_testkit::cluster::http_client::{self, ApiResponse, Call, TransportError};
 use holdfast_testkit::cluster::ledger::new_request_id;
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, wait_some};
+use holdfast_testkit::cluster::{
+    Cluster, ClusterOptions, NAMES, REQUEST_TIMEOUT, STABLE_LEADER, TIMEOUT, wait_some,
+};
 use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 use std::fs;
@@ -84,6 +87,29 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
     an_instance_is_given_its_secrets(&cluster, 2);
     fs::write(&files[2], NEW).expect("written");
     wait_reported(&cluster, &ALL, false);
+}
+
+#[test]
+fn leader_with_the_only_master_key_is_not_removed() {
+    let mut cluster = Cluster::of(ClusterOptions { members: 2, spare: 0, flags: STABLE_LEADER });
+    let store = cluster.dir().join("store");
+    fs::create_dir(&store).expect("created");
+    cluster.run(0, &["backups", "enable", &store.display().to_string()]);
+    cluster.caught_up(&[0, 1]);
+
+    let key_file = cluster.data(1).join("master.key");
+    let key = fs::read_to_string(&key_file).expect("sent by the founder");
+    fs::write(&key_file, NEW).expect("written");
+    cluster.restart(1);
+    wait_reported(&cluster, &[1], true);
+    wait_until("the server with the key to lead", || cluster.leads(0));
+    let remove = ["cluster", "remove", NAMES[0], "--reason", "it is old", "--explain"];
+    cluster.cli(0, &remove).fails(5, &[&format!("only {}", NAMES[0]), "master key"]);
+
+    // The removal destroys no backups, so it only warns of them.
+    fs::write(&key_file, key).expect("written");
+    wait_reported(&cluster, &[1], false);
+    cluster.run(0, &remove).stdout_has(&[&store.display().to_string()]);
 }
 
 /// An image without layers; it is never run.

@@ -154,6 +154,12 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         return Err(refused(Code::Unavailable, "the log writer has stopped"));
     }
     if let Some(cluster) = &http.cluster
+        && cluster.is_removed(&http.core)
+        && !http.core.leads()
+    {
+        return Err(refused(Code::Unavailable, "this server was removed from its cluster"));
+    }
+    if let Some(cluster) = &http.cluster
         && let Some(why) = cluster.why_not_ready(http.core.leads())
     {
         return Err(refused(Code::NoQuorum, why)

@@ -5,7 +5,8 @@
 //! removed when the log says so. A change that was interrupted is continued by the next leader.
 //!
 //! A learner gets its vote only while it answers, and a standby only when the number of voters becomes odd. So the
-//! loss of a standby costs no quorum, at any moment of its join.
+//! loss of a standby costs no quorum, at any moment of its join. The exception is the removal of the only voter: one
+//! standby then gets a vote, takes over the leadership, and removes that voter.
 
 use crate::{command_result::CommandResult, writer::Core};
 use holdfast_domain::{
@@ -44,7 +45,7 @@ enum Change {
 /// Why a learner that has caught up gets no vote by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// The learner does not answer, or has not finished its start.
+    /// The learner does not answer, has not finished its start, or still copies the images of a leader that leaves.
     Silent,
     /// The learner votes only when that makes the number of voters odd.
     Standby,
@@ -150,12 +151,13 @@ fn next_change(
     }
 
     // If this leader itself is to be removed, it hands over to the voter that is furthest ahead.
-    if status.members.contains_key(&status.own) && is_removed(declared, &status.own) {
-        let successor = status
-            .voters
-            .iter()
-            .filter(|voter| !is_removed(declared, voter))
-            .max_by_key(|voter| matched_index(status, voter))?;
+    let is_leaving = status.members.contains_key(&status.own) && is_removed(declared, &status.own);
+    let successor = status
+        .voters
+        .iter()
+        .filter(|voter| !is_removed(declared, voter))
+        .max_by_key(|voter| matched_index(status, voter));
+    if is_leaving && let Some(successor) = successor {
         return Some(Change::HandOver(*successor));
     }
 
@@ -191,8 +193,8 @@ fn next_change(
     }
 
     // Standbys get votes only if that makes the number of voters odd. An even number of voters needs one standby,
-    // and an odd number needs two.
-    let standbys_needed = if status.voters.len().is_multiple_of(2) { 1 } else { 2 };
+    // and an odd number needs two. A leader that leaves and has found no successor needs one.
+    let standbys_needed = if is_leaving || status.voters.len().is_multiple_of(2) { 1 } else { 2 };
     if standbys.len() < standbys_needed {
         return None;
     }
@@ -332,6 +334,23 @@ pub(crate) mod tests {
         assert_eq!(change(&log(&[(1, removed("m1"))]), &three), Some(Change::HandOver(id(3))));
         assert_eq!(change(&log(&[(4, removed("m4"))]), &three), None, "it is not a member");
         assert_eq!(change(&log(&[(1, removed("m1"))]), &status(&[1], &[], &[(1, 9)])), None);
+    }
+
+    #[test]
+    fn standby_succeeds_the_only_voter() {
+        let removed = Declared { removed: Some(EventId::new(5)), ..one("m1") };
+        let members = log(&[(1, removed), (2, one("m2"))]);
+        let next = |status: &Status, hold| {
+            let held = BTreeMap::from([(id(2), hold)]);
+            next_change(&members, status, &MembershipInput { held, ..MembershipInput::default() })
+        };
+
+        let alone = status(&[1], &[], &[(1, 9)]);
+        assert_eq!(next(&alone, Hold::Silent), Some(Change::Add(id(2), member("m2"))), "it can still join");
+        let with_standby = status(&[1], &[2], &[(1, 9), (2, 9)]);
+        assert_eq!(next(&with_standby, Hold::Silent), None);
+        assert_eq!(next(&with_standby, Hold::Standby), Some(Change::Vote(vec![id(2)])));
+        assert_eq!(change(&members, &status(&[1, 2], &[], &[(1, 9), (2, 9)])), Some(Change::HandOver(id(2))));
     }
 
     #[test]

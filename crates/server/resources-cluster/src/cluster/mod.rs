@@ -5,6 +5,7 @@
 
 pub mod adopt;
 mod leadership;
+mod left_behind;
 pub(crate) mod promote;
 pub mod remove;
 mod restore_tail;

@@ -90,8 +90,11 @@ impl Cluster {
             let recorded = status.members.get(&node).cloned();
             requests.push(async move {
                 let Some(recorded) = recorded else { return Some((node, Hold::Silent)) };
-                let hold = self.hold_of(node, &recorded).await?;
-                Some((node, hold))
+                let hold = self.hold_of(node, &recorded).await;
+                if hold != Some(Hold::Silent) && self.would_lose_images(core, node).await {
+                    return Some((node, Hold::Silent));
+                }
+                Some((node, hold?))
             });
         }
         futures_util::future::join_all(requests).await.into_iter().flatten().collect()
@@ -106,6 +109,23 @@ impl Cluster {
             }
             Ok(_) | Err(_) => Some(Hold::Silent),
         }
+    }
+
+    /// Whether this leader is leaving, and has a pushed image that `successor` lacks. The removal has checked that, but
+    /// an image may have been pushed since, or the successor may have joined later.
+    async fn would_lose_images(&self, core: &Core, successor: NodeId) -> bool {
+        let Some(services) = self.0.services.get() else { return false };
+        if !self.is_removed(core) {
+            return false;
+        }
+        let images = self.pushed_images(services.images.clone());
+        images.check_removal(&core.state(), self.node_id(), &[successor]).await.is_err()
+    }
+
+    /// Whether the log has removed this member. Consensus may still have it.
+    pub fn is_removed(&self, core: &Core) -> bool {
+        let members = declared(core, self.settings().recovered_at);
+        members.get(&self.node_id()).is_some_and(|member| !member.is_present())
     }
 
     fn membership_input(&self, held: BTreeMap<NodeId, Hold>) -> MembershipInput {

@@ -110,7 +110,7 @@ impl PeerConnection {
             let stream = match self.connect_in_time().await {
                 Ok(stream) => stream,
                 Err(error) => {
-                    self.health.record_failure(&error.to_string());
+                    self.health.not_connected(&error);
                     pause.begin(without_prefix(&error));
 
                     // The requests that were queued during the attempt fail with it.

@@ -32,6 +32,8 @@ use tokio::{
 pub struct Health {
     /// Whether there is a connection.
     pub connected: bool,
+    /// Whether it has refused the last attempt to connect, as it does once this member is removed.
+    pub refuses: bool,
     /// When it last answered.
     pub last_heard: Option<Timestamp>,
     /// The last failure, with the reason. If `last_heard` is later, it has recovered.
@@ -194,8 +196,14 @@ impl HealthRecorder {
         tracing::info!(member = %self.member, "connected to a member");
         self.update(|health, now| {
             health.connected = true;
+            health.refuses = false;
             health.last_heard = Some(now);
         });
+    }
+
+    pub fn not_connected(&self, error: &TransportError) {
+        self.update(|health, _| health.refuses = matches!(error, TransportError::Refused(_)));
+        self.record_failure(&error.to_string());
     }
 
     pub fn disconnected(&self) {

@@ -293,7 +293,7 @@ impl PushedImages {
         if failures.is_empty() { Ok(()) } else { Err(ReplicationError::Failed(failures)) }
     }
 
-    /// Fails with an image that a server has, and none of those that are left without it.
+    /// Fails with an image that the `leaving` server has, and that none of the servers that are `left` reports to have.
     pub async fn check_removal(
         &self,
         state: &State,
@@ -306,14 +306,18 @@ impl PushedImages {
             return Ok(());
         };
 
-        let mut only_on_leaving: Option<BTreeSet<String>> = None;
+        let mut only_on_leaving = BTreeSet::new();
+        for (repository, pushed) in &state.images {
+            only_on_leaving.extend(pushed.images.keys().map(|digest| repository.reference(digest)));
+        }
+        only_on_leaving.retain(|image| !missing_on_leaving.contains(image));
+
         for node in left {
             let Some(missing) = self.missing_on(&**cluster, state, *node).await else { continue };
-            let candidates = only_on_leaving.get_or_insert_with(|| &missing - &missing_on_leaving);
-            candidates.retain(|image| missing.contains(image));
+            only_on_leaving.retain(|image| missing.contains(image));
         }
 
-        match only_on_leaving.unwrap_or_default().pop_first() {
+        match only_on_leaving.pop_first() {
             Some(image) => Err(LastCopy { image }),
             None => Ok(()),
         }
