@@ -144,18 +144,29 @@ impl Context {
         Ok(Self { client, announced_file, ..context })
     }
 
-    /// Stores the servers that the cluster has announced, and says if another than the first has answered.
+    /// Stores the servers that the cluster has announced, and says if another than the first has answered. If the first
+    /// has left the cluster, the saved context gets the one that has answered.
     pub fn finish(&self) {
+        let used_server = self.client.server();
+        let has_failed_over = used_server != self.first_server;
+        let first = without_fingerprint(&self.first_server);
+        let used = without_fingerprint(&used_server);
+
         if let Some(file) = &self.announced_file
             && let Some(servers) = self.client.learned()
         {
+            if has_failed_over
+                && file.has_left(&self.first_server, &servers)
+                && let Some(replaced) = file.replace_server(&self.first_server, &used_server)
+            {
+                replaced.store(servers);
+                self.form.note(&format!("note: {first} has left the cluster; this context now uses {used}"));
+                return;
+            }
             file.store(servers);
         }
 
-        let used = self.client.server();
-        if used != self.first_server {
-            let first = without_fingerprint(&self.first_server);
-            let used = without_fingerprint(&used);
+        if has_failed_over {
             self.form.note(&format!("note: {first} is unreachable or not ready; used {used}"));
         }
     }
