@@ -11,4 +11,5 @@ mod leader_loss;
 mod multi_host_cluster;
 mod overlay;
 mod partitions;
+mod replace_server;
 mod servers;

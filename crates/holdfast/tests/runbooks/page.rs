@@ -56,7 +56,16 @@ pub fn folder() -> PathBuf {
 
 impl Page {
     pub fn read(name: &'static str) -> Self {
-        let path = folder().join(format!("{name}.md"));
+        Self::read_in(&folder(), name)
+    }
+
+    /// A page of `docs/guides` that is written like a runbook.
+    pub fn read_guide(name: &'static str) -> Self {
+        Self::read_in(&folder().with_file_name("guides"), name)
+    }
+
+    fn read_in(folder: &Path, name: &'static str) -> Self {
+        let path = folder.join(format!("{name}.md"));
         let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         Self { name, steps: steps(&text), executed: BTreeSet::new() }
     }

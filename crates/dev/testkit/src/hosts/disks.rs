@@ -3,6 +3,7 @@
 use super::Hosts;
 use crate::{Failure, Outcome, Registry};
 use std::{
+    ffi::OsStr,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -40,6 +41,11 @@ impl Hosts {
 
     /// `holdfast` on the client's machine, as the owner, in this folder. Needs [`Hosts::separate_disks`].
     pub fn on_client(&self, folder: &Path) -> Outcome<Command> {
+        self.program_on_client(&self.binary, folder)
+    }
+
+    /// Like [`Hosts::on_client`], for any program.
+    pub fn program_on_client(&self, program: impl AsRef<OsStr>, folder: &Path) -> Outcome<Command> {
         let failed = |error| Failure::new("copy the owner's context to the client", error);
         let context = self.client_dir().join("context.toml");
         if !context.exists() {
@@ -49,7 +55,7 @@ impl Hosts {
             fs::write(&context, text.replace("127.0.0.1", &self.host(0).address().to_string()))
                 .map_err(failed)?;
         }
-        let mut command = crate::clean_command(&self.binary);
+        let mut command = crate::clean_command(program);
         command.current_dir(folder).env("HOLDFAST_CONFIG", context).env("TMPDIR", self.client_dir());
         self.client().run_here(&mut command);
         Ok(command)

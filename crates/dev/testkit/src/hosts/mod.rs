@@ -55,6 +55,7 @@ pub struct Hosts {
 #[derive(Default)]
 struct Machine {
     flags: Vec<String>,
+    join_token: Option<String>,
     process: Option<Process>,
     is_off: bool,
     disk: Option<Disk>,
@@ -83,6 +84,11 @@ impl Hosts {
     /// Adds flags to all later starts of a host: those of `up` on host 0, those of `join` on the others.
     pub fn add_flags(&mut self, index: usize, flags: &[&str]) {
         self.machines[index].flags.extend(flags.iter().map(ToString::to_string));
+    }
+
+    /// Makes a host join with this token instead of a new one for a node, as with a token for a server.
+    pub fn use_join_token(&mut self, index: usize, token: &str) {
+        self.machines[index].join_token = Some(token.to_owned());
     }
 
     /// Adds the flags for microVMs to all later starts of a host.
@@ -124,7 +130,11 @@ impl Hosts {
         } else {
             command.args(["join", &self.url(), "--foreground"]);
             if !identity.exists() {
-                command.args(["--token", &self.join_token()?]);
+                let token = match self.machines[index].join_token.take() {
+                    Some(token) => token,
+                    None => self.join_token()?,
+                };
+                command.args(["--token", &token]);
             }
         }
         command.args(["--name", &name, "--data-dir"]).arg(self.data(index)).args(&self.machines[index].flags);
