@@ -89,6 +89,13 @@ impl Fixture {
         Ok(())
     }
 
+    /// Whether both hosts report that their link is up.
+    fn is_linked(&self) -> bool {
+        let links = self.cli("nodes links --json").success().expect_json();
+        let is_up = |link: &&Value| link["round_trip_us"].is_u64() && link["error"].is_null();
+        links.as_array().expect("a list").iter().filter(is_up).count() == 2
+    }
+
     /// All events of the log, without the names of their actors: a removed node has none.
     fn events(&self) -> Vec<Value> {
         let mut events = Vec::new();
@@ -127,12 +134,11 @@ fn guide_replaces_the_only_server() -> Outcome {
     fixture.hosts.use_join_token(NEW, token.trim_matches('\''));
     fixture.hosts.start(NEW)?;
     fixture.hosts.wait_ready(NEW)?;
+    fixture.hosts.wait("the link", || fixture.is_linked().then_some(()))?;
     guide.run("check", &fixture, PLACEHOLDERS)[0].stdout_has(&["standby"]);
 
     // DNS may change before the apps move, because the new edge reaches them on the old machine.
-    fixture.hosts.wait("the page through the new edge", || {
-        fixture.page("shop").ok()?.starts_with("v2").then_some(())
-    })?;
+    assert_eq!(fixture.page("shop")?, "v2 swordfish");
     let new_address = fixture.hosts.host(NEW).address().to_string();
     guide.run("dns", &fixture, PLACEHOLDERS)[0].stdout_has(&["shop.example", &new_address]);
 
@@ -143,6 +149,7 @@ fn guide_replaces_the_only_server() -> Outcome {
     ]);
     guide.run("move", &fixture, PLACEHOLDERS);
     guide.run("disable", &fixture, PLACEHOLDERS);
+    guide.run("keep", &fixture, PLACEHOLDERS);
     fixture
         .hosts
         .wait("the old edge to stop", || fixture.cli("nodes remove h0 --explain").executed().ok())?;

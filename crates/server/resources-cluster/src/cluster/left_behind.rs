@@ -42,6 +42,14 @@ pub(super) async fn remarks(
         }
     }
 
+    let founder = state.members.iter().min_by_key(|(_, member)| member.admitted);
+    if founder.is_some_and(|(node, _)| *node == leaving) {
+        remarks.push(format!(
+            "The first owner's token is saved on {name}, and is the only way in if no admin can log in. To keep \
+             another, run: holdfast tokens create rescue --role owner --expires-in 3650d"
+        ));
+    }
+
     remarks.push(format!(
         "Refused and denied requests are recorded only in the audit journal of {name}. To keep them, first run: \
          holdfast audit --all --json"
