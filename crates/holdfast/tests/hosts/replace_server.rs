@@ -144,6 +144,7 @@ fn guide_replaces_the_only_server() -> Outcome {
 
     fixture.cli("cluster remove h0 --explain").stdout_has(&[
         "The node h0 stays",
+        "first owner's token",
         "audit journal",
         &new_address,
     ]);
