@@ -24,6 +24,7 @@ image = 'oci:./images:v1'
 deploy.stable = '100ms'
 processes.web = { memory = '32Mi', stop_grace = '100ms', ports = [8080], env.WORD = '${secrets.WORD}' }
 routes = [{ host = 'shop.example', process = 'web' }]
+volumes = [{ name = 'data', process = 'web', path = '/data', size = '16Mi' }]
 ";
 
 /// An app that is stopped during the move, so that no host but the old one has pulled its image.
@@ -148,6 +149,8 @@ fn guide_replaces_the_only_server() -> Outcome {
         "audit journal",
         &new_address,
     ]);
+    let write = ["exec", "web", "--app", "shop", "--", "sh", "-c", "echo milk > /data/today"];
+    run(fixture.program(PROGRAM).args(write)).success();
     guide.run("move", &fixture, PLACEHOLDERS);
     guide.run("disable", &fixture, PLACEHOLDERS);
     guide.run("keep", &fixture, PLACEHOLDERS);
@@ -161,7 +164,7 @@ fn guide_replaces_the_only_server() -> Outcome {
 
     // Everything is there, and the laptop no longer asks for the old machine.
     assert_eq!(fixture.get(NEW, "shop")?.certificate, Some(certificate));
-    assert_eq!(fixture.page("shop")?, "v2 swordfish");
+    assert_eq!(fixture.page("shop")?, "v2 swordfish milk");
     assert_eq!(fixture.events()[..old_events.len()], old_events);
     assert_eq!(fixture.cli("whoami").success().stderr, "");
     fixture.cli("contexts").stdout_has(&[&new_address]);
@@ -170,8 +173,8 @@ fn guide_replaces_the_only_server() -> Outcome {
     fixture.cli("start --app blog").success();
     assert_eq!(fixture.page("blog")?, "blog");
     fixture.cli("rollback --app shop --yes").success();
-    assert_eq!(fixture.page("shop")?, "v1 swordfish");
+    assert_eq!(fixture.page("shop")?, "v1 swordfish milk");
     fixture.cli("deploy --app shop --image oci:./images:v3 --yes").success();
-    assert_eq!(fixture.page("shop")?, "v3 swordfish");
+    assert_eq!(fixture.page("shop")?, "v3 swordfish milk");
     Ok(())
 }

@@ -26,7 +26,7 @@ pub(super) async fn remarks(
     if state.nodes.values().any(|node| node.name.as_str() == name) {
         remarks.push(format!(
             "The node {name} stays in the cluster, with its instances and volumes. Before you switch the machine off, \
-             run: holdfast nodes drain {name}"
+             run: holdfast nodes drain {name} --move-data"
         ));
     }
 
