@@ -240,7 +240,36 @@ pub async fn drain(
     }
 
     follow_all(context, &rows, event).await?;
-    node_label_drain::wait_until_empty(context, node).await
+    node_label_drain::wait_until_empty(context, node).await?;
+    for row in &rows {
+        wait_until_compared(context, row, event).await?;
+    }
+    Ok(())
+}
+
+/// Waits until both nodes of a move have hashed its data, because the old node cannot be removed before that.
+async fn wait_until_compared(context: &Context, row: &MoveRow, event: EventId) -> Result<(), Failure> {
+    let env = env_of(&row.what);
+    let deadline = context.deadline(FOLLOW_TIME_MAX);
+    let mut progress = Progress::new(context.form);
+    loop {
+        let rows = read_moves(context, &env, event).await?;
+        if !rows.iter().any(|newest| newest.id == row.id && newest.is_comparing) {
+            return Ok(());
+        }
+
+        let doing = format!("{} and {} compare their copies", row.what.from, row.what.to);
+        if write_progress::is_out_of_time(deadline) {
+            let what = format!("the data of {env} has moved, and {doing} still");
+            return Err(failure_after_start(
+                Code::StillGoing,
+                what,
+                format!("holdfast status{}", env.flags()),
+            ));
+        }
+        progress.show(&format!("{env}: {doing}"));
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
 }
 
 fn env_of(planned: &PlannedMove) -> EnvironmentName {

@@ -2,9 +2,14 @@
 
 use super::fixture::{Shop as _, manifest};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, text};
-use holdfast_testkit::{Load, Outcome, PLAIN_HOST, build_busybox};
-use std::time::Duration;
+use holdfast_testkit::{Outcome, PLAIN_HOST, Target, build_busybox, get_blocking};
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
+/// A request waits at the edge during the pause, which is long on a busy machine.
+const VISITOR_PATIENCE: Duration = Duration::from_secs(90);
 const COUNTS: &str = "select (select count(*) from orders), (select count(*) from carts)";
 
 /// Deploys the database and a web server of uploads on host 1, and gives the database 100 rows in two tables.
@@ -35,6 +40,17 @@ size = '32Mi'
     cluster.sql("prod", "create unlogged table carts as select generate_series(1, 100) as id").map(drop)
 }
 
+/// Requests the uploaded file again and again, and returns how often. Each request must get it.
+fn visit_until(edge: &Target, is_done: &AtomicBool) -> Outcome<usize> {
+    let mut visits = 0;
+    while !is_done.load(Ordering::Relaxed) {
+        assert_eq!(get_blocking(edge, "/contract", VISITOR_PATIENCE)?.body, b"signed\n");
+        visits += 1;
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(visits)
+}
+
 #[test]
 fn advice_for_a_drained_host_moves_all_data_and_fails_no_request() -> Outcome {
     let cluster = VolumeCluster::new(2)?;
@@ -47,30 +63,31 @@ fn advice_for_a_drained_host_moves_all_data_and_fails_no_request() -> Outcome {
         Some(advice.split([';', '\n']).next()?.to_owned())
     })?;
 
-    let edge = [("http", cluster.hosts.target(0, 80))];
-    let visitors =
-        cluster.hosts.client().inside(|| Load::light(&edge, "/contract", Duration::from_millis(50)))?;
     let mut arguments: Vec<&str> = advice.split(' ').collect();
     arguments.push("--yes");
-    let drained = cluster.hosts.run(&arguments)?;
+    let edge = cluster.hosts.target(0, 80);
+    let client = cluster.hosts.client();
+    let is_done = AtomicBool::new(false);
+    let (drained, visits) = std::thread::scope(|scope| {
+        let visitor = scope.spawn(|| client.inside(|| visit_until(&edge, &is_done)));
+        let drained = cluster.hosts.run(&arguments);
+        is_done.store(true, Ordering::Relaxed);
+        (drained, visitor.join().expect("each visit gets the page"))
+    });
+    let drained = drained?;
     assert_contains(&drained.stderr, &["shop/prod  h1 → h0", "used of 1Gi", "✓ Moved"]);
 
-    visitors.settle()?;
-    let tally = visitors.stop();
-    assert!(tally.requests > 0 && tally.failed == 0, "{tally:?}");
+    assert!(visits? > 1);
     assert_eq!(cluster.hosts.running(1), []);
     assert_eq!(cluster.sql("prod", COUNTS)?, "100|100");
-    assert_eq!(cluster.hosts.get(&edge[0].1, "/contract")?.body, b"signed\n");
+    assert_eq!(cluster.hosts.get(&edge, "/contract")?.body, b"signed\n");
 
     // The new host backs up by itself, into a repository of its own.
     let row = cluster.hosts.wait("a backup on the new host", || {
         cluster.row("shop", "db").ok().filter(|row| row["backups"][0].is_object())
     })?;
     assert!(text(&row["backups"][0], "repository").ends_with(text(&row, "id")), "{row}");
-    cluster.hosts.wait("both hashes to match", || {
-        let status = cluster.run(&["status"]).ok()?;
-        (status.matches("the hashes match").count() == 2).then_some(())
-    })?;
+    assert_eq!(cluster.run(&["status"])?.matches("the hashes match").count(), 2);
     cluster.guarded(&["nodes", "disable", "h1"])?.executed()?;
     cluster.guarded(&["nodes", "remove", "h1"])?.executed().map(drop)
 }
@@ -86,7 +103,7 @@ fn new_host_is_lost_before_its_first_backup() -> Outcome {
 
     // A file in the place of its repository keeps the new host from backing up.
     cluster.run(&["move", "--to", "h1", "--yes", "--no-wait"])?;
-    let id = text(&cluster.hosts.json(&["move"])?["rows"][0], "id").to_owned();
+    let id = text(&cluster.hosts.json(&["move"])?[0], "id").to_owned();
     std::fs::write(cluster.store().join(&id), "").expect("written");
     cluster.run(&["move", "--wait"])?;
     cluster.hosts.wait("the last snapshot of the old volume", || {

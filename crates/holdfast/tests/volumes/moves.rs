@@ -9,6 +9,11 @@ const APP: &str = "files";
 /// Deploys a web server of the files in its volume on the last host. `settings` are top-level keys of the manifest, and
 /// `process` those of its process.
 fn deploy(cluster: &VolumeCluster, settings: &str, process: &str) -> Outcome {
+    deploy_with(cluster, settings, process, "")
+}
+
+/// Like [`deploy`], with a shell command that runs before the web server.
+fn deploy_with(cluster: &VolumeCluster, settings: &str, process: &str, before: &str) -> Outcome {
     let image = build_busybox(&cluster.layout())?;
     cluster.hosts.deploy(&format!(
         "app = '{APP}'
@@ -20,7 +25,7 @@ routes = [{{ host = '{PLAIN_HOST}', process = 'web', http.redirect = false }}]
 [processes.web]
 memory = '64Mi'
 ports = [8080]
-command = ['sh', '-c', 'echo started >> /data/starts; httpd -f -p 8080 -h /data & trap exit TERM; wait']
+command = ['sh', '-c', 'echo started >> /data/starts; {before} httpd -f -p 8080 -h /data & trap exit TERM; wait']
 placement.prefer.db = 'yes'
 {process}
 
@@ -42,7 +47,7 @@ fn page(cluster: &VolumeCluster, path: &str) -> Outcome<String> {
 fn wait_move(cluster: &VolumeCluster, what: &str, is_reached: impl Fn(&Value) -> bool) -> Outcome<Value> {
     cluster.hosts.wait(what, || {
         let moves = cluster.hosts.json(&["move"]).ok()?;
-        moves["rows"].as_array()?.last().filter(|row| is_reached(row)).cloned()
+        moves.as_array()?.last().filter(|row| is_reached(row)).cloned()
     })
 }
 
@@ -88,13 +93,8 @@ fn interrupted_copy_goes_on_and_a_cancelled_one_leaves_nothing() -> Outcome {
 fn move_asks_if_the_app_writes_faster_than_the_link_carries() -> Outcome {
     let cluster = VolumeCluster::new(2)?;
     let writer = "while dd if=/dev/urandom of=/data/hot bs=1M count=3 conv=notrunc,fsync; do sleep 0.2; done";
-    deploy(
-        &cluster,
-        "",
-        &format!(
-            "health.command = ['sh', '-c', 'test -e /tmp/on || {{ touch /tmp/on; ({writer}) >/dev/null 2>&1 & }}']"
-        ),
-    )?;
+    deploy_with(&cluster, "", "", &format!("({writer}) >/dev/null 2>&1 &"))?;
+    cluster.hosts.wait("the first write", || (page(&cluster, "/hot").ok()?.len() > 1 << 20).then_some(()))?;
 
     let asked = cluster.hosts.cli(&["move", "--to", "h0", "--rate", "1Mi", "--max-pause", "2s", "--yes"])?;
     assert_refused(&asked, &["would have to stop for about", "holdfast move --max-pause"]);

@@ -165,6 +165,8 @@ pub struct MoveRow {
     pub needed_pause: Option<DurationMs>,
     /// For how long the app was stopped, once it runs again.
     pub pause: Option<DurationMs>,
+    /// Whether the data has moved, and the two nodes still compare their hashes. The old node cannot be removed until then.
+    pub is_comparing: bool,
 }
 
 /// How far a move has got.

@@ -21,14 +21,14 @@ pub struct Sending {
     pub to: VolumeId,
     /// The /64 of the new volume's node in the overlay. Only that node itself is answered, and none of its instances.
     pub peer: Ipv6Addr,
-    pub stage: Stage,
+    pub stage: MoveStage,
     pub pace: Pace,
 }
 
 /// How far a move has got, as the agents need to know it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stage {
+pub enum MoveStage {
     /// The app may write, and the source sends one round after the other.
     Copying,
     /// The app is being stopped. When no process has the volume, the source bars writers and sends the last round.
@@ -44,7 +44,7 @@ pub struct Receiving {
     pub from: VolumeId,
     /// The /64 of that volume's node in the overlay.
     pub peer: Ipv6Addr,
-    pub stage: Stage,
+    pub stage: MoveStage,
     /// Whether the log knows that the guest of a microVM may have written the volume. Its copy then gets the mark of guests,
     /// whatever the sender says.
     pub is_guest_written: bool,

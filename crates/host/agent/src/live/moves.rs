@@ -8,7 +8,7 @@ use holdfast_types::{
     limits::MOVE_PORT,
     manifest::BackupPolicy,
     volume::{Condition, DesiredVolume, Mount, Origin},
-    volume_move::{Pace, Progress, Receiving, RoundHash, Sending, Stage},
+    volume_move::{MoveStage, Pace, Progress, Receiving, RoundHash, Sending},
 };
 use holdfast_volume_pool::stream::write_message;
 use std::{
@@ -52,12 +52,12 @@ impl Move {
     }
 
     /// Gives both nodes their plans for a stage.
-    fn plan(&self, stage: Stage) {
+    fn plan(&self, stage: MoveStage) {
         let mut new_volume = self.volume.clone();
         new_volume.origin = Some(Origin::Move { volume: VOLUME });
         new_volume.receiving =
             Some(Receiving { from: VOLUME, peer: NETWORK, stage, is_guest_written: self.is_guest_written });
-        if stage == Stage::Moved {
+        if stage == MoveStage::Moved {
             new_volume.origin = None;
             new_volume.writer = Some(self.new.id);
         }
@@ -69,12 +69,12 @@ impl Move {
         old_volume.sending = Some(Sending { to: NEW_VOLUME, peer: NETWORK, stage, pace: self.pace });
         let mut old = self.old.stopped();
         match stage {
-            Stage::Copying => {
+            MoveStage::Copying => {
                 old_volume.writer = Some(old.id);
                 old.desired = Desired::Running;
             }
-            Stage::Finishing => {}
-            Stage::Moved => old_volume.desired = DesiredVolume::Fenced,
+            MoveStage::Finishing => {}
+            MoveStage::Moved => old_volume.desired = DesiredVolume::Fenced,
         }
         self.source.plan_volume(&[&old], |plan| *plan = old_volume);
     }
@@ -103,7 +103,7 @@ impl Move {
 
     /// Completes the move, and checks that both nodes have the same hash. Returns the report of the old volume.
     async fn complete(&self, wanted_log: &str) -> VolumeReport {
-        self.plan(Stage::Moved);
+        self.plan(MoveStage::Moved);
         let log = self.target.paths().pool.join(format!("volumes/{NEW_VOLUME}/data/log"));
         let read_log = || std::fs::read_to_string(&log).unwrap_or_default().replace('\n', "");
         eventually!(format!("{wanted_log}; it is {}", read_log()), read_log() == wanted_log);
@@ -146,14 +146,14 @@ async fn move_waits_for_exit_and_survives_restarts_of_both_agents() {
     let mut setup = Move::new(VolumePlan { backup, ..fixtures::volume_plan() }).await;
     let repository = setup.target.set_store("store", "secret").with_file_name(NEW_VOLUME.to_string());
     std::fs::write(setup.source.in_volume("hold"), "").expect("written");
-    setup.plan(Stage::Copying);
+    setup.plan(MoveStage::Copying);
     setup.wait_ready_to_finish().await;
 
     assert_eq!(ask(INSTANCE_ADDRESS, NEW_VOLUME), "");
     assert!(ask(NODE_ADDRESS, VolumeId::from_u128(3)).contains("its plan does not have this move"));
 
     // The app takes its time to stop, and what it writes meanwhile moves too.
-    setup.plan(Stage::Finishing);
+    setup.plan(MoveStage::Finishing);
     wait_until("it has its stop signal", || exists(&setup.source.in_volume("stopping"))).await;
     setup.source.kill_agent_and_threads().await;
     setup.target.kill_agent_and_threads().await;
@@ -176,7 +176,7 @@ async fn move_waits_for_exit_and_survives_restarts_of_both_agents() {
 async fn bar_of_a_move_outlasts_power_cut_and_ends_with_the_move() {
     let mut setup = Move::new(fixtures::volume_plan()).await;
     setup.is_guest_written = true;
-    setup.plan(Stage::Finishing);
+    setup.plan(MoveStage::Finishing);
     setup.wait_received().await;
     let new_image = setup.target.paths().pool.join(format!("mnt/{NEW_VOLUME}/image"));
     assert!(holdfast_volume_pool::is_marked(&new_image), "the plan gives the mark that the sender lacks");
@@ -209,11 +209,11 @@ async fn bar_of_a_move_outlasts_power_cut_and_ends_with_the_move() {
 async fn disposable_volume_moves_once_while_stopped() {
     let mut setup = Move::new(VolumePlan { is_disposable: true, ..fixtures::volume_plan() }).await;
     setup.pace = Pace::Limited(ByteSize::from_mib(1));
-    setup.plan(Stage::Copying);
+    setup.plan(MoveStage::Copying);
     setup.wait_ready_to_finish().await;
     assert_eq!(setup.progress().round, 0);
 
-    setup.plan(Stage::Finishing);
+    setup.plan(MoveStage::Finishing);
     setup.wait_received().await;
     assert!(setup.complete("+a-a+b").await.snapshots.is_empty());
 }

@@ -9,7 +9,7 @@ use crate::{
 use holdfast_types::{
     Backoff,
     volume::{Condition, DesiredVolume},
-    volume_move::{RoundHash, Stage},
+    volume_move::{MoveStage, RoundHash},
 };
 use std::{
     path::{Path, PathBuf},
@@ -34,9 +34,9 @@ async fn follow_as_source(volume: &Arc<Volume>) {
     loop {
         let stage = plans.borrow_and_update().sending.map(|sending| sending.stage);
         let done = match stage {
-            Some(Stage::Moved) => Box::pin(finish_sending(volume)).await,
+            Some(MoveStage::Moved) => Box::pin(finish_sending(volume)).await,
             None => Box::pin(forget_sending(volume)).await,
-            Some(Stage::Copying | Stage::Finishing) => Ok(()),
+            Some(MoveStage::Copying | MoveStage::Finishing) => Ok(()),
         };
 
         if let Err(error) = done {

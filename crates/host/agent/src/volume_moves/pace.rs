@@ -4,7 +4,7 @@
 //! one of them would.
 
 use crate::volumes::Volume;
-use holdfast_types::volume_move::{Pace, Sending, Stage};
+use holdfast_types::volume_move::{MoveStage, Pace, Sending};
 use std::{
     io,
     sync::Arc,
@@ -66,7 +66,7 @@ impl Pacer {
 
 /// The time that some work takes together with its rest; `None` if there is no limit on it.
 fn cost(sending: Sending, work: Duration, bytes: u64) -> Option<Duration> {
-    let with_rest = if sending.stage == Stage::Copying { Some(work * 3 / 2) } else { None };
+    let with_rest = if sending.stage == MoveStage::Copying { Some(work * 3 / 2) } else { None };
     match sending.pace {
         Pace::Unlimited => None,
         Pace::Gentle => with_rest,
@@ -85,7 +85,7 @@ mod tests {
     use std::net::Ipv6Addr;
 
     /// The cost in milliseconds of 100 ms of work that has sent 1 MiB.
-    fn cost_ms(stage: Stage, pace: Pace) -> Option<u128> {
+    fn cost_ms(stage: MoveStage, pace: Pace) -> Option<u128> {
         let sending = Sending { to: VolumeId::from_u128(1), peer: Ipv6Addr::LOCALHOST, stage, pace };
         cost(sending, Duration::from_millis(100), 1 << 20).map(|cost| cost.as_millis())
     }
@@ -94,7 +94,10 @@ mod tests {
     fn only_a_limit_slows_the_last_round() {
         let limited = |mib| Pace::Limited(ByteSize::from_mib(mib));
         let paces = [Pace::Unlimited, Pace::Gentle, limited(2), limited(16)];
-        assert_eq!(paces.map(|pace| cost_ms(Stage::Copying, pace)), [None, Some(150), Some(500), Some(150)]);
-        assert_eq!(paces.map(|pace| cost_ms(Stage::Finishing, pace)), [None, None, Some(500), Some(62)]);
+        assert_eq!(
+            paces.map(|pace| cost_ms(MoveStage::Copying, pace)),
+            [None, Some(150), Some(500), Some(150)]
+        );
+        assert_eq!(paces.map(|pace| cost_ms(MoveStage::Finishing, pace)), [None, None, Some(500), Some(62)]);
     }
 }

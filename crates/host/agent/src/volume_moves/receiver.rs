@@ -11,7 +11,7 @@ use crate::{
 use holdfast_types::{
     ByteSize, VolumeId,
     volume::Storage,
-    volume_move::{Progress, Receiving, Stage},
+    volume_move::{MoveStage, Progress, Receiving},
 };
 use holdfast_volume_pool::{
     Error as PoolError, Incoming, Original,
@@ -66,7 +66,7 @@ async fn receive_and_create(
     // Only a plan from after the app's stop is sure to know whether a guest has written the volume.
     let mut plans = volume.plan.subscribe();
     let finishing =
-        plans.wait_for(|plan| plan.receiving.is_some_and(|receiving| receiving.stage != Stage::Copying));
+        plans.wait_for(|plan| plan.receiving.is_some_and(|receiving| receiving.stage != MoveStage::Copying));
     if cancel.run_until_cancelled(finishing).await.is_none() {
         return Err(cancelled());
     }

@@ -10,7 +10,7 @@ use holdfast_os::{OsRandom, Random};
 use holdfast_types::{
     VolumeId,
     volume::{Condition, DesiredVolume},
-    volume_move::{Pace, Sending, Stage},
+    volume_move::{MoveStage, Pace, Sending},
 };
 use holdfast_volume_pool::{Error as PoolError, Outgoing, RoundId, RoundImage, Snapshot, stream::Position};
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -74,7 +74,7 @@ fn planned_move(volume: &Volume, to: VolumeId, peer: IpAddr) -> Result<Sending, 
     let is_planned = !volume.state.borrow().is_unplanned;
     let plan = volume.plan.borrow();
     let sending = plan.sending.ok_or_else(not_planned)?;
-    let is_open = is_planned && plan.desired == DesiredVolume::Active && sending.stage != Stage::Moved;
+    let is_open = is_planned && plan.desired == DesiredVolume::Active && sending.stage != MoveStage::Moved;
     if is_open && sending.to == to && node_address(sending.peer).ip() == peer {
         return Ok(sending);
     }
@@ -157,7 +157,7 @@ impl Sender<'_> {
                 let sending = planned_move(&self.volume, self.to, self.peer)?;
                 check_condition(&self.volume)?;
 
-                let wake_at = if sending.stage == Stage::Finishing {
+                let wake_at = if sending.stage == MoveStage::Finishing {
                     let to = self.to;
                     if let Some(image) =
                         self.volume.run_blocking(move |volume| last_image(volume, to)).await?
@@ -207,7 +207,7 @@ impl Sender<'_> {
 
     async fn send(&self, outgoing: Outgoing) -> Result<(), MoveError> {
         let sending = planned_move(&self.volume, self.to, self.peer)?;
-        let is_urgent = sending.stage == Stage::Finishing || sending.pace == Pace::Unlimited;
+        let is_urgent = sending.stage == MoveStage::Finishing || sending.pace == Pace::Unlimited;
         let priority = if is_urgent { Priority::Normal } else { Priority::Low };
         self.link.write(Answer::Round { header: outgoing.header, priority }).await?;
 

@@ -17,7 +17,7 @@ use super::record::{RecordError, RecordStore, error_text};
 use holdfast_types::{
     ByteSize, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, VolumePlan},
-    volume_move::Stage,
+    volume_move::MoveStage,
 };
 
 /// What the life of a volume needs of the pool. Each change is atomic, and durable when it returns.
@@ -208,7 +208,7 @@ impl Lifecycle<'_> {
         let is_large_enough = record.report.size >= size;
         let waits_until_idle = load == Load::InUse && record.grows_when_idle == Some(size);
         // The last round of a move may be read from the volume itself.
-        let is_leaving = self.plan.sending.is_some_and(|sending| sending.stage != Stage::Copying);
+        let is_leaving = self.plan.sending.is_some_and(|sending| sending.stage != MoveStage::Copying);
         let is_writable = record.report.condition == Condition::Ready && !record.is_fenced && !is_leaving;
         if is_large_enough || waits_until_idle || !is_writable {
             return Ok(());

@@ -23,7 +23,7 @@ use holdfast_types::{
     microvm::MicroVm,
     plan::{Desired, NodePlan, Reason},
     volume::{Condition, DesiredVolume, Mount, Origin, Sharing, Storage, VolumePlan},
-    volume_move::Stage,
+    volume_move::MoveStage,
 };
 use holdfast_volume_pool::Image;
 use parking_lot::Mutex;
@@ -278,7 +278,7 @@ impl Volume {
     pub(crate) fn is_arriving(&self) -> bool {
         let plan = self.plan.borrow();
         match plan.receiving {
-            Some(receiving) => receiving.stage != Stage::Moved,
+            Some(receiving) => receiving.stage != MoveStage::Moved,
             None => matches!(plan.origin, Some(Origin::Move { .. })),
         }
     }
@@ -399,7 +399,7 @@ impl Volume {
     pub(crate) fn unmount_if_unused(&self) -> Result<(), holdfast_volume_pool::Error> {
         let _turn = self.operation.lock();
         // Unmounting frees the cache of all its files, and the last round of a move would have to wait for that.
-        if self.plan.borrow().sending.is_some_and(|sending| sending.stage == Stage::Finishing) {
+        if self.plan.borrow().sending.is_some_and(|sending| sending.stage == MoveStage::Finishing) {
             return Ok(());
         }
 

@@ -21,7 +21,6 @@ use holdfast_types::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv6Addr,
     sync::Arc,
 };
 
@@ -102,7 +101,7 @@ fn allocate_replica(
     let mut events =
         volume_handover::allocate(state, replica_slot, Allocation { instance, deploy, node }, context)?;
     let process = process.clone();
-    let address = address_of(state.nodes[&node].prefix, instance);
+    let address = state.nodes[&node].address_of(instance);
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
     Ok(done(events, "placed"))
 }
@@ -179,15 +178,9 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     }
 
     let process = process.clone();
-    let address = address_of(node.prefix, instance);
+    let address = node.address_of(instance);
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node: node_id, address });
     Ok(events)
-}
-
-/// The node's /64 and the random low half of the instance's id: no table, no collision to speak of.
-pub(crate) fn address_of(prefix: Ipv6Addr, instance: InstanceId) -> Ipv6Addr {
-    let low = instance.as_u128() & u128::from(u64::MAX);
-    Ipv6Addr::from(u128::from(prefix) | low.max(2))
 }
 
 fn find(state: &State, id: InstanceId) -> Result<&Arc<Instance>, Rejection> {

@@ -6,7 +6,7 @@ use crate::{
     state::{Instance, Node, State},
 };
 use holdfast_types::{
-    NodeId,
+    InstanceId, NodeId,
     network::{IPV4_RANGES, IPV6_RANGE, IpPrefix, NODE_IPV4_BITS, NODE_IPV6_BITS, Ranges},
     plan::NodeRole,
 };
@@ -158,6 +158,13 @@ impl Node {
     /// The prefixes that other hosts route to it: IPv6, and IPv4 if it has one.
     pub fn prefixes(&self) -> Vec<IpPrefix> {
         [IpPrefix::v6(self.prefix, NODE_IPV6_BITS)].into_iter().chain(self.ipv4).collect()
+    }
+
+    /// The address of an instance on this node: the node's /64, and the random low half of the instance's id. That needs
+    /// no table, and has no collision to speak of.
+    pub(crate) fn address_of(&self, instance: InstanceId) -> Ipv6Addr {
+        let low = instance.as_u128() & u128::from(u64::MAX);
+        Ipv6Addr::from(u128::from(self.prefix) | low.max(2))
     }
 
     /// The address of the host itself in the overlay.

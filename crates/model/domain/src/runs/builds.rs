@@ -9,7 +9,6 @@ use crate::{
     environments::resolve_target,
     event::{Actor, Event},
     feature_gates::Feature,
-    instances::decide::address_of,
     quotas::shares::Tenant,
     state::State,
 };
@@ -174,7 +173,7 @@ pub(super) fn place(
         // A build belongs to no deploy.
         deploy: DeployId::from_u128(NO_ID),
         node: node_id,
-        address: address_of(node.prefix, id),
+        address: node.address_of(id),
     };
 
     // Try decreasing memory sizes until one fits both the node and the quotas.

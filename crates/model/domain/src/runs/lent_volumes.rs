@@ -11,7 +11,7 @@ use crate::{
     decide::{Context, Rejection, conflict},
     event::Event,
     instances::{
-        decide::{Placement, address_of},
+        decide::Placement,
         shared_volumes::Sharer,
         volume_handover::{self, Predecessors, ReplicaSlot},
     },
@@ -135,7 +135,7 @@ impl<'a> Loan<'a> {
 
         let mut events: Vec<Event> = attached.into_iter().map(Event::Volume).collect();
         let process = process.clone();
-        let address = address_of(state.nodes[&node].prefix, instance);
+        let address = state.nodes[&node].address_of(instance);
         events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
         Ok(events)
     }

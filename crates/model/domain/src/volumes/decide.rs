@@ -474,15 +474,27 @@ impl State {
     /// # Errors
     /// One of its volumes is not deleted, or is kept for an undelete.
     pub fn node_has_no_volumes(&self, node: NodeId) -> Result<(), Rejection> {
-        let blocking = self
-            .volumes
-            .on_node(node)
-            .filter(|(_, volume)| volume.desired == DesiredVolume::Active || volume.offline.is_none())
-            .filter(|(_, volume)| !volume.has_moved_intact());
+        let mut blocking = Vec::new();
+        let mut uncompared = Vec::new();
+        for (id, volume) in self.volumes.on_node(node) {
+            let goes_with_node = volume.desired != DesiredVolume::Active && volume.offline.is_some();
+            if goes_with_node || volume.has_moved_intact() {
+                continue;
+            }
+            if volume.is_being_compared() {
+                uncompared.push((id, volume));
+            } else {
+                blocking.push((id, volume));
+            }
+        }
+
+        let what = format!("node {}", self.node_name(node));
+        let wait = "they have moved, and are still being compared with their new copies. Try again when that is done";
+        remaining(what.clone(), uncompared.into_iter(), wait.to_owned())?;
+
         let drain = Advice::MoveDataOff { node: self.node_name(node) };
         let instead = format!("move those in use with {drain}, and delete the others");
-        let what = format!("node {}", self.node_name(node));
-        remaining(what.clone(), blocking, instead)?;
+        remaining(what.clone(), blocking.into_iter(), instead)?;
 
         let mut deleted = Vec::new();
         for (id, volume) in self.volumes.on_node(node) {

@@ -281,6 +281,10 @@ fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &
         },
     };
 
+    let mut old_volumes = record.volumes.iter().filter_map(|volume| state.volumes.get(volume.source));
+    let has_moved = matches!(record.phase, MovePhase::Starting | MovePhase::Done);
+    let is_comparing = has_moved && old_volumes.any(|old| old.is_being_compared());
+
     Some(MoveRow {
         id,
         what,
@@ -290,6 +294,7 @@ fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &
         progress,
         needed_pause,
         pause,
+        is_comparing,
     })
 }
 

@@ -6,8 +6,7 @@ use super::{
 use crate::{
     decide::{Context, Decision, Rejection, conflict, missing},
     event::Event,
-    instances::{decide::address_of, volume_handover::Predecessors},
-    state::{Instance, InstanceState, State},
+    state::{Instance, InstanceState, Predecessors, State},
     volumes::{Restored, Rooms, VolumeEvent, decide::decision_for_env},
 };
 use holdfast_types::{
@@ -174,7 +173,7 @@ fn prepare(state: &State, id: MoveId, old_id: InstanceId, context: &Context) -> 
         release: old.release,
         deploy: old.deploy,
         node: record.to,
-        address: address_of(node.prefix, instance),
+        address: node.address_of(instance),
     });
     Ok(decision)
 }

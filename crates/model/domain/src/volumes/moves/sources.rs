@@ -37,6 +37,11 @@ impl Volume {
         self.move_check == Some(MoveCheck::Matched)
     }
 
+    /// Whether it is the old volume of a move, and one of the two nodes has yet to report its hash.
+    pub fn is_being_compared(&self) -> bool {
+        self.move_check == Some(MoveCheck::Pending) && self.desired == DesiredVolume::Fenced
+    }
+
     /// Whether it exists only because of a move, and goes by itself. Such a volume counts against no quota.
     pub(crate) fn is_passing_copy(&self) -> bool {
         self.is_unfinished_move() || matches!(self.move_check, Some(MoveCheck::Pending | MoveCheck::Matched))

@@ -10,7 +10,7 @@ use crate::{
 use holdfast_types::{
     EnvId, InstanceId, Timestamp, VolumeId,
     volume::{DesiredVolume, Origin},
-    volume_move::{Pace, Receiving, Sending, Stage},
+    volume_move::{MoveStage, Pace, Receiving, Sending},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,10 +32,10 @@ impl Move {
     }
 
     /// The stage that the agents are told while the data lives at the source.
-    const fn stage(&self) -> Option<Stage> {
+    const fn stage(&self) -> Option<MoveStage> {
         match self.phase {
-            MovePhase::Copying => Some(Stage::Copying),
-            MovePhase::Paused => Some(Stage::Finishing),
+            MovePhase::Copying => Some(MoveStage::Copying),
+            MovePhase::Paused => Some(MoveStage::Finishing),
             _ => None,
         }
     }
@@ -160,7 +160,7 @@ impl State {
             }
             let to = volume.replaced_by?;
             let peer = self.nodes.get(&self.volumes.get(to)?.node)?.prefix;
-            return Some(Sending { to, peer, stage: Stage::Moved, pace: Pace::Gentle });
+            return Some(Sending { to, peer, stage: MoveStage::Moved, pace: Pace::Gentle });
         }
 
         let (record, pair) = self.move_with(id, volume).filter(|(_, pair)| pair.source == id)?;
@@ -176,7 +176,7 @@ impl State {
             return None;
         }
 
-        let stage = if volume.is_pending { self.move_with(id, volume)?.0.stage()? } else { Stage::Moved };
+        let stage = if volume.is_pending { self.move_with(id, volume)?.0.stage()? } else { MoveStage::Moved };
         let source = self.volumes.get(from)?;
         // The last round is hashed also after its node was removed.
         let peer = self.nodes.get(&source.node).or(self.nodes.get(&volume.node))?.prefix;

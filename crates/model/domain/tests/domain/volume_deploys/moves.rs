@@ -17,7 +17,7 @@ use holdfast_types::{
     advice::Advice,
     quota::Resource,
     volume::{DesiredVolume, Origin, VolumePlan},
-    volume_move::{Progress, RoundHash, Stage},
+    volume_move::{MoveStage, Progress, RoundHash},
 };
 
 /// What the agents of a fixture do with moves.
@@ -50,7 +50,7 @@ impl Fixture {
             return true;
         }
 
-        if plan.sending.is_some_and(|sending| sending.stage == Stage::Moved) {
+        if plan.sending.is_some_and(|sending| sending.stage == MoveStage::Moved) {
             let number = record.report.snapshots.len() as u32 + 1;
             let pause = DurationMs::default();
             let last = Snapshot { number, at: self.sim.now, before_release: None, size: mib(1), pause };
@@ -61,10 +61,10 @@ impl Fixture {
         let Some(receiving) = plan.receiving else { return record.is_unfinished_move() };
         let mut mounts = self.running.values().flat_map(|(_, spec)| &spec.volumes);
         let is_written = mounts.any(|mount| mount.volume == receiving.from);
-        if receiving.stage == Stage::Finishing && !is_written && self.link.is_up {
+        if receiving.stage == MoveStage::Finishing && !is_written && self.link.is_up {
             self.report(id, |report| (report.condition, report.size) = (Condition::Ready, plan.size));
         }
-        if receiving.stage == Stage::Moved {
+        if receiving.stage == MoveStage::Moved {
             let received = hash(self.link.received_hash);
             self.report(id, |report| report.move_hashes.received = received);
         }
