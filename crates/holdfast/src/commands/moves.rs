@@ -8,13 +8,14 @@ use crate::{
     args::YesArgs,
     context::{Context, EnvironmentName},
     failure::Failure,
+    interrupt,
     output::{self, Progress},
     prompt,
 };
 use clap::Args;
 use holdfast_api::{
-    Code, DrainPlanQuery, MovePauseRequest, MovePlan, MoveRequest, MoveRow, MoveState, Outcome, PlannedMove,
-    Problem, routes,
+    Code, DrainMoveRequest, DrainPlanQuery, MovePauseRequest, MovePlan, MoveRequest, MoveRow, MoveState,
+    Outcome, PlannedMove, Problem, routes,
 };
 use holdfast_types::{ByteSize, DurationMs, EventId, Name, ParseError, VolumeId, limits, volume_move::Pace};
 
@@ -70,17 +71,6 @@ impl MoveOptions {
     pub const fn is_given(&self) -> bool {
         self.max_pause.is_some() || self.rate.is_some() || self.deadline.is_some()
     }
-
-    /// A request with these options that moves all of an environment to a node.
-    fn request(&self, to: String) -> MoveRequest {
-        MoveRequest {
-            to,
-            pace: self.rate.unwrap_or_default(),
-            max_pause: self.max_pause,
-            deadline: self.deadline,
-            ..MoveRequest::default()
-        }
-    }
 }
 
 /// Starts, follows, lists or cancels the moves of an environment.
@@ -88,7 +78,15 @@ pub async fn run(context: &Context, args: MoveArgs) -> Result<(), Failure> {
     let env = context.environment()?;
     let MoveArgs { process, to, volume, from, options, cancel, yes } = args;
     if let Some(to) = to {
-        let request = MoveRequest { process, volume, from, ..options.request(to) };
+        let request = MoveRequest {
+            to,
+            process,
+            volume,
+            from,
+            pace: options.rate.unwrap_or_default(),
+            max_pause: options.max_pause,
+            deadline: options.deadline,
+        };
         return start(context, &env, &request, yes).await;
     }
     if options.rate.is_some() || options.deadline.is_some() {
@@ -104,7 +102,7 @@ pub async fn run(context: &Context, args: MoveArgs) -> Result<(), Failure> {
         return allow_all(context, &env, &rows, max_pause).await;
     }
     if context.is_wait_explicit && rows.iter().any(|row| !row.state.has_ended()) {
-        return follow_open(context, &rows, EventId::ZERO).await;
+        return follow_open(context, &env, &rows, EventId::ZERO).await;
     }
     output::rows(context.form, &rows, context.client.time());
     Ok(())
@@ -128,9 +126,10 @@ async fn start(
     if !context.wait {
         return write_progress::print_receipt(context, done).await;
     }
-    let mut rows = read_moves(context, env, done.receipt.event).await?;
+    let scope = Scope::Env(env);
+    let mut rows = scope.read_moves(context, done.receipt.event).await?;
     rows.retain(|row| row.request_id == Some(done.receipt.request_id));
-    follow_all(context, &rows, done.receipt.event).await
+    follow_all(context, &scope, &rows, done.receipt.event).await
 }
 
 fn print_plan(context: &Context, plan: &MovePlan) {
@@ -174,14 +173,14 @@ async fn allow_all(
     max_pause: DurationMs,
 ) -> Result<(), Failure> {
     let mut last = None;
-    for row in rows.iter().filter(|row| row.state.can_be_cancelled() && row.state != MoveState::Paused) {
+    for row in rows.iter().filter(|row| has_yet_to_pause(row)) {
         let path = [&env.org as _, &env.app as _, &env.env as _, &row.id as _];
         last = Some(context.write(routes::MOVE_ALLOW_PAUSE, &path, &MovePauseRequest { max_pause }).await?);
     }
 
     let done = last.ok_or_else(|| no_open_move(env))?;
     if context.wait {
-        follow_open(context, rows, done.receipt.event).await
+        follow_open(context, env, rows, done.receipt.event).await
     } else {
         write_progress::print_receipt(context, done).await
     }
@@ -207,67 +206,83 @@ pub async fn drain(
 
     let plan = context.read_with(routes::DRAIN_PLAN, &[&node], &DrainPlanQuery { to }).await?;
     print_plan(context, &plan);
-    if !plan.refusals.is_empty() {
-        let what = format!(
-            "nothing was drained or moved, because some data cannot move. {}",
-            plan.refusals.join(". ")
-        );
+    let refusals = plan.refusals.join(". ");
+    if !refusals.is_empty() && plan.moves.is_empty() && plan.under_way.is_empty() {
+        let what = format!("nothing was drained or moved, because the data cannot move. {refusals}");
         return Err(Failure::new(Code::Conflict, what, "mend that, and run this command again"));
+    }
+    if !refusals.is_empty() {
+        context.form.note(&format!("This data cannot move, and stays on {node}. {refusals}."));
     }
     if !plan.moves.is_empty() {
         prompt::confirm(yes, &format!("Drain {node}, and make these moves one after the other?"))?;
     }
 
+    let scope = Scope::Drain(node);
     let drained = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
     let mut event = drained.receipt.event;
-    write_progress::print_receipt(context, drained).await?;
+    if let Some(max_pause) = options.max_pause {
+        for row in plan.under_way.iter().filter(|row| has_yet_to_pause(row)) {
+            event = scope.allow_pause(context, row.id, max_pause).await?;
+        }
+    }
 
-    let mut rows = plan.under_way;
+    let mut requests = Vec::new();
     for planned in &plan.moves {
-        let env = env_of(planned);
-        let request = MoveRequest {
-            from: Some(planned.from.clone()),
-            is_of_drain: true,
-            ..options.request(planned.to.clone())
+        let Some(volume) = planned.volumes.first() else { continue };
+        let request = DrainMoveRequest {
+            volume: volume.id,
+            to: planned.to.clone(),
+            pace: options.rate.unwrap_or_default(),
+            max_pause: options.max_pause,
+            deadline: options.deadline,
         };
-        let done = context.write(routes::MOVE_START, &env.names(), &request).await?;
+        let done = context.write(routes::NODE_MOVE_START, &[&node], &request).await?;
         event = done.receipt.event;
-        let of_env = read_moves(context, &env, event).await?;
-        rows.extend(of_env.into_iter().filter(|row| row.request_id == Some(done.receipt.request_id)));
-    }
-    if !context.wait {
-        return Ok(());
+        requests.push(Some(done.receipt.request_id));
     }
 
-    follow_all(context, &rows, event).await?;
-    node_label_drain::wait_until_empty(context, node).await?;
-    for row in &rows {
-        wait_until_compared(context, row, event).await?;
+    let mut rows = scope.read_moves(context, event).await?;
+    rows.retain(|row| {
+        requests.contains(&row.request_id) || plan.under_way.iter().any(|open| open.id == row.id)
+    });
+    if context.wait {
+        interrupt::set_failure(scope.still_going("the drain goes on"), context.form);
+        follow_all(context, &scope, &rows, event).await?;
+    } else {
+        let begun = format!("Draining node {node}. Follow its moves with: {}", scope.follow_command());
+        context.form.result(&rows, || begun);
+    }
+
+    if !refusals.is_empty() {
+        let what = format!("node {node} is being drained, but some data stays on it. {refusals}");
+        return Err(failure_after_start(
+            Code::Conflict,
+            what,
+            "mend that, and run this command again".to_owned(),
+        ));
+    }
+    if context.wait {
+        node_label_drain::wait_until_empty(context, node).await?;
+        wait_until_compared(context, &scope, event).await?;
     }
     Ok(())
 }
 
-/// Waits until both nodes of a move have hashed its data, because the old node cannot be removed before that.
-async fn wait_until_compared(context: &Context, row: &MoveRow, event: EventId) -> Result<(), Failure> {
-    let env = env_of(&row.what);
+/// Waits until the nodes have hashed the data of all moves, because the old node cannot be removed before that.
+async fn wait_until_compared(context: &Context, scope: &Scope<'_>, event: EventId) -> Result<(), Failure> {
     let deadline = context.deadline(FOLLOW_TIME_MAX);
     let mut progress = Progress::new(context.form);
     loop {
-        let rows = read_moves(context, &env, event).await?;
-        if !rows.iter().any(|newest| newest.id == row.id && newest.is_comparing) {
-            return Ok(());
-        }
+        let rows = scope.read_moves(context, event).await?;
+        let Some(row) = rows.iter().find(|row| row.is_comparing) else { return Ok(()) };
 
-        let doing = format!("{} and {} compare their copies", row.what.from, row.what.to);
+        let PlannedMove { from, to, .. } = &row.what;
+        let doing = format!("{from} and {to} compare their copies of {}", env_of(&row.what));
         if write_progress::is_out_of_time(deadline) {
-            let what = format!("the data of {env} has moved, and {doing} still");
-            return Err(failure_after_start(
-                Code::StillGoing,
-                what,
-                format!("holdfast status{}", env.flags()),
-            ));
+            return Err(scope.still_going(&doing));
         }
-        progress.show(&format!("{env}: {doing}"));
+        progress.show(&doing);
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
 }
@@ -276,48 +291,119 @@ fn env_of(planned: &PlannedMove) -> EnvironmentName {
     EnvironmentName { org: planned.org.clone(), app: planned.app.clone(), env: planned.env.clone() }
 }
 
-/// Reads the moves of an environment, at least as new as `event`. It waits for a server that is away.
-async fn read_moves(
-    context: &Context,
-    env: &EnvironmentName,
-    event: EventId,
-) -> Result<Vec<MoveRow>, Failure> {
-    let client = context.client.clone().at_least(event);
-    let read = async || client.read(routes::MOVES, &env.names()).await;
-    let deadline = context.deadline(crate::context::WAIT_DEFAULT);
-
-    let why = match write_progress::retry_until(&read, deadline, &mut Progress::new(context.form)).await {
-        Ok(page) => return Ok(page.rows),
-        Err(PollError::Failed(error)) => error.to_string(),
-        Err(PollError::NoAnswer) => "no answer".to_owned(),
-    };
-    Err(still_going(env, &format!("its progress cannot be read: {why}")))
+fn has_yet_to_pause(row: &MoveRow) -> bool {
+    row.state.can_be_cancelled() && row.state != MoveState::Paused
 }
 
-fn still_going(env: &EnvironmentName, why: &str) -> Failure {
-    let what = format!("stopped waiting for the move of {env}: {why}");
-    failure_after_start(Code::StillGoing, what, format!("holdfast move --wait{}", env.flags()))
+/// The moves that a command follows.
+enum Scope<'a> {
+    Env(&'a EnvironmentName),
+    /// The moves off the node with this name. An operator of the cluster needs no role in their orgs.
+    Drain(&'a str),
+}
+
+impl Scope<'_> {
+    /// Reads the moves, at least as new as `event`. It waits for a server that is away.
+    async fn read_moves(&self, context: &Context, event: EventId) -> Result<Vec<MoveRow>, Failure> {
+        let client = context.client.clone().at_least(event);
+        let read = async || match self {
+            Self::Env(env) => client.read(routes::MOVES, &env.names()).await,
+            Self::Drain(node) => client.read(routes::NODE_MOVES, &[node]).await,
+        };
+        let deadline = context.deadline(crate::context::WAIT_DEFAULT);
+
+        let why = match write_progress::retry_until(&read, deadline, &mut Progress::new(context.form)).await {
+            Ok(page) => return Ok(page.rows),
+            Err(PollError::Failed(error)) => error.to_string(),
+            Err(PollError::NoAnswer) => "no answer".to_owned(),
+        };
+        Err(self.still_going(&format!("its progress cannot be read: {why}")))
+    }
+
+    /// Lets a move stop its app for so long, and returns the event of that.
+    async fn allow_pause(
+        &self,
+        context: &Context,
+        id: VolumeId,
+        max_pause: DurationMs,
+    ) -> Result<EventId, Failure> {
+        let request = MovePauseRequest { max_pause };
+        let done = match self {
+            Self::Env(env) => {
+                context
+                    .write(routes::MOVE_ALLOW_PAUSE, &[&env.org, &env.app, &env.env, &id], &request)
+                    .await?
+            }
+            Self::Drain(node) => {
+                let done = context.write(routes::NODE_MOVE_ALLOW_PAUSE, &[node, &id], &request).await?;
+                interrupt::set_failure(self.still_going("the drain goes on"), context.form);
+                done
+            }
+        };
+        Ok(done.receipt.event)
+    }
+
+    fn follow_command(&self) -> String {
+        match self {
+            Self::Env(env) => format!("holdfast move --wait{}", env.flags()),
+            Self::Drain(node) => format!("holdfast nodes drain {node} --move-data"),
+        }
+    }
+
+    /// The commands that accept a pause, and that cancel instead.
+    fn answers(&self, max_pause: DurationMs) -> String {
+        match self {
+            Self::Env(env) => {
+                let flags = env.flags();
+                format!(
+                    "to accept that: holdfast move --max-pause {max_pause}{flags}; or: holdfast move --cancel{flags}"
+                )
+            }
+            Self::Drain(node) => format!(
+                "to accept that: holdfast nodes drain {node} --move-data --max-pause {max_pause}; to cancel the drain: \
+                 holdfast nodes activate {node}"
+            ),
+        }
+    }
+
+    fn still_going(&self, why: &str) -> Failure {
+        let what = match self {
+            Self::Env(env) => format!("stopped waiting for the move of {env}: {why}"),
+            Self::Drain(node) => format!("stopped waiting for the moves off {node}: {why}"),
+        };
+        failure_after_start(Code::StillGoing, what, self.follow_command())
+    }
 }
 
 fn failure_after_start(code: Code, what: String, next: String) -> Failure {
     Problem::new(code, what).with_outcome(Outcome::Executed).with_hint(next).into()
 }
 
-async fn follow_open(context: &Context, rows: &[MoveRow], event: EventId) -> Result<(), Failure> {
+async fn follow_open(
+    context: &Context,
+    env: &EnvironmentName,
+    rows: &[MoveRow],
+    event: EventId,
+) -> Result<(), Failure> {
     let open: Vec<MoveRow> = rows.iter().filter(|row| !row.state.has_ended()).cloned().collect();
-    follow_all(context, &open, event).await
+    follow_all(context, &Scope::Env(env), &open, event).await
 }
 
 /// Follows moves in their order until all have ended. The first that was abandoned is the failure.
-async fn follow_all(context: &Context, rows: &[MoveRow], event: EventId) -> Result<(), Failure> {
+async fn follow_all(
+    context: &Context,
+    scope: &Scope<'_>,
+    rows: &[MoveRow],
+    event: EventId,
+) -> Result<(), Failure> {
     let deadline = context.deadline(FOLLOW_TIME_MAX);
     let mut ended = Vec::new();
     for row in rows {
         let env = env_of(&row.what);
-        let row = follow(context, &env, row.id, event, deadline).await?;
+        let row = follow(context, scope, row.id, event, deadline).await?;
         let PlannedMove { to, .. } = &row.what;
         if row.state == MoveState::Done {
-            wait_until_serving(context, &env, &row, event).await?;
+            wait_until_serving(context, scope, &row, event).await?;
             context.form.note(&format!("✓ Moved {} of {env} to {to}: {}.", row.volume_names(), row.progress));
         } else if rows.len() > 1 {
             context.form.note(&format!("✗ The move of {env} to {to} was abandoned: {}.", row.progress));
@@ -333,22 +419,26 @@ async fn follow_all(context: &Context, rows: &[MoveRow], event: EventId) -> Resu
     let PlannedMove { from, .. } = &abandoned.what;
     let what =
         format!("the move of {env} was abandoned, and its data stays on {from}: {}", abandoned.progress);
-    Err(failure_after_start(Code::VolumeFailed, what, format!("holdfast status{}", env.flags())))
+    let next = match scope {
+        Scope::Env(_) => format!("holdfast status{}", env.flags()),
+        Scope::Drain(_) => format!("to try again: {}", scope.follow_command()),
+    };
+    Err(failure_after_start(Code::VolumeFailed, what, next))
 }
 
 /// Shows the progress of one move until it has ended, and asks its user if it needs a longer pause.
 async fn follow(
     context: &Context,
-    env: &EnvironmentName,
+    scope: &Scope<'_>,
     id: VolumeId,
     mut event: EventId,
     deadline: tokio::time::Instant,
 ) -> Result<MoveRow, Failure> {
     let mut progress = Progress::new(context.form);
     loop {
-        let rows = read_moves(context, env, event).await?;
+        let rows = scope.read_moves(context, event).await?;
         let Some(row) = rows.into_iter().find(|row| row.id == id) else {
-            return Err(still_going(env, "the cluster has no record of it any more"));
+            return Err(scope.still_going("the cluster has no record of it any more"));
         };
         if row.state.has_ended() {
             return Ok(row);
@@ -356,13 +446,15 @@ async fn follow(
 
         if let Some(needed) = row.needed_pause {
             progress.clear();
-            event = ask_for_pause(context, env, &row, needed).await?;
+            event = ask_for_pause(context, scope, &row, needed).await?;
             continue;
         }
+
+        let doing = format!("{} → {}: {}", env_of(&row.what), row.what.to, row.progress);
         if write_progress::is_out_of_time(deadline) {
-            return Err(still_going(env, &format!("it goes on: {}", row.progress)));
+            return Err(scope.still_going(&format!("it goes on: {doing}")));
         }
-        progress.show(&format!("{env} → {}: {}", row.what.to, row.progress));
+        progress.show(&doing);
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
 }
@@ -370,45 +462,47 @@ async fn follow(
 /// Asks whether the app may stop for as long as its last round needs. `--yes` does not answer this.
 async fn ask_for_pause(
     context: &Context,
-    env: &EnvironmentName,
+    scope: &Scope<'_>,
     row: &MoveRow,
     needed: DurationMs,
 ) -> Result<EventId, Failure> {
     // The estimate changes from round to round, and the user should not be asked again for that.
     let max_pause = DurationMs::from_secs(needed.as_ms().div_ceil(1000) * 3 / 2 + 1);
     let finding = format!(
-        "{env} would have to stop for about {needed}, because that much of its data cannot be copied while it runs"
+        "at present, {} would have to stop for about {needed} to send the last of its data",
+        env_of(&row.what)
     );
 
-    let question = format!("{}.\nStop it for up to {max_pause}?", output::capitalised(&finding));
+    let question = format!("{}. Stop it for up to {max_pause}?", output::capitalised(&finding));
     if prompt::confirm(YesArgs { yes: false }, &question).is_err() {
-        let flags = env.flags();
-        let what = format!("{finding}. It goes on running on {}, and the move waits", row.what.from);
-        let next = format!(
-            "to accept that: holdfast move --max-pause {max_pause}{flags}; or: holdfast move --cancel{flags}"
+        let what = format!(
+            "{finding}. It goes on running on {}, and the copy goes on. The move goes ahead by itself if {} become enough",
+            row.what.from, row.max_pause
         );
-        return Err(failure_after_start(Code::ConfirmationRequired, what, next));
+        return Err(failure_after_start(Code::ConfirmationRequired, what, scope.answers(max_pause)));
     }
-
-    let path = [&env.org as _, &env.app as _, &env.env as _, &row.id as _];
-    let done = context.write(routes::MOVE_ALLOW_PAUSE, &path, &MovePauseRequest { max_pause }).await?;
-    Ok(done.receipt.event)
+    scope.allow_pause(context, row.id, max_pause).await
 }
 
 /// A move ends also if its app does not become ready on the new node, and that is no success.
 async fn wait_until_serving(
     context: &Context,
-    env: &EnvironmentName,
+    scope: &Scope<'_>,
     row: &MoveRow,
     event: EventId,
 ) -> Result<(), Failure> {
-    if row.pause.is_none() {
+    let env = env_of(&row.what);
+
+    // A drain does not answer for an app that was down already, and its operator may have no role in the app's org.
+    if matches!(scope, Scope::Drain(_))
+        && (row.pause.is_none() || context.client.read(routes::MOVES, &env.names()).await.is_err())
+    {
         return Ok(());
     }
 
     let is_serving = |status: &holdfast_api::EnvStatus| serves(status, &row.what.processes);
     let goal = format!("ready on {}, which has its data now", row.what.to);
-    match write_progress::until(context, env, event, &goal, is_serving).await {
+    match write_progress::until(context, &env, event, &goal, is_serving).await {
         Ok(_) => Ok(()),
         Err(error) => Err(error.into_read_failure(&format!("holdfast status{}", env.flags()))),
     }

@@ -156,6 +156,12 @@ impl Pool {
 
     /// About how much a receiver at `position` lacks of the volume as it is now.
     pub fn unsent(&self, id: VolumeId, position: Option<Position>) -> Result<ByteSize, Error> {
+        // What the app has just written is not in the image yet.
+        let mount_point = self.layout.mount_point(id.into());
+        if let Some(dir) = sys::mounted(&mount_point)? {
+            rustix::fs::syncfs(dir).context("sync", &mount_point)?;
+        }
+
         let path = self.image_path(id);
         let base = self.usable_base(id, position.and_then(completed_round))?;
         let ranges = self.ranges_since(id, base, &sys::open(&path)?)?;

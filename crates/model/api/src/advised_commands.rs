@@ -14,7 +14,7 @@ const PROSE: &str = "or and lists shows prints printed describes does builds ask
                      deletes frees rolls can for in on with without was has is again once there that if ends then makes";
 /// The commands that act on one environment, and use all flags that select it.
 const OF_ENVIRONMENT: &str = "apply deploy status explain ps logs releases rollback restart scale stop start exec \
-                              shell run port-forward tasks secrets vars volumes wait git db undelete";
+                              shell run port-forward tasks secrets vars volumes wait git db undelete move";
 
 /// Where the commands are in a message. Each begins with the name of the program.
 pub fn commands(message: &str) -> Vec<Range<usize>> {

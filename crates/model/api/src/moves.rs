@@ -51,9 +51,25 @@ pub struct MoveRequest {
     /// The move is abandoned if it has copied for so long without stopping the app. Absent means a day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<DurationMs>,
-    /// The moves of a drain run one after the other, and only an operator of the cluster can ask for them or change them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_of_drain: bool,
+}
+
+/// Move all volumes that one environment has on a draining node. The moves of a drain run one after the other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrainMoveRequest {
+    /// One of those volumes, as the plan of the drain lists it.
+    pub volume: VolumeId,
+    /// The name or id of the node that gets the data.
+    pub to: String,
+    /// How fast it copies.
+    #[serde(default)]
+    pub pace: Pace,
+    /// The app is stopped only when the last round of the copy is expected to take no longer. Absent means 10 s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_pause: Option<DurationMs>,
+    /// The move is abandoned if it has copied for so long without stopping the app. Absent means a day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<DurationMs>,
 }
 
 impl MoveRequest {
@@ -161,6 +177,10 @@ pub struct MoveRow {
     pub state: MoveState,
     /// What it does or waits for, or how it has ended, as a clause.
     pub progress: String,
+    /// Whether a drain has asked for it, so that only an operator of the cluster can change it.
+    pub is_of_drain: bool,
+    /// The longest last round of the copy that it begins without asking.
+    pub max_pause: DurationMs,
     /// In the state `asking`: how long the app would have to stop.
     pub needed_pause: Option<DurationMs>,
     /// For how long the app was stopped, once it runs again.

@@ -1,7 +1,7 @@
 //! Makes a sender rest, so that apps keep a share of the disks and the link.
 //!
 //! All moves of a node book the time of their work and of their rests on one schedule. So together they take no more than
-//! one of them would.
+//! one of them would. The limit of a move's rate is kept outside that schedule, so that it slows no other tenant's move.
 
 use crate::volumes::Volume;
 use holdfast_types::volume_move::{MoveStage, Pace, Sending};
@@ -22,18 +22,27 @@ pub(super) struct Pacer {
     volume: Arc<Volume>,
     cancel: CancellationToken,
     working_since: Instant,
+    /// When the bytes that were sent so far are within the limit of the rate.
+    within_rate_at: Instant,
 }
 
 impl Pacer {
     pub(super) fn new(volume: Arc<Volume>, cancel: CancellationToken) -> Self {
-        Self { volume, cancel, working_since: Instant::now() }
+        let now = Instant::now();
+        Self { volume, cancel, working_since: now, within_rate_at: now }
     }
 
     /// Books the work since the last call, which has sent so many bytes, and rests if that is due. Blocks.
     pub(super) fn rest(&mut self, bytes: u64) -> io::Result<()> {
         let sending = self.volume.plan.borrow().sending;
-        if let Some(cost) = sending.and_then(|sending| cost(sending, self.working_since.elapsed(), bytes)) {
-            let until = self.book(cost);
+        if let Some(sending) = sending {
+            let cost = cost(sending, self.working_since.elapsed(), bytes);
+            self.within_rate_at = self.working_since.max(self.within_rate_at) + cost.own;
+
+            let mut until = self.within_rate_at;
+            if !cost.shared.is_zero() {
+                until = until.max(self.book(cost.shared));
+            }
             if until > Instant::now() + REST_MIN {
                 self.sleep_until(until, sending);
             }
@@ -54,9 +63,9 @@ impl Pacer {
     }
 
     /// The rest ends early when the move changes, because the app may then be waiting.
-    fn sleep_until(&self, until: Instant, sending: Option<Sending>) {
+    fn sleep_until(&self, until: Instant, sending: Sending) {
         while let Some(left) = until.checked_duration_since(Instant::now())
-            && self.volume.plan.borrow().sending == sending
+            && self.volume.plan.borrow().sending == Some(sending)
             && !self.cancel.is_cancelled()
         {
             std::thread::sleep(left.min(PLAN_CHECK_INTERVAL));
@@ -64,13 +73,20 @@ impl Pacer {
     }
 }
 
-/// The time that some work takes together with its rest; `None` if there is no limit on it.
-fn cost(sending: Sending, work: Duration, bytes: u64) -> Option<Duration> {
-    let with_rest = if sending.stage == MoveStage::Copying { Some(work * 3 / 2) } else { None };
+/// The time that some work takes together with its rest.
+struct Cost {
+    /// What it takes from the schedule of all moves of the node.
+    shared: Duration,
+    /// What the limit of its own rate demands.
+    own: Duration,
+}
+
+fn cost(sending: Sending, work: Duration, bytes: u64) -> Cost {
+    let shared = if sending.stage == MoveStage::Copying { work * 3 / 2 } else { Duration::ZERO };
     match sending.pace {
-        Pace::Unlimited => None,
-        Pace::Gentle => with_rest,
-        Pace::Limited(rate) => with_rest.max(Some(time_to_send(bytes, rate.bytes()))),
+        Pace::Unlimited => Cost { shared: Duration::ZERO, own: Duration::ZERO },
+        Pace::Gentle => Cost { shared, own: Duration::ZERO },
+        Pace::Limited(rate) => Cost { shared, own: time_to_send(bytes, rate.bytes()) },
     }
 }
 
@@ -84,20 +100,17 @@ mod tests {
     use holdfast_types::{ByteSize, VolumeId};
     use std::net::Ipv6Addr;
 
-    /// The cost in milliseconds of 100 ms of work that has sent 1 MiB.
-    fn cost_ms(stage: MoveStage, pace: Pace) -> Option<u128> {
+    /// The shared and the own cost in milliseconds of 100 ms of work that has sent 1 MiB.
+    fn cost_ms(stage: MoveStage, pace: Pace) -> [u128; 2] {
         let sending = Sending { to: VolumeId::from_u128(1), peer: Ipv6Addr::LOCALHOST, stage, pace };
-        cost(sending, Duration::from_millis(100), 1 << 20).map(|cost| cost.as_millis())
+        let cost = cost(sending, Duration::from_millis(100), 1 << 20);
+        [cost.shared.as_millis(), cost.own.as_millis()]
     }
 
     #[test]
-    fn only_a_limit_slows_the_last_round() {
-        let limited = |mib| Pace::Limited(ByteSize::from_mib(mib));
-        let paces = [Pace::Unlimited, Pace::Gentle, limited(2), limited(16)];
-        assert_eq!(
-            paces.map(|pace| cost_ms(MoveStage::Copying, pace)),
-            [None, Some(150), Some(500), Some(150)]
-        );
-        assert_eq!(paces.map(|pace| cost_ms(MoveStage::Finishing, pace)), [None, None, Some(500), Some(62)]);
+    fn limit_slows_only_its_own_move_and_nothing_else_slows_the_last_round() {
+        let paces = [Pace::Unlimited, Pace::Gentle, Pace::Limited(ByteSize::from_mib(2))];
+        assert_eq!(paces.map(|pace| cost_ms(MoveStage::Copying, pace)), [[0, 0], [150, 0], [150, 500]]);
+        assert_eq!(paces.map(|pace| cost_ms(MoveStage::Finishing, pace)), [[0, 0], [0, 0], [0, 500]]);
     }
 }

@@ -337,6 +337,14 @@ operations! {
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate) => Nothing;
     /// Get the moves that would take all volumes off a node
     DRAIN_PLAN: One<crate::MovePlan> = get("/v1/nodes/{node}/drain/plan", May(Operate)).query(&["to"]).by_leader() => Nothing;
+    /// List the moves off a node
+    NODE_MOVES: List<crate::MoveRow> = list("/v1/nodes/{node}/moves", Operate).query(&["at_least"]).by_leader() => Nothing;
+    /// Move the volumes of one environment off a draining node
+    NODE_MOVE_START: Write<crate::DrainMoveRequest> = write("/v1/nodes/{node}/moves", Operate) => Nothing;
+    /// Let a move of a drain stop its app for a longer time
+    NODE_MOVE_ALLOW_PAUSE: Write<crate::MovePauseRequest> = write("/v1/nodes/{node}/moves/{id}/pause", Operate) => Nothing;
+    /// Abandon a move off a node
+    NODE_MOVE_CANCEL: Order = order("/v1/nodes/{node}/moves/{id}/cancel", Operate) => Nothing;
     /// Change the labels, the capacity or the drain limit of a node
     NODE_SETTINGS: Write<NodeSettings> = write("/v1/nodes/{node}/settings", Operate) => Nothing;
     /// Activate a node

@@ -7,7 +7,6 @@ use crate::{
     Actor, InstanceCommand,
     decide::{Command, Context, Rejection, applied},
     observed::container_obstacle,
-    short_list::distinct_obstacles,
     state::{Instance, InstanceState, State},
     volumes::{
         Rooms, VolumeCommand, VolumeRefusal,
@@ -27,6 +26,8 @@ use std::{cmp::Reverse, collections::BTreeSet, fmt};
 const REQUEST_WAIT: DurationMs = DurationMs::from_secs(5);
 /// What a pause may take beyond the stop of the app and twice the accepted last round. An agent restarts in less.
 const PAUSE_MARGIN: DurationMs = DurationMs::from_secs(30);
+/// The nodes whose refusal a drain names, for an environment that no node can take.
+const LISTED_REFUSALS_MAX: usize = 3;
 
 /// Why a move has not stopped its app yet. Its text is a clause.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,7 +244,9 @@ fn choose_target(
         }
     }
 
-    let mut why = distinct_obstacles(refusals).join(". ");
+    refusals.dedup();
+    refusals.truncate(LISTED_REFUSALS_MAX);
+    let mut why = refusals.join(". ");
     if why.is_empty() {
         why = "no other node runs apps".to_owned();
     }

@@ -202,7 +202,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
     let mut snapshot_bytes = 0;
     for (_, volume) in state.volumes.of_env(env) {
-        if volume.desired == DesiredVolume::Deleted || volume.is_passing_copy() {
+        if volume.desired == DesiredVolume::Deleted || state.is_passing_copy(volume) {
             continue;
         }
 

@@ -493,7 +493,14 @@ impl State {
         remaining(what.clone(), uncompared.into_iter(), wait.to_owned())?;
 
         let drain = Advice::MoveDataOff { node: self.node_name(node) };
-        let instead = format!("move those in use with {drain}, and delete the others");
+        let mut instead = format!("move those in use with {drain}, and delete the others");
+        if blocking.iter().all(|(_, volume)| !volume.is_current()) {
+            instead =
+                "none of them is in use. Delete each with holdfast volumes delete ID --app APP --env ENV"
+                    .to_owned();
+        } else if self.is_disabled(node) {
+            instead = format!("first run holdfast nodes activate {}. Then {instead}", self.node_name(node));
+        }
         remaining(what.clone(), blocking.into_iter(), instead)?;
 
         let mut deleted = Vec::new();

@@ -624,6 +624,9 @@ impl State {
         if let Some(key) = name_key {
             self.volumes.names.remove(&key);
         }
+        if desired == DesiredVolume::Deleted {
+            self.give_up_comparison(id);
+        }
     }
 
     /// Deletes a volume of a deleted environment, once no instance has it. On an offline node it does not wait: there the

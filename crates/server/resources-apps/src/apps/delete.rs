@@ -187,10 +187,13 @@ fn describe_effects(state: &State, id: EnvId, env: &Environment, will: &mut Vec<
         volumes => format!("This deletes {label} with {instances} and {}.", counted(volumes, "volume")),
     });
 
-    // A restore leaves volumes beside the current ones: the one that it is filling, or the one that it has replaced.
+    // A restore or a move leaves volumes beside the current ones: the one that it is filling, or the one that it has replaced.
     let extra_count = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
     if extra_count > 0 {
-        will.push(format!("It also deletes {} from a restore.", counted(extra_count, "extra volume")));
+        will.push(format!(
+            "It also deletes {} from a restore or a move.",
+            counted(extra_count, "extra volume")
+        ));
     }
     if env.rolling.is_some() {
         will.push(format!("The deploy of {label} that is in progress will fail."));

@@ -65,12 +65,16 @@ fn describe_loss(id: VolumeId, volume: &Volume) -> String {
     // A fenced volume has the same name as the one that replaced it.
     let which = if volume.is_current() {
         size.to_string()
+    } else if volume.is_unfinished_move() {
+        format!("{size}, the copy {id} that a move is making")
     } else if volume.is_pending {
         format!("{size}, the copy {id} that is being restored")
     } else {
         format!("{size}, the old copy {id} that was replaced")
     };
-    let lost = if volume.is_pending {
+    let lost = if volume.is_unfinished_move() {
+        "That move is abandoned.".to_owned()
+    } else if volume.is_pending {
         "Its restore is abandoned.".to_owned()
     } else {
         let loss = volume.deletion_loss();

@@ -4,25 +4,30 @@
 
 use super::to_api::node_name;
 use holdfast_api::{
-    Code, DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow, MoveState,
-    MovingVolume, Page, PlannedMove, operation::Permission, rounded_duration, rounded_size,
+    Code, DrainMoveRequest, DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow,
+    MoveState, MovingVolume, Page, PlannedMove, operation::Permission, rounded_duration, rounded_size,
 };
 use holdfast_domain::{
     Command, State,
     plan::{self, MoveWait, Observed},
+    state::NodeState,
     volumes::{
         Rooms, VolumeCommand,
         moves::{self, Abandonment, Move, MoveCommand, MoveId, MoveOptions, MovePhase, Selection},
     },
 };
+use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{
-    Caller, FromPath, PathParams, Read, Result, Write,
+    Caller, FromPath, Http, PathParams, Read, Result, Write,
     lookup::{self, EnvironmentRef},
     missing, refused,
     submission::would_be_refused,
 };
 use holdfast_types::{
-    ByteSize, DurationMs, EnvId, NodeId, RoleScope, Timestamp, plan::RouteMatch, volume_move::Pace,
+    ByteSize, DurationMs, EnvId, NodeId, RoleScope, Timestamp,
+    plan::RouteMatch,
+    volume::{DesiredVolume, Origin},
+    volume_move::Pace,
 };
 use std::collections::BTreeSet;
 
@@ -39,7 +44,7 @@ impl FromPath for MoveRef {
             return Err(missing(format_args!("move {text}")).with_hint("holdfast move"));
         };
 
-        // Otherwise a tenant could keep an operator from emptying a host.
+        // It is an operator's order.
         if record.is_of_drain {
             caller.must(state, Permission::Operate, &RoleScope::Cluster)?;
         }
@@ -47,10 +52,34 @@ impl FromPath for MoveRef {
     }
 }
 
+/// A move off the node that a path names. An operator of the cluster needs no role in its org.
+pub(crate) struct NodeMoveRef {
+    id: MoveId,
+}
+
+impl FromPath for NodeMoveRef {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let node = NodeId::find(state, caller, path)?;
+        let text = &path["id"];
+        for (id, record) in &state.volumes.moves {
+            if record.from == node && id.to_string() == *text {
+                return Ok(Self { id: *id });
+            }
+        }
+        Err(missing(format_args!("move {text}")).with_hint("holdfast nodes"))
+    }
+}
+
 /// `GET …/envs/{env}/moves`
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<MoveRow>> {
     let (observed, now) = read.http.core.observed();
     Ok(Page { rows: rows_of_env(&read.state, &observed, now, env.id), next: None })
+}
+
+/// `GET /v1/nodes/{node}/moves`
+pub(crate) async fn list_of_node(read: Read, node: NodeId) -> Result<Page<MoveRow>> {
+    let (observed, now) = read.http.core.observed();
+    Ok(Page { rows: rows_of_node(&read.state, &observed, now, node), next: None })
 }
 
 /// `GET …/envs/{env}/moves/plan`
@@ -85,32 +114,104 @@ pub(crate) async fn plan_drain(read: Read<DrainPlanQuery>, node: NodeId) -> Resu
             Err(rejection) => answer.refusals.push(format!("{}: {rejection}", state.env_label(drained.env))),
         }
     }
-    for (id, record) in &state.volumes.moves {
-        if record.from == node && !record.phase.has_ended() {
-            answer.under_way.extend(row(state, &observed, now, *id, record));
-        }
-    }
+    answer.under_way = rows_of_node(state, &observed, now, node);
+    answer.under_way.retain(|row| !row.state.has_ended());
+    answer.notes.extend(staying_volumes_note(state, node));
     Ok(answer)
+}
+
+/// Names the volumes that no drain moves, and that would be lost with the machine.
+fn staying_volumes_note(state: &State, node: NodeId) -> Option<String> {
+    let mut staying = Vec::new();
+    for (id, volume) in state.volumes.on_node(node) {
+        let goes_by_itself = volume.has_moved_intact() || volume.is_being_compared() || volume.is_pending;
+        if volume.is_current() || goes_by_itself || volume.planned() == DesiredVolume::Deleted {
+            continue;
+        }
+        let kind = if volume.desired == DesiredVolume::Deleted { "kept for an undelete" } else { "replaced" };
+        staying.push(format!("{} ({id}, {kind})", volume.label));
+    }
+    if staying.is_empty() {
+        return None;
+    }
+
+    let count = staying.len();
+    staying.truncate(LISTED_NAMES_MAX);
+    Some(format!(
+        "Volumes that are not in use do not move, and the node cannot be removed while it has them. It has {count}: {}.",
+        staying.join(", ")
+    ))
 }
 
 /// `POST …/envs/{env}/moves`
 pub(crate) async fn start(write: Write<MoveRequest>, env: EnvironmentRef) -> Result<Command> {
     let state = &write.state;
     let body = &write.body;
-    // Both take from the other tenants of the two hosts.
-    if body.pace == Pace::Unlimited || body.is_of_drain {
+    // That takes from the other tenants of the two hosts.
+    if body.pace == Pace::Unlimited {
         write.caller.must(state, Permission::Operate, &RoleScope::Cluster)?;
     }
 
     let mut request = domain_request(state, env.id, &body.query())?;
-    request.is_of_drain = body.is_of_drain;
-    request.options.pace = body.pace;
-    request.options.max_pause = body.max_pause.unwrap_or(request.options.max_pause);
-    request.options.deadline = body.deadline.unwrap_or(request.options.deadline);
+    request.options = options(body.pace, body.max_pause, body.deadline);
+    checked_request(&write.http, state, request)
+}
 
-    let observed = write.http.core.heartbeats().snapshot();
+/// `POST /v1/nodes/{node}/moves`
+pub(crate) async fn start_for_drain(write: Write<DrainMoveRequest>, node: NodeId) -> Result<Command> {
+    let state = &write.state;
+    let body = &write.body;
+    let name = node_name(state, node);
+    if state.nodes[&node].state == NodeState::Active {
+        let hint = format!("holdfast nodes drain {name} --move-data");
+        return Err(refused(Code::Conflict, format!("node {name} is not being drained")).with_hint(hint));
+    }
+    let Some(volume) = state.volumes.get(body.volume).filter(|volume| volume.node == node) else {
+        return Err(missing(format_args!("volume {} on {name}", body.volume)).with_path("volume"));
+    };
+
+    let request = moves::MoveRequest {
+        env: volume.env,
+        selection: Selection::Environment,
+        from: Some(node),
+        to: target_node(state, &body.to)?,
+        options: options(body.pace, body.max_pause, body.deadline),
+        is_of_drain: true,
+    };
+    checked_request(&write.http, state, request)
+}
+
+fn options(pace: Pace, max_pause: Option<DurationMs>, deadline: Option<DurationMs>) -> MoveOptions {
+    let default = MoveOptions::default();
+    MoveOptions {
+        pace,
+        max_pause: max_pause.unwrap_or(default.max_pause),
+        deadline: deadline.unwrap_or(default.deadline),
+    }
+}
+
+/// The command for a request, if it passes the checks that need the leases of the nodes.
+fn checked_request(http: &Http, state: &State, request: moves::MoveRequest) -> Result<Command> {
+    let observed = http.core.heartbeats().snapshot();
     plan::plan_move(state, &observed, &request).map_err(|rejection| would_be_refused(&rejection))?;
     Ok(command(MoveCommand::Request { request, rooms: Rooms::of(&observed) }))
+}
+
+fn target_node(state: &State, text: &str) -> Result<NodeId> {
+    lookup::node_named(state, text).map_err(|refusal| refusal.with_hint("holdfast nodes"))
+}
+
+/// `POST /v1/nodes/{node}/moves/{id}/cancel`
+pub(crate) async fn cancel_for_drain(_: Write, found: NodeMoveRef) -> Result<Command> {
+    Ok(command(MoveCommand::Abandon { id: found.id, why: Abandonment::Cancelled }))
+}
+
+/// `POST /v1/nodes/{node}/moves/{id}/pause`
+pub(crate) async fn allow_pause_for_drain(
+    write: Write<MovePauseRequest>,
+    found: NodeMoveRef,
+) -> Result<Command> {
+    Ok(command(MoveCommand::AllowPause { id: found.id, max_pause: write.body.max_pause }))
 }
 
 /// `POST …/moves/{id}/cancel`
@@ -150,7 +251,7 @@ fn domain_request(state: &State, env: EnvId, query: &MoveQuery) -> Result<moves:
     };
 
     let from = query.from.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
-    let to = lookup::node_named(state, &query.to)?;
+    let to = target_node(state, &query.to)?;
     Ok(moves::MoveRequest { env, selection, from, to, options: MoveOptions::default(), is_of_drain: false })
 }
 
@@ -172,7 +273,17 @@ fn add_to_plan(
             let snapshots = volume.report.snapshots.len();
             if snapshots > 0 {
                 answer.notes.push(format!(
-                    "The snapshots of {name} ({snapshots}) do not move. They stay on {from} with the old volume, for a day."
+                    "The snapshots of {name} ({snapshots}) do not move. They stay on {from} with the old volume, for a day or until the next move."
+                ));
+            }
+            if let Origin::Move { volume: earlier } = volume.origin
+                && let Some(earlier) = state.volumes.get(earlier)
+                && earlier.has_moved_intact()
+                && earlier.desired == DesiredVolume::Fenced
+            {
+                answer.notes.push(format!(
+                    "This deletes the old copy of {name} that its last move has left on {}, with that copy's snapshots.",
+                    node_name(state, earlier.node)
                 ));
             }
             if volume.is_disposable {
@@ -246,6 +357,12 @@ pub(crate) fn rows_of_env(state: &State, observed: &Observed, now: Timestamp, en
     state.moves_of(env).filter_map(|(id, record)| row(state, observed, now, id, record)).collect()
 }
 
+/// The moves off a node, oldest first.
+fn rows_of_node(state: &State, observed: &Observed, now: Timestamp, node: NodeId) -> Vec<MoveRow> {
+    let of_node = state.volumes.moves.iter().filter(|(_, record)| record.from == node);
+    of_node.filter_map(|(id, record)| row(state, observed, now, *id, record)).collect()
+}
+
 fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &Move) -> Option<MoveRow> {
     let sources = record.sources();
     let processes = state.processes_with(record.env, &sources);
@@ -292,6 +409,8 @@ fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &
         requested: record.requested,
         state: move_state,
         progress,
+        is_of_drain: record.is_of_drain,
+        max_pause: record.options.max_pause,
         needed_pause,
         pause,
         is_comparing,
@@ -339,7 +458,10 @@ pub(crate) fn status_notes(state: &State, observed: &Observed, now: Timestamp, e
         let PlannedMove { from, to, .. } = &row.what;
         let mut note = format!("Moving {} from {from} to {to}: {}.", row.volume_names(), row.progress);
         if row.state == MoveState::Asking {
-            note += " To answer, run: holdfast move --wait";
+            note += &format!(" It goes ahead by itself if {} become enough.", row.max_pause);
+            if !row.is_of_drain {
+                note += " To answer, run: holdfast move --wait";
+            }
         }
         notes.push(note);
     }

@@ -166,7 +166,9 @@ fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) ->
     };
 
     // Show the repository so that the user can check it. Its name comes from a node's report, which may be false.
-    if let Some(backup) = &new.source {
+    if let Some(backup) = &new.source
+        && !matches!(new.origin, Origin::Snapshot { .. })
+    {
         shown.will.push(format!("{node} reads the backup from {}.", backup.repository));
     }
     if let Some(id) = failed_restore {
@@ -245,15 +247,14 @@ fn effect_on_processes(state: &State, new: &Restored, node: &str) -> Option<Stri
 
     let names = Vec::from_iter(users).join(", ");
     let process = if declared.is_shared() { format!("each of {names}") } else { names };
-    Some(if elsewhere.is_empty() {
-        format!("From then on {process} runs on {node}, with the new volume.")
-    } else {
-        format!(
-            "{process} is then down until these volumes are on {node} too: {}. To move them with their present data, run: \
-             holdfast move --to {node}",
-            elsewhere.join(", ")
-        )
-    })
+    let Some(first) = elsewhere.first() else {
+        return Some(format!("From then on {process} runs on {node}, with the new volume."));
+    };
+    Some(format!(
+        "From then on {process} is down, until these volumes are on {node} too: {}. To move them with their present data, \
+         run: holdfast move --volume {first} --to {node}",
+        elsewhere.join(", ")
+    ))
 }
 
 /// Tells the user which writes a restore loses. `loss` is the time span of those writes.

@@ -6,7 +6,7 @@ use super::{
 use crate::{
     decide::{Context, Decision, Rejection, conflict, missing},
     event::Event,
-    state::{Instance, InstanceState, Predecessors, State},
+    state::{Instance, InstanceState, NodeState, Predecessors, State},
     volumes::{Restored, Rooms, VolumeEvent, decide::decision_for_env},
 };
 use holdfast_types::{
@@ -222,11 +222,24 @@ impl State {
             let is_same_drain = record.is_of_drain && other.is_of_drain && other.from == record.from;
             let is_ahead =
                 if other.phase == MovePhase::Queued { *other_id < id } else { !other.phase.has_ended() };
-            if is_ahead && (other.env == record.env || is_same_drain) {
+            if is_ahead && (other.env == record.env || (is_same_drain && !self.waits_for_its_tenant(other))) {
                 return Some(other);
             }
         }
         None
+    }
+
+    /// Whether work of its own environment holds a move up. It then gives up its turn in a drain, so that one tenant does
+    /// not keep all others on the node.
+    fn waits_for_its_tenant(&self, record: &Move) -> bool {
+        match record.phase {
+            MovePhase::Queued => {
+                let mut of_env = self.moves_of(record.env).map(|(_, other)| other.phase);
+                of_env.any(|phase| phase != MovePhase::Queued && !phase.has_ended())
+            }
+            MovePhase::Copying => self.work_before_pause(record).is_some(),
+            _ => false,
+        }
     }
 
     /// Why a move can never succeed, as a clause. A node that is offline may return, so that is no reason.
@@ -249,10 +262,20 @@ impl State {
 
         // A drain of the target does not undo a pause that has begun.
         let to = self.node_name(record.to);
-        let is_unwanted = record.phase != MovePhase::Paused
-            && self.nodes[&record.to].state != crate::state::NodeState::Active;
+        let is_unwanted =
+            record.phase != MovePhase::Paused && self.nodes[&record.to].state != NodeState::Active;
         if is_unwanted || self.is_disabled(record.to) {
             return Some(format!("node {to} takes no more instances"));
+        }
+
+        if record.phase != MovePhase::Paused {
+            if record.is_of_drain && self.nodes[&record.from].state == NodeState::Active {
+                return Some(format!("the drain of {} was cancelled", self.node_name(record.from)));
+            }
+            let sources = record.sources();
+            if let Some(why) = self.placement_obstacle(record.env, &sources, record.to) {
+                return Some(format!("node {to} cannot take the volumes: {why}"));
+            }
         }
 
         for volume in &record.volumes {

@@ -111,7 +111,7 @@ impl MoveRequest {
         let owner = match &self.selection {
             Selection::Environment => state.env_label(self.env),
             Selection::Process(process) => {
-                if !releases.iter().any(|release| release.manifest.processes.contains_key(process)) {
+                if releases.iter().all(|release| release.manifest.workload(process).is_none()) {
                     return Err(missing(format!("process {process}")));
                 }
                 selected
@@ -183,14 +183,8 @@ impl MoveRequest {
         rooms.takes(state, self.to, ByteSize::from_bytes(room))?;
 
         let target = &state.nodes[&self.to];
-        for release in state.releases_in_use(self.env) {
-            for (name, process) in &release.manifest.processes {
-                let is_moved = moves.iter().any(|planned| planned.processes.contains(name));
-                if (is_moved || release.manifest.sleeps()) && !process.placement.allows(&target.labels) {
-                    let why = format!("it lacks a label that the placement of {name} requires");
-                    return Err(VolumeRefusal::Node { node: target.name.clone(), why }.into());
-                }
-            }
+        if let Some(why) = state.placement_obstacle(self.env, &ids.iter().copied().collect(), self.to) {
+            return Err(VolumeRefusal::Node { node: target.name.clone(), why }.into());
         }
 
         // Moves that are under way will take their memory later.
@@ -229,6 +223,39 @@ impl State {
         let Some(env) = self.envs.get(&env) else { return Vec::new() };
         let deploys = [env.serving, env.rolling].into_iter();
         deploys.filter_map(|deploy| self.release_of(deploy)).map(AsRef::as_ref).collect()
+    }
+
+    /// Which rule of a process's `placement` forbids these volumes to go to a node, as a clause about that node.
+    pub(super) fn placement_obstacle(
+        &self,
+        env: EnvId,
+        volumes: &BTreeSet<VolumeId>,
+        to: NodeId,
+    ) -> Option<String> {
+        let labels = &self.nodes.get(&to)?.labels;
+        let moved_processes = self.processes_with(env, volumes);
+        for release in self.releases_in_use(env) {
+            for (name, process) in &release.manifest.processes {
+                if !moved_processes.contains(name) && !release.manifest.sleeps() {
+                    continue;
+                }
+                if !process.placement.allows(labels) {
+                    return Some(format!("it lacks a label that the placement of {name} requires"));
+                }
+
+                let mut replicas_there = BTreeSet::new();
+                for (id, volume) in self.volumes.of_env(env) {
+                    let is_there = volume.node == to || volumes.contains(&id);
+                    if is_there && volume.is_current() && mounts(release, name, volume) {
+                        replicas_there.insert(volume.replica);
+                    }
+                }
+                if process.placement.one_per_host && replicas_there.len() > 1 {
+                    return Some(format!("it would have two replicas of {name}, which has one_per_host"));
+                }
+            }
+        }
+        None
     }
 
     /// The processes that mount one of these volumes.

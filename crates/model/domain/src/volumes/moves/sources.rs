@@ -41,14 +41,37 @@ impl Volume {
     pub fn is_being_compared(&self) -> bool {
         self.move_check == Some(MoveCheck::Pending) && self.desired == DesiredVolume::Fenced
     }
-
-    /// Whether it exists only because of a move, and goes by itself. Such a volume counts against no quota.
-    pub(crate) fn is_passing_copy(&self) -> bool {
-        self.is_unfinished_move() || matches!(self.move_check, Some(MoveCheck::Pending | MoveCheck::Matched))
-    }
 }
 
 impl State {
+    /// Whether a volume exists only because of a move, and goes by itself. Such a volume counts against no quota.
+    ///
+    /// An old volume whose successor was deleted takes that one's place in the quota. Otherwise a tenant could fill a disk
+    /// by moving and deleting.
+    pub(crate) fn is_passing_copy(&self, volume: &Volume) -> bool {
+        if volume.is_unfinished_move() {
+            return true;
+        }
+        let successor = volume.replaced_by.and_then(|id| self.volumes.get(id));
+        let has_successor = successor.is_some_and(|successor| successor.desired != DesiredVolume::Deleted);
+        has_successor && matches!(volume.move_check, Some(MoveCheck::Pending | MoveCheck::Matched))
+    }
+
+    /// Gives up a comparison that can never end, because its new volume is being deleted.
+    pub(in crate::volumes) fn give_up_comparison(&mut self, deleted: VolumeId) {
+        let Some(source_id) = self.uncompared_source(deleted) else { return };
+        if let Some(source) = self.volumes.edit(source_id) {
+            source.move_check = Some(MoveCheck::Impossible);
+        }
+    }
+
+    /// The old volume of the move that has made a volume, while their hashes are awaited.
+    fn uncompared_source(&self, id: VolumeId) -> Option<VolumeId> {
+        let Origin::Move { volume: source_id } = self.volumes.get(id)?.origin else { return None };
+        let source = self.volumes.get(source_id)?;
+        (source.is_being_compared() && source.replaced_by == Some(id)).then_some(source_id)
+    }
+
     /// Compares the hashes of the moves that a volume has taken part in, after it has reported one.
     pub(in crate::volumes) fn compare_move_hashes(&mut self, id: VolumeId) {
         let mut sources = vec![id];
@@ -90,6 +113,11 @@ impl State {
         let present = self.volumes.named(volume.env, &volume.name, volume.replica);
         let is_present_lost = present.is_some_and(|(_, present)| self.needs_recovery(present));
         if is_present_lost || restore_reading_from(self, id, None).is_some() {
+            return None;
+        }
+
+        // Its node has yet to report the hash of what it has received.
+        if self.uncompared_source(id).is_some() && volume.report.move_hashes.received.is_none() {
             return None;
         }
 

@@ -535,3 +535,49 @@ fn drain_spreads_its_moves_by_room_and_makes_one_at_a_time() {
     assert_eq!(fixture.sim.state.instances_on(from).count(), 0);
     assert_eq!(fixture.sim.state.node_has_no_volumes(from), Ok(()));
 }
+
+#[test]
+fn cancelled_drain_abandons_its_moves() {
+    let mut fixture = Fixture::with(2, db("1", 1));
+    let from = fixture.data(0).1;
+    fixture.link.last_round = None;
+    fixture.sim.ok(Command::Node(NodeCommand::Drain { node: from }));
+    let request = fixture.request(Selection::Environment, fixture.other_than(from));
+    let id = fixture.ask(MoveRequest { is_of_drain: true, ..request }).expect("accepted");
+    fixture.run_until(id, MovePhase::Copying);
+
+    fixture.sim.ok(Command::Node(NodeCommand::Activate { node: from }));
+    assert!(fixture.assert_returned(id).to_string().ends_with("was cancelled"));
+}
+
+#[test]
+fn move_does_not_join_replicas_that_have_one_per_host() {
+    let mut app = db("1", 2);
+    app.processes.get_mut("db").expect("declared").placement.one_per_host = true;
+    let mut fixture = Fixture::with(2, app);
+
+    let refusal =
+        fixture.ask(fixture.request(Selection::Environment, fixture.data(0).1)).expect_err("refused");
+    assert!(refusal.to_string().contains("one_per_host"), "{refusal}");
+}
+
+#[test]
+fn old_volume_counts_against_the_quota_once_the_new_one_is_deleted() {
+    let mut fixture = Fixture::with(2, db("1", 1));
+    let (old, from) = fixture.data(0);
+    fixture.deploy(bare("2", 1));
+    let id = fixture.move_away();
+    fixture.run_until(id, MovePhase::Paused);
+    fixture.report(id, |report| report.condition = Condition::Ready);
+    fixture.submit_move(MoveCommand::Finish { id }).expect("accepted");
+    let refusal = fixture.sim.state.node_has_no_volumes(from).expect_err("no hash is reported");
+    assert!(refusal.to_string().contains("still being compared"), "{refusal}");
+
+    let shown = holdfast_domain::Content::of_volume(&fixture.sim.state, id);
+    let confirmed = fixture.sim.confirmed(&[]);
+    fixture.sim.ok(Command::Volume(VolumeCommand::Delete { volume: id, force: true, shown, confirmed }));
+
+    let state = &fixture.sim.state;
+    assert_eq!(state.volumes.all[&old].move_check, Some(MoveCheck::Impossible));
+    assert_eq!(quotas::usage(state, fixture.sim.org)[&None][&Resource::VolumeSpace], mib(100).bytes());
+}

@@ -20,7 +20,7 @@ static LEFT_OUT: &[Declared] = declared! {
     PUSHED_IMAGE_REMOVE, REQUEST_VOID,
 
     // It starts on another node only the instances that ran already, as they were. `volumes/moves.rs` tests who may.
-    MOVE_START, MOVE_ALLOW_PAUSE, MOVE_CANCEL,
+    MOVE_START, MOVE_ALLOW_PAUSE, MOVE_CANCEL, NODE_MOVE_START, NODE_MOVE_ALLOW_PAUSE, NODE_MOVE_CANCEL,
 
     // It only starts a poll, whose result the histories record directly.
     GIT_NOTIFY,

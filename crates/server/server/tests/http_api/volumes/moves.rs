@@ -1,7 +1,7 @@
 //! Who may ask for a move or change one, and what the node of a new volume is given.
 
 use super::*;
-use holdfast_api::{DrainPlanQuery, MovePauseRequest, MoveRequest, MoveState};
+use holdfast_api::{DrainMoveRequest, DrainPlanQuery, MovePauseRequest, MoveRequest, MoveState};
 use holdfast_types::volume_move::Pace;
 
 fn to_two() -> MoveRequest {
@@ -43,19 +43,32 @@ async fn only_an_operator_lifts_the_pace_or_touches_the_moves_of_a_drain() {
     let api = &fixture.api;
     let developer = api.client_with(TokenRole::Developer).await;
 
-    let of_drain = MoveRequest { is_of_drain: true, ..to_two() };
-    for request in [&of_drain, &MoveRequest { pace: Pace::Unlimited, ..to_two() }] {
-        assert_eq!(
-            code(developer.write(routes::MOVE_START, SHOP_PROD, api.id(), request).await),
-            Code::Forbidden
-        );
-    }
+    let unlimited = MoveRequest { pace: Pace::Unlimited, ..to_two() };
+    assert_eq!(
+        code(developer.write(routes::MOVE_START, SHOP_PROD, api.id(), &unlimited).await),
+        Code::Forbidden
+    );
     let query = DrainPlanQuery::default();
     assert_eq!(code(developer.read_with(routes::DRAIN_PLAN, &[&"one"], &query).await), Code::Forbidden);
 
-    api.write(routes::MOVE_START, SHOP_PROD, &of_drain).await.expect("accepted");
-    let id =
-        api.owner().read_with(routes::DRAIN_PLAN, &[&"one"], &query).await.expect("planned").under_way[0].id;
+    // This operator has no role in the org of the app.
+    let operator =
+        api.client(&crate::http_api::scopes::secret_on(api, TokenRole::Operator, &["cluster"]).await);
+    let of_drain = DrainMoveRequest {
+        volume: fixture.data,
+        to: "two".to_owned(),
+        pace: Pace::Gentle,
+        max_pause: None,
+        deadline: None,
+    };
+    assert_eq!(
+        code(operator.write(routes::NODE_MOVE_START, &[&"one"], api.id(), &of_drain).await),
+        Code::Conflict
+    );
+    operator.write(routes::NODE_DRAIN, &[&"one"], api.id(), &()).await.expect("drained");
+    operator.write(routes::NODE_MOVE_START, &[&"one"], api.id(), &of_drain).await.expect("accepted");
+    let id = operator.read(routes::NODE_MOVES, &[&"one"]).await.expect("listed").rows[0].id;
+
     let path = [&"main" as _, &"shop" as _, &"prod" as _, &id as _];
     let pause = MovePauseRequest { max_pause: DurationMs::from_ms(1) };
     assert_eq!(code(developer.write(routes::MOVE_CANCEL, &path, api.id(), &()).await), Code::Forbidden);
@@ -63,6 +76,7 @@ async fn only_an_operator_lifts_the_pace_or_touches_the_moves_of_a_drain() {
         code(developer.write(routes::MOVE_ALLOW_PAUSE, &path, api.id(), &pause).await),
         Code::Forbidden
     );
+    operator.write(routes::NODE_MOVE_CANCEL, &[&"one", &id], api.id(), &()).await.expect("cancelled");
 }
 
 #[tokio::test]
