@@ -17,6 +17,11 @@ package) cp "$(COMPRESSION=none scripts/package.sh | sed -n 1p)" "$root/root/hol
 *) install -s "${PROGRAM:-target/debug/holdfast}" "$root/usr/bin/holdfast" ;;
 esac
 [ "$steps" != microvm ] || { scripts/microvm.sh && mkdir "$root/usr/lib/holdfast" && cp -R target/microvm "$_"; }
+if [ "$steps" = kernel ]; then
+    pool_tests=$(scripts/cargo.sh build --quiet --workspace --test pool --message-format json |
+        sed -n 's|.*"executable":"\([^"]*/deps/pool-[^"]*\)".*|\1|p')
+    install -s "$pool_tests" "$root/root/pool-tests"
+fi
 layout=$root/root/image
 umoci init --layout "$layout"
 umoci new --image "$layout:web"

@@ -1,8 +1,12 @@
 # shellcheck shell=bash
 # In the guest of scripts/guest-test.sh. What depends on a full kernel: its own WireGuard between two hosts, NAT64
 # for an app on 0.0.0.0, the address of edges, exec, run, usage and a changed cap with control groups of version 2, a volume
-# that grows while it is mounted, and a wake through the edge of another host.
+# that grows while it is mounted, a wake through the edge of another host, and the comparison of snapshots in its btrfs.
 set -x
+modprobe loop
+/root/pool-tests changes:: --test-threads 2 | tee /root/pool-tests.log
+expect "the tests of the pool" "$(cat /root/pool-tests.log)" '*test result: ok. [1-9]*'
+
 rm /usr/bin/wireguard-go
 two() { nsenter --net=/run/netns/two "$@"; }
 ip netns add two
