@@ -5,11 +5,12 @@ use crate::{
     chunker::{self, Content, LARGE_CHUNK},
     error::Result,
     format::hash,
+    incremental::{Parent, Reading},
     index::Index,
     lock::{Lock, Mode},
     objects::Kind,
     packer::Packer,
-    snapshot::{SnapshotFile, Source, Tree},
+    snapshot::{SnapshotFile, Source, Tree, next_number},
 };
 use holdfast_types::{ByteSize, DurationMs, volume::Backup};
 use rustic_core::{Id, repofile::BlobType};
@@ -21,23 +22,49 @@ use std::{
 /// `restic restore --sparse` leaves holes only in a file that has a chunk of exactly so many zeros.
 const SPARSE_MARK: u64 = 512 << 10;
 
+/// A backup that was just made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewBackup {
+    pub backup: Backup,
+    pub reading: Reading,
+}
+
 impl Repository {
     /// Backs up the image in `source`. Data that an interrupted backup has uploaded is reused, unless it was pruned since.
     ///
     /// # Errors
     /// The image cannot be read, the repository is locked, or the store fails.
     pub fn back_up(&self, source: &Source<'_>, progress: Progress<'_>) -> Result<Backup> {
+        Ok(self.back_up_since(None, source, progress)?.backup)
+    }
+
+    /// Does what [`Self::back_up`] does, but reads only what has changed since `parent`. It reads the whole image if the
+    /// repository does not have all of that backup, or if the size of the image has changed.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn back_up_since(
+        &self,
+        parent: Option<Parent<'_>>,
+        source: &Source<'_>,
+        progress: Progress<'_>,
+    ) -> Result<NewBackup> {
         let begun = Instant::now();
         let lock = Lock::take(&self.objects, &self.key, Mode::Shared)?;
         let index = self.exact_index(&lock)?;
-        let number = self.next_number()?;
+        let stored = self.backups_among(self.snapshots_with_prefix("")?);
+        let unchanged = match parent {
+            Some(parent) => self.unchanged_chunks(parent, source.image, &stored, &index)?,
+            None => None,
+        };
 
         // Upload the chunks that the repository does not have yet.
         let packer = Packer::new(self, &lock, source.rate);
-        let content = chunker::read(source.image, progress, |chunks| {
-            let new_chunks = chunks.iter().filter(|(id, _)| index.get(BlobType::Data, id).is_none());
-            packer.add(BlobType::Data, new_chunks.copied())
-        })?;
+        let upload = |chunks: &[(Id, &[u8])]| add_new_chunks(chunks, &index, &packer);
+        let (content, reading) = match unchanged {
+            Some(unchanged) => unchanged.read(source.image, progress, upload)?,
+            None => (chunker::read(source.image, progress, upload)?, Reading::Whole),
+        };
         let tree = add_tree(source, &content, &index, &packer)?;
         let sent = packer.finish()?;
 
@@ -61,10 +88,16 @@ impl Repository {
             proof: None,
             wal: source.wal,
         };
-        let snapshot = SnapshotFile::new(source, tree, &backup, number);
+        let snapshot = SnapshotFile::new(source, tree, &backup, next_number(&stored));
         let id = self.objects.add(Kind::Snapshot, self.key.seal_file(&snapshot))?;
-        Ok(Backup { id: id.to_hex().as_str().into(), ..backup })
+        let backup = Backup { id: id.to_hex().as_str().into(), ..backup };
+        Ok(NewBackup { backup, reading })
     }
+}
+
+fn add_new_chunks(chunks: &[(Id, &[u8])], index: &Index, packer: &Packer<'_>) -> Result<()> {
+    let new_chunks = chunks.iter().filter(|(id, _)| index.get(BlobType::Data, id).is_none());
+    packer.add(BlobType::Data, new_chunks.copied())
 }
 
 /// Adds the tree that lists all chunks of the image, and the chunks of zeros that it needs.

@@ -81,10 +81,20 @@ pub(crate) fn read(
     progress: Progress<'_>,
     take: impl Fn(&[(Id, &[u8])]) -> Result<()> + Sync,
 ) -> Result<Content> {
+    read_parts(path, std::slice::from_ref(&(0..u64::MAX)), progress, take)
+}
+
+/// Does what [`read`] does, but only within `parts`, which are sorted ranges of whole chunks.
+pub(crate) fn read_parts(
+    path: &Path,
+    parts: &[Range<u64>],
+    progress: Progress<'_>,
+    take: impl Fn(&[(Id, &[u8])]) -> Result<()> + Sync,
+) -> Result<Content> {
     let file = File::open(path).map_err(Error::image(path))?;
     let size = file.metadata().map_err(Error::image(path))?.len();
     let chunk = chunk_size(size) as usize;
-    let segments = segments(&file, size).map_err(Error::image(path))?;
+    let segments = intersection(&segments(&file, size).map_err(Error::image(path))?, parts);
     let done = AtomicU64::new(0);
     let all = segments.iter().map(|segment| segment.end - segment.start).sum();
     let mut chunks = parallel(&segments, |buffer: &mut Vec<u8>, segment| {
@@ -122,4 +132,16 @@ fn segments(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
         segments.extend((start..end).step_by(segment as usize).map(|at| at..end.min(at + segment)));
     }
     Ok(segments)
+}
+
+/// The ranges that two sorted lists of ranges have in common.
+fn intersection(segments: &[Range<u64>], parts: &[Range<u64>]) -> Vec<Range<u64>> {
+    let mut common = Vec::new();
+    for segment in segments {
+        let first = parts.partition_point(|part| part.end <= segment.start);
+        for part in parts[first..].iter().take_while(|part| part.start < segment.end) {
+            common.push(part.start.max(segment.start)..part.end.min(segment.end));
+        }
+    }
+    common
 }

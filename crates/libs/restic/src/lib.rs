@@ -17,6 +17,7 @@ mod open;
 
 mod backup;
 mod contents;
+mod incremental;
 mod maintenance;
 mod restore;
 mod snapshot;
@@ -31,9 +32,11 @@ mod format;
 mod objects;
 mod rustic;
 
+pub use backup::NewBackup;
 pub use chunker::content_hash;
 pub use contents::Contents;
 pub use error::Error;
+pub use incremental::{Parent, Reading, Shortcut};
 pub use snapshot::Source;
 pub use wal::{SealedWal, WAL_CHUNK_BYTES_MAX, WalChunk, stored_parts};
 

@@ -148,7 +148,7 @@ impl Repository {
     }
 
     /// Reads a tree, and returns the chunks of its image in order.
-    fn chunk_ids(&self, index: &Index, tree: &Id) -> Result<Vec<Id>> {
+    pub(crate) fn chunk_ids(&self, index: &Index, tree: &Id) -> Result<Vec<Id>> {
         let (blob, pack_number) = self.find_blob(index, BlobType::Tree, tree)?;
         let pack = &index.packs[*pack_number];
         let sealed = self.objects.get_range(Kind::Pack, pack, blob.range())?;
@@ -161,13 +161,18 @@ impl Repository {
         Err(self.bad_blob(pack, blob))
     }
 
-    fn find_blob<'a>(&self, index: &'a Index, kind: BlobType, id: &Id) -> Result<&'a (Blob, usize)> {
+    pub(crate) fn find_blob<'a>(
+        &self,
+        index: &'a Index,
+        kind: BlobType,
+        id: &Id,
+    ) -> Result<&'a (Blob, usize)> {
         index
             .get(kind, id)
             .ok_or_else(|| self.objects.damaged(format!("blob {id} is not in any intact pack")))
     }
 
-    fn bad_blob(&self, pack: &Id, blob: &Blob) -> Error {
+    pub(crate) fn bad_blob(&self, pack: &Id, blob: &Blob) -> Error {
         let name = Kind::Pack.name(pack);
         let offset = blob.offset;
         self.objects.damaged(format!("{name} failed its integrity check at offset {offset}"))

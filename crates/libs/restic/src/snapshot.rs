@@ -223,13 +223,6 @@ impl Repository {
         Ok(snapshots)
     }
 
-    /// The number of the next backup.
-    pub(crate) fn next_number(&self) -> Result<u64> {
-        let ours = self.backups_among(self.snapshots_with_prefix("")?);
-        let last = ours.iter().filter_map(|(_, file)| file.number()).max();
-        Ok(last.unwrap_or(0).saturating_add(1))
-    }
-
     /// The backups among these snapshots, in the order in which they were made.
     pub(crate) fn backups_among(
         &self,
@@ -260,6 +253,12 @@ impl Repository {
         }
         ordered
     }
+}
+
+/// The number of the backup that follows these.
+pub(crate) fn next_number(backups: &[(Backup, SnapshotFile)]) -> u64 {
+    let last = backups.iter().filter_map(|(_, file)| file.number()).max();
+    last.unwrap_or(0).saturating_add(1)
 }
 
 /// What is backed up.

@@ -4,6 +4,7 @@
 mod bucket;
 mod damage;
 mod fixture;
+mod incremental;
 mod locks;
 mod round_trip;
 mod wal_parts;
