@@ -6,6 +6,7 @@
 //! mnt/                      where it is mounted; each entry is a subvolume with one file, `image`
 //! mnt/ID                    a volume
 //! mnt/ID.7                  its snapshot 7
+//! mnt/ID.base-HEX           the snapshot of its last backup, whose id begins with these 16 digits
 //! mnt/ID.backup  ID.aside   temporary: the snapshot of a backup, the copy of a verification
 //! mnt/ID.copy               temporary: a snapshot or a backup that is mounted to read its files
 //! mnt/ID.new  ID.aside.new  temporary: being filled
@@ -81,6 +82,8 @@ pub(crate) enum Entry {
     New(Image),
     Snapshot(VolumeId, Snapshot),
     Incoming(VolumeId),
+    /// A former [`Snapshot::Backup`], with the tag of the backup that was made from it.
+    BackupBase(VolumeId, u64),
 }
 
 /// The directory of a pool.
@@ -114,6 +117,7 @@ impl fmt::Display for Entry {
             Self::Snapshot(id, Snapshot::Backup) => write!(f, "{id}.backup"),
             Self::Snapshot(id, Snapshot::Round(round)) => write!(f, "{id}.round-{:016x}", round.0),
             Self::Incoming(id) => write!(f, "{id}.incoming"),
+            Self::BackupBase(id, tag) => write!(f, "{id}.base-{tag:016x}"),
         }
     }
 }
@@ -125,6 +129,9 @@ impl Entry {
         if let Some(digits) = suffix.strip_prefix("round-") {
             let round = RoundId(u64::from_str_radix(digits, 16).ok()?);
             return Some(Self::Snapshot(id, Snapshot::Round(round)));
+        }
+        if let Some(tag) = suffix.strip_prefix("base-") {
+            return Some(Self::BackupBase(id, u64::from_str_radix(tag, 16).ok()?));
         }
         Some(match suffix {
             "" => Self::Ready(Image::Volume(id)),
@@ -145,18 +152,20 @@ impl Entry {
     pub(crate) fn volume(self) -> VolumeId {
         match self {
             Self::Ready(image) | Self::New(image) => image.volume(),
-            Self::Snapshot(id, _) | Self::Incoming(id) => id,
+            Self::Snapshot(id, _) | Self::Incoming(id) | Self::BackupBase(id, _) => id,
         }
     }
 
     /// Whether all of its size may be written.
     pub(crate) fn is_writable(self) -> bool {
-        !matches!(self, Self::Snapshot(..) | Self::Ready(Image::Copy(_)))
+        !matches!(self, Self::Snapshot(..) | Self::BackupBase(..) | Self::Ready(Image::Copy(_)))
     }
 
     pub(crate) fn is_temporary(self) -> bool {
-        let is_kept =
-            matches!(self, Self::Ready(Image::Volume(_)) | Self::Snapshot(_, Snapshot::Numbered(_)));
+        let is_kept = matches!(
+            self,
+            Self::Ready(Image::Volume(_)) | Self::Snapshot(_, Snapshot::Numbered(_)) | Self::BackupBase(..)
+        );
         !is_kept && !self.is_of_move()
     }
 

@@ -19,6 +19,7 @@
 //!
 //! [`Scratch`] is apart from the pool: a file system for what an instance writes outside of volumes.
 
+mod backup_base;
 mod btrfs;
 pub mod cache_disk;
 mod changes;
@@ -43,6 +44,7 @@ mod sys;
 mod volumes;
 mod wal_files;
 
+pub use backup_base::BackupChanges;
 pub use changes::changed_ranges;
 pub use error::{Error, Fault};
 pub use ext4::Usage;

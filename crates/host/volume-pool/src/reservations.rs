@@ -14,12 +14,16 @@
 //! are not mounted with `discard`, and are trimmed only under the reservation of a snapshot. After an `fstrim` by
 //! another program, the next measurement grows the pool.
 //!
+//! The base of a backup keeps the sum where its snapshot has put it, and the next backup needs that much again. So the
+//! room that is reported leaves bases alone, and they are removed only for a request that would be refused.
+//!
 //! The file shrinks from its end. Moving a chunk from there costs as much as a snapshot of every volume: btrfs then
 //! overwrites none of their blocks in place any more. So it is moved only if that fits in what remains.
 
 use crate::{
     btrfs,
     error::{Context, Error, if_exists},
+    layout::Entry,
     ledger::Ledger,
     limits,
     pool::Pool,
@@ -171,6 +175,27 @@ impl Pool {
     /// Reserves space for `bytes` of images, and creates or grows the pool if needed. Returns the reservation and the
     /// pool's root directory.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
+        match self.try_reserve(bytes) {
+            Err(Error::NoRoom { .. }) if self.remove_backup_bases()? => self.try_reserve(bytes),
+            reserved => reserved,
+        }
+    }
+
+    /// Removes the bases of all volumes, and returns whether there was one. It needs no lock of a volume, because those
+    /// who use a base expect that it vanishes.
+    fn remove_backup_bases(&self) -> Result<bool, Error> {
+        let Some(root) = self.root()? else { return Ok(false) };
+        let mut bases = self.layout.entries()?;
+        bases.retain(|entry| matches!(entry, Entry::BackupBase(..)));
+        for base in &bases {
+            tracing::info!(volume = %base.volume(), "space is short, so the next backup reads the whole volume");
+            self.remove(&root, *base)?;
+        }
+        self.ledger.lock().forget_measurement();
+        Ok(!bases.is_empty())
+    }
+
+    fn try_reserve(&self, bytes: u64) -> Result<(Reservation<'_>, File), Error> {
         let mut ledger = self.ledger.lock();
         let root = self.attach(&mut ledger)?;
         let path = self.layout.root();

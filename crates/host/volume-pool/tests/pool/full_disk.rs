@@ -173,3 +173,22 @@ fn room_of_deleted_volume_returns_and_sizes_stay_reserved() {
     host.run("umount -l disk/pool/volumes disk/pool/mnt");
     assert!(read(&host.open().mount(A).unwrap(), "kept") == "x".repeat(4 << 20));
 }
+
+#[test]
+fn base_of_backups_gives_way_when_room_is_short() {
+    let host = Host::with_disk(480);
+    let pool = host.open();
+    pool.create(A, ByteSize::from_mib(64)).unwrap();
+    let file = pool.mount(A).unwrap().join("file");
+    let blocks = fill(&file);
+    pool.snapshot(A, Snapshot::Backup).unwrap();
+    pool.keep_backup_base(A, 1).unwrap();
+    overwrite(&file, 0..blocks, 2);
+
+    // What fits beside the base leaves it alone. The next snapshot needs the room that only the base still holds.
+    let nearly_all = pool.room().unwrap().bytes() - SMALL.bytes();
+    pool.create(B, ByteSize::from_bytes(nearly_all)).unwrap();
+    assert!(host.run("ls disk/pool/mnt").contains("base"));
+    pool.snapshot(A, Snapshot::Backup).unwrap();
+    assert_eq!(pool.backup_changes(A).unwrap(), None);
+}

@@ -176,3 +176,30 @@ fn image_held_by_other_mount_namespace_gets_no_new_device() {
     pool.unmount(A).unwrap();
     assert_eq!(host.devices(&pool.image_path(A)), 0);
 }
+
+#[test]
+fn base_of_backups_is_replaced_and_outlives_reboots() {
+    let (host, pool, data) = host_with_volume();
+    write_synced(&data, "first", &"x".repeat(2 << 20));
+    pool.snapshot(A, Snapshot::Backup).unwrap();
+    assert_eq!(pool.backup_changes(A).unwrap(), None);
+    pool.keep_backup_base(A, 1).unwrap();
+
+    write_synced(&data, "second", &"x".repeat(2 << 20));
+    pool.snapshot(A, Snapshot::Backup).unwrap();
+    pool.keep_backup_base(A, u64::MAX).unwrap();
+
+    let pool = host.reboot();
+    write_synced(&pool.mount(A).unwrap(), "third", &"x".repeat(1 << 20));
+    pool.snapshot(A, Snapshot::Backup).unwrap();
+    let changes = pool.backup_changes(A).unwrap().unwrap();
+    let bytes: u64 = changes.ranges.iter().map(|range| range.end - range.start).sum();
+    assert!(changes.tag == u64::MAX && (MIB..2 * MIB).contains(&bytes), "{changes:?}");
+    assert!(pool.snapshots(A).unwrap().is_empty());
+
+    pool.delete_backup_base(A).unwrap();
+    assert_eq!(pool.backup_changes(A).unwrap(), None, "there was only one base");
+    pool.keep_backup_base(A, 3).unwrap();
+    pool.delete(A).unwrap();
+    assert!(!host.dir().join("pool.img").exists());
+}
