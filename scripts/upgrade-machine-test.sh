@@ -149,6 +149,8 @@ if raises_format; then
     refuses "upgrade finalise" cli apply --file renamed.toml --yes
     sed '/^deploy.stable/a deploy.check_answers = false' holdfast.toml >unchecked.toml
     refuses "upgrade finalise" cli apply --file unchecked.toml --yes
+    sed '/^\[databases.db\]/a backup.every = "5m"' holdfast.toml >frequent.toml
+    refuses "upgrade finalise" cli apply --file frequent.toml --yes
     refuses "upgrade finalise" cli db import early.dump --yes
     refuses "upgrade finalise" cli secrets set NPM_TOKEN --build-only <<<'a secret'
     refuses "upgrade finalise" cli users second-factor require

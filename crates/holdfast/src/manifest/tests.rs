@@ -454,3 +454,18 @@ fn volume_errors_include_location() {
     assert_wording!("too many volumes", error);
     assert!(error.contains("volumes[8].process") && error.contains("8 volumes"), "{error}");
 }
+
+#[test]
+fn backup_without_rules_keeps_hours_days_weeks_and_months() {
+    let counts = |from: &str, to: &str| {
+        let manifest =
+            parse("holdfast.toml", &format!("{GOOD}{}", VOLUMES.replace(from, to))).expect("valid");
+        manifest.volumes[0].backup.as_ref().expect("a policy").counts()
+    };
+    assert_eq!(counts("\"6h\", keep = 7", "'5m'"), [12, 24, 7, 4, 6]);
+    assert_eq!(counts("keep = 7", "keep_hourly = 7"), [0, 7, 0, 0, 0]);
+
+    let database = format!("{GOOD}[databases.db]\nengine = 'postgres'\nversion = 17\nbackup.every = '5m'\n");
+    let manifest = parse("holdfast.toml", &database).expect("valid");
+    assert_eq!(manifest.volumes[0].backup.as_ref().expect("a policy").counts(), [12, 24, 7, 4, 6]);
+}

@@ -178,6 +178,7 @@ async fn advance(volume: &Arc<Volume>, volumes: &Volumes, jobs: &mut Option<Jobs
         }
         volume_jobs::forget(volume).await;
     }
+    volume_jobs::remove_unwanted_base(volume).await;
 
     let next = volume.run_blocking(move |volume| advance_lifecycle(volume, desired)).await?;
     if next != Next::Restore {

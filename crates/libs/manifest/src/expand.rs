@@ -64,6 +64,9 @@ pub const NOT_PER_ENVIRONMENT: [&str; 3] = ["schema", "app", "environments"];
 pub const TMPFS_SIZE: &str = "64Mi";
 /// The `sleep_after` of a preview that names none.
 const PREVIEW_SLEEP_AFTER: &str = "15m";
+/// What a `backup` keeps that has none of these keys. It reaches back a day, a week and months at any interval.
+const DEFAULT_RETENTION: [(&str, &str); 5] =
+    [("keep", "12"), ("keep_hourly", "24"), ("keep_daily", "7"), ("keep_weekly", "4"), ("keep_monthly", "6")];
 /// Environments in a file.
 const ENVIRONMENTS_MAX: usize = 32;
 /// Processes and tasks for which `like` copies anything: more than a valid manifest has.
@@ -132,6 +135,9 @@ pub(super) fn expand<'a>(
     }
 
     crate::databases::expand(&mut root, report);
+    for volume in elements(get(&mut root, "volumes")) {
+        expand_retention(volume);
+    }
 
     let mut builds = Builds::default();
     if let Some(image) = get(&mut root, "image") {
@@ -461,6 +467,18 @@ fn keep_inherited(workload: &mut Value<'_>, heir: &str) {
         if let Some(DeValue::Array(names)) = get(workload, key).map(Value::get_mut) {
             *names = names.iter().filter(|name| name.get_ref().as_str() != Some(heir)).cloned().collect();
         }
+    }
+}
+
+/// A `backup` may leave out all rules for what it keeps.
+fn expand_retention(volume: &mut Value<'_>) {
+    let Some(backup) = get(volume, "backup") else { return };
+    if DEFAULT_RETENTION.iter().any(|(key, _)| backup.get_ref().get(*key).is_some()) {
+        return;
+    }
+    for (key, count) in DEFAULT_RETENTION {
+        let count = DeValue::parse(count).expect("a number").into_inner();
+        insert(backup, key, Value::new(backup.span(), count));
     }
 }
 

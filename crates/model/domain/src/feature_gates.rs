@@ -38,6 +38,8 @@
 //! - `WebhookEvent::CommitProven`: [`Event::feature`]. It is written only while a heartbeat channel exists.
 //! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
 //! - `VolumePlan.is_of_preview`: the same.
+//! - `VolumePlan.keeps_backup_base`: the same. An agent of version 1.0 would never remove such a snapshot.
+//! - `BackupPolicy.keep_hourly`: [`Event::feature`] asks for it in a new release.
 //! - `VolumeEvent::MoveTargetCreated`: [`Event::feature`]. A request for a move asks the gate before it lists anything.
 //! - `VolumeEvent::Move`: [`Event::feature`].
 //! - `VolumeEvent::MoveSourceDeleted`: [`Event::feature`].
@@ -48,7 +50,7 @@
 //! - `EdgeRoute.is_paused`: the same.
 
 use crate::{decide::Rejection, event::Event, state::State};
-use holdfast_types::upgrade::ProgramVersion;
+use holdfast_types::{manifest, upgrade::ProgramVersion};
 
 /// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,14 +84,16 @@ impl Event {
             Self::Webhook(event) if event.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),
-            Self::ReleaseCreated { manifest, .. }
-                if manifest.volumes.iter().any(|volume| volume.renamed_from.is_some()) =>
-            {
+            Self::ReleaseCreated { manifest, .. } if manifest.volumes.iter().any(is_volume_new_in_1_1) => {
                 Some(Feature::V1_1)
             }
             _ => None,
         }
     }
+}
+
+fn is_volume_new_in_1_1(volume: &manifest::Volume) -> bool {
+    volume.renamed_from.is_some() || volume.backup.as_ref().is_some_and(|policy| policy.keep_hourly > 0)
 }
 
 impl State {

@@ -1,47 +1,53 @@
 //! Which backups a policy keeps. Agents apply it to a volume, and servers to the volumes that had its name before.
 //!
-//! No clock is read. As in restic, a rule counts the days, weeks or months that have a backup, in the order in which
+//! No clock is read. As in restic, a rule counts the hours, days, weeks or months that have a backup, in the order in which
 //! the backups were made. So a pause expires nothing, and a backup with a wrong date displaces one for each rule at most.
 
 use crate::{limits, manifest::BackupPolicy, volume::Backup};
-use jiff::civil::Date;
+use jiff::civil::DateTime;
 use std::collections::BTreeSet;
 
 /// The least and the most manual backups that are kept. In between it is `keep`.
 const MANUAL_BACKUPS: (u32, u32) = (16, 100);
-const DAY_MS: u64 = 86_400_000;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Names the period of a date by its year and its number in that year.
-type Period = fn(Date) -> (i16, i16);
+/// Names the period of a time by its year and its number in that year.
+type Period = fn(DateTime) -> (i16, i16);
 
-/// Days, weeks that begin on Monday, and months.
-const PERIODS: [Period; 3] = [
-    |date| (date.year(), date.day_of_year()),
-    |date| (date.iso_week_date().year(), date.iso_week_date().week().into()),
-    |date| (date.year(), date.month().into()),
+/// Hours, days, weeks that begin on Monday, and months.
+const PERIODS: [Period; 4] = [
+    |time| (time.year(), time.day_of_year() * 24 + i16::from(time.hour())),
+    |time| (time.year(), time.day_of_year()),
+    |time| (time.iso_week_date().year(), time.iso_week_date().week().into()),
+    |time| (time.year(), time.month().into()),
 ];
 
 impl BackupPolicy {
-    /// `keep`, `keep_daily`, `keep_weekly` and `keep_monthly`.
-    pub const fn counts(&self) -> [u32; 4] {
-        [self.keep, self.keep_daily, self.keep_weekly, self.keep_monthly]
+    /// `keep`, `keep_hourly`, `keep_daily`, `keep_weekly` and `keep_monthly`.
+    pub const fn counts(&self) -> [u32; 5] {
+        [self.keep, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly]
     }
 
     fn keep_manual(&self) -> u32 {
         self.keep.clamp(MANUAL_BACKUPS.0, MANUAL_BACKUPS.1)
     }
 
-    /// How far back from its newest backup a database keeps its WAL: as far as `keep` and `keep_daily` reach.
+    /// How far back from its newest backup a database keeps its WAL: as far as `keep`, `keep_hourly` and
+    /// `keep_daily` reach.
     pub fn wal_span(&self) -> crate::DurationMs {
         let newest = self.every.as_ms().saturating_mul(self.keep.into());
-        crate::DurationMs::from_ms(newest.max(DAY_MS * u64::from(self.keep_daily)))
+        let hourly = HOUR_MS * u64::from(self.keep_hourly);
+        let daily = DAY_MS * u64::from(self.keep_daily);
+        crate::DurationMs::from_ms(newest.max(hourly).max(daily))
     }
 
     /// What it keeps, for people: `3 newest, 7 daily, 16 manual`.
     pub fn retention(&self) -> String {
         let counts = self.counts().into_iter().chain([self.keep_manual()]);
-        let rules =
-            counts.zip(["newest", "daily", "weekly", "monthly", "manual"]).filter(|(count, _)| *count > 0);
+        let rules = counts
+            .zip(["newest", "hourly", "daily", "weekly", "monthly", "manual"])
+            .filter(|(count, _)| *count > 0);
         rules.map(|(count, rule)| format!("{count} {rule}")).collect::<Vec<_>>().join(", ")
     }
 }
@@ -89,7 +95,7 @@ fn kept_by_policy<'a>(
     for (count, period_of) in keep_by_period.into_iter().zip(PERIODS) {
         let mut periods = BTreeSet::new();
         let newest_of_each_period =
-            scheduled.iter().copied().filter(|backup| periods.insert(period_of(backup.at.in_utc().date())));
+            scheduled.iter().copied().filter(|backup| periods.insert(period_of(backup.at.in_utc())));
         kept.extend(newest_of_each_period.take(count as usize));
     }
     kept
@@ -113,18 +119,6 @@ mod tests {
 
     impl History {
         fn back_up(&mut self, day: u64, hour: u64) {
-            self.made += 1;
-            self.all.push(Backup {
-                wal: None,
-                id: self.made.to_string(),
-                repository: String::new(),
-                at: Timestamp::from_ms(day * DAY_MS + hour * 3_600_000),
-                size: ByteSize::default(),
-                added: ByteSize::default(),
-                took: DurationMs::default(),
-                content: Digest::from_sha256([0; 32]),
-                proof: None,
-            });
             let policy = BackupPolicy {
                 keep: 2,
                 keep_daily: 3,
@@ -132,9 +126,25 @@ mod tests {
                 keep_monthly: 3,
                 ..BackupPolicy::default()
             };
+            self.back_up_at(Timestamp::from_ms(day * DAY_MS + hour * HOUR_MS), &policy);
+        }
+
+        fn back_up_at(&mut self, at: Timestamp, policy: &BackupPolicy) {
+            self.made += 1;
+            self.all.push(Backup {
+                wal: None,
+                id: self.made.to_string(),
+                repository: String::new(),
+                at,
+                size: ByteSize::default(),
+                added: ByteSize::default(),
+                took: DurationMs::default(),
+                content: Digest::from_sha256([0; 32]),
+                proof: None,
+            });
             let all: Vec<&Backup> = self.all.iter().collect();
             let expired: Vec<Backup> =
-                expired_backups(&all, Some(&policy), &self.manual).into_iter().cloned().collect();
+                expired_backups(&all, Some(policy), &self.manual).into_iter().cloned().collect();
             self.all.retain(|it| !expired.contains(it));
         }
 
@@ -158,6 +168,17 @@ mod tests {
     fn keeps_the_last_backup_of_days_weeks_and_months() {
         let kept = ["02-29T13", "03-31T13", "04-07T13", "04-08T13", "04-09T01", "04-09T13"];
         assert_eq!(History::until_april().dates(), kept);
+    }
+
+    #[test]
+    fn frequent_backups_thin_out_to_hours_and_days() {
+        let policy = BackupPolicy { keep: 2, keep_hourly: 3, keep_daily: 2, ..BackupPolicy::default() };
+        let mut history = History::default();
+        for minute in (0..30 * 60).step_by(5) {
+            history.back_up_at(Timestamp::from_ms(START_DAY * DAY_MS + minute * 60_000), &policy);
+        }
+        let times: Vec<String> = history.all.iter().map(|it| it.at.to_string()[8..16].to_owned()).collect();
+        assert_eq!(times, ["01T23:55", "02T03:55", "02T04:55", "02T05:50", "02T05:55"]);
     }
 
     #[test]

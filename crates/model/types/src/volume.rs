@@ -98,6 +98,9 @@ pub struct VolumePlan {
     /// Present while a move fills it from another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiving: Option<Receiving>,
+    /// Whether the snapshot of its last backup stays in the pool, so that the next backup reads only what has changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_backup_base: bool,
 }
 
 /// Where a host keeps a volume. Its snapshots and backups are the same in each case.

@@ -384,3 +384,64 @@ async fn backups_are_made_verified_and_expired_without_a_server() {
     host.wait_report("deleted", |report| report.condition == Condition::Deleted).await;
     assert!(!exists(&host.paths().stores.join(VOLUME.to_string())) && exists(&repository));
 }
+
+/// Changes the blocks of the pool that begin with a text, as a failing disk would.
+fn rot(host: &Host, text: &str) {
+    use std::os::unix::fs::FileExt;
+    let path = host.paths().pool.join("pool.img");
+    let disk = std::fs::File::options().read(true).write(true).open(path).expect("opened");
+    let mut block = [0; 4096];
+    for offset in (0..disk.metadata().expect("it exists").len()).step_by(block.len()) {
+        disk.read_exact_at(&mut block, offset).expect("read");
+        if block.starts_with(text.as_bytes()) {
+            disk.write_all_at(b"rotten", offset).expect("written");
+        }
+    }
+    disk.sync_all().expect("synced");
+}
+
+#[tokio::test]
+async fn backup_reads_only_changes_and_a_full_read_reports_a_mismatch() {
+    const MARKER: &str = "a row in the middle of the table";
+    let (mut host, a) = host_with_writer().await;
+    host.set_store("store", PASSWORD);
+    let table = [noise(1 << 19), MARKER.into(), noise(1 << 19)].concat();
+    std::fs::write(host.in_volume("table"), &table).expect("written");
+    host.change_volume(|plan| plan.keeps_backup_base = false);
+    host.back_up().await;
+    assert_eq!(
+        host.pool_entries(),
+        VOLUME.to_string(),
+        "the pool has nothing that version 1.0 does not know"
+    );
+
+    host.change_volume(|plan| plan.keeps_backup_base = true);
+    host.back_up().await;
+    host.control.wait_plan_stored().await;
+    host.kill_agent().await;
+    host.control.leases.lock().clear();
+    host.start_agent().await;
+    host.control.wait_adopted(a.id).await;
+
+    // The next backup has the table as it was, so it has not read the table.
+    rot(&host, MARKER);
+    std::fs::write(host.in_volume("notes"), "new").expect("written");
+    host.back_up().await;
+    let Backup { repository, id, .. } = host.prove().await;
+    let (image, _) = host.restore(2, Origin::Backup { repository, id, cluster: None, replay: None }).await;
+    assert!(in_image(&image, "table") == table && in_image(&image, "notes") == b"new");
+    assert_eq!(host.report().backup_failure, None);
+
+    // A bad backup is a reason to read everything. What that finds stays in the report.
+    host.change_volume(|plan| plan.backup = policy(3600, &sh("exit 1")));
+    assert_failed(&host.task(Task::Verify).await, &["is bad"]);
+    for _ in 0..2 {
+        host.back_up().await;
+        let failure = host.report().backup_failure.expect("a mismatch");
+        assert!(failure.error.contains("where nothing was written"), "{failure:?}");
+    }
+
+    assert_eq!(host.pool_entries().matches(".base-").count(), 1);
+    host.change_volume(|plan| (plan.desired, plan.keeps_backup_base) = (DesiredVolume::Fenced, false));
+    wait_until("the base is removed", || !host.pool_entries().contains(".base-")).await;
+}

@@ -4,7 +4,7 @@ use super::{
     background::progress,
     database_steps::DatabaseSteps,
     error::Failed,
-    inherited_backups,
+    incremental, inherited_backups,
     repository::{Listing, Repository, WhenGone},
     retention,
     schedule::{NOW, remaining},
@@ -12,11 +12,11 @@ use super::{
     tasks::finish,
 };
 use crate::volumes::{Record, RecordError, Volume, archive_state};
-use holdfast_agent_host::blocking::blocking;
 use holdfast_os::{Clock, SystemClock};
+use holdfast_restic::{NewBackup, Reading};
 use holdfast_types::{
     DurationMs,
-    volume::{Backup, Failure, Origin, TaskResult},
+    volume::{Failure, Origin, TaskResult},
 };
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ const VOLUME_PRUNE_BATCH: usize = 16;
 
 /// A backup that was made.
 struct BackupOutcome {
-    backup: Backup,
+    made: NewBackup,
     /// From before it was made.
     listed: Listing,
     /// Why the `after` command failed.
@@ -52,22 +52,29 @@ pub(super) async fn run(
 
     // Count the attempt and its failure, if any, for the metrics.
     volume.context.jobs.backups.add(outcome.as_ref().err());
-    let BackupOutcome { backup, listed, warning, repository } = match outcome {
+    let BackupOutcome { made, listed, warning, repository } = match outcome {
         Ok(outcome) => outcome,
         Err(error) => return record_failure(volume, task, error).await,
     };
-    tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, "backed up");
+    let NewBackup { backup, reading } = &made;
+    tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, ?reading, "backed up");
+    if let Reading::Mismatch { offset } = reading {
+        tracing::error!(volume = %volume.id, offset, "the volume differs from its last backup where nothing was written");
+    }
     let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
-    record_backup(volume, task, backup, listed, warning.clone()).await?;
+    record_backup(volume, task, made, listed, warning.clone()).await?;
 
     // The backup is recorded by now, so a failure to remove old data cannot lose it.
-    if let Some(pruned) = prune(volume, &repository).await
+    let pruned = prune(volume, &repository).await;
+    // Removing WAL lists the whole archive, which is too much to do after each of many scheduled backups.
+    let prunes_wal = task.is_some() || pruned.is_some() || has_prune_interval_passed(volume);
+    if let Some(pruned) = pruned
         && !cancel.is_cancelled()
     {
         record_prune(volume, pruned, warning).await?;
     }
-    if let Err(error) = prune_wal(volume, &repository).await {
-        tracing::warn!(volume = %volume.id, %error, "cannot remove expired WAL; retrying after the next backup");
+    if prunes_wal && let Err(error) = prune_wal(volume, &repository).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot remove expired WAL; retrying later");
     }
     if !cancel.is_cancelled() {
         inherited_backups::prune(volume, cancel).await?;
@@ -90,10 +97,11 @@ async fn record_failure(volume: &Arc<Volume>, task: Option<u64>, error: Failed) 
 async fn record_backup(
     volume: &Arc<Volume>,
     task: Option<u64>,
-    backup: Backup,
+    made: NewBackup,
     listed: Listing,
     warning: Option<Failure>,
 ) -> Result<(), RecordError> {
+    let NewBackup { backup, reading } = made;
     let is_manual = task.is_some();
     let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
     let policy = volume.plan.borrow().backup.clone();
@@ -118,6 +126,7 @@ async fn record_backup(
         if is_manual {
             upkeep.manual.insert(backup.id.clone());
         }
+        incremental::record_reading(upkeep, reading, backup.at);
         report.backups.push(backup);
 
         let expired = retention::expired_backups(&report.backups, policy.as_ref(), &upkeep.manual, &needed);
@@ -126,8 +135,8 @@ async fn record_backup(
 
         // After a failed prune, `backup_failure` holds the prune's error. Keep that error, so that its alert does not
         // go off and on again with each backup.
-        if !upkeep.has_prune_failed {
-            report.backup_failure = warning;
+        if !upkeep.has_prune_failed || upkeep.mismatch.is_some() {
+            report.backup_failure = upkeep.mismatch.clone().or(warning);
         }
     })
     .await
@@ -165,13 +174,13 @@ async fn record_prune(
             Ok(forgotten) => {
                 upkeep.expired.retain(|id| !forgotten.contains(id));
                 upkeep.pruned = Some(SystemClock.now());
-                record.report.backup_failure = warning;
+                record.report.backup_failure = upkeep.mismatch.clone().or(warning);
             }
             Err(error) => {
                 upkeep.needs_repair |= matches!(error, Failed::Repository(_));
                 let failure =
                     Failed::from(format!("the backup was made, but removing old ones failed: {error}"));
-                record.report.backup_failure = Some(failure.report());
+                record.report.backup_failure = upkeep.mismatch.clone().or(Some(failure.report()));
             }
         }
     });
@@ -232,20 +241,15 @@ async fn back_up(
             wal,
             rate: plan.backup.and_then(|policy| policy.rate),
         };
-        repository.back_up(&source, &progress(&owned_volume, "backing up"))
+        let record = owned_volume.record();
+        let changes = incremental::changes(&owned_volume);
+        let parent = changes.as_ref().and_then(|changes| incremental::parent(&record, changes, at));
+        repository.back_up_since(parent, &source, &progress(&owned_volume, "backing up"))
     });
-    let backup = upload.await;
+    let made = upload.await;
 
-    // Remove the snapshot even if the upload has failed.
-    let owned_volume = Arc::clone(volume);
-    let removed = blocking(move || {
-        owned_volume.context.pool.delete_snapshot(owned_volume.id, holdfast_volume_pool::Snapshot::Backup)
-    });
-    if let Err(error) = removed.await {
-        tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
-    }
-    let backup = backup?;
-    Ok(BackupOutcome { backup, listed, warning: snapshot.command_failure, repository })
+    incremental::keep_or_remove_snapshot(volume, made.as_ref().ok()).await;
+    Ok(BackupOutcome { made: made?, listed, warning: snapshot.command_failure, repository })
 }
 
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.
@@ -255,9 +259,7 @@ async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<V
     let mut forget = upkeep.expired;
     forget.retain(|id| !needed.iter().any(|prefix| id.starts_with(prefix)));
 
-    let has_interval_passed =
-        upkeep.pruned.is_none_or(|last| remaining(last, VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW);
-    let smallest_batch = if has_interval_passed { 1 } else { VOLUME_PRUNE_BATCH };
+    let smallest_batch = if has_prune_interval_passed(volume) { 1 } else { VOLUME_PRUNE_BATCH };
     let is_due = forget.len() >= smallest_batch;
     if !is_due && !upkeep.has_prune_failed {
         return None;
@@ -265,6 +267,11 @@ async fn prune(volume: &Arc<Volume>, repository: &Repository) -> Option<Result<V
 
     volume.set_activity(Some("removing old backups".into()));
     Some(repository.call(move |repository| repository.prune(&forget).map(|()| forget)).await)
+}
+
+fn has_prune_interval_passed(volume: &Volume) -> bool {
+    let pruned = volume.record().jobs.repository.pruned;
+    pruned.is_none_or(|last| remaining(last, VOLUME_PRUNE_INTERVAL, SystemClock.now()) == NOW)
 }
 
 /// The ids, or their beginnings, of backups that volumes of this node are still to be made from.

@@ -149,6 +149,11 @@ fn record_verification(
     report.verify_failure = failed.map(Failed::report);
     record_integrity(report, findings, failed);
 
+    // The next backup must not take over the chunks of a bad one unread.
+    if matches!(failed, Some(Failed::Repository(_) | Failed::Content(_))) {
+        upkeep.last_full_read = None;
+    }
+
     match failed {
         Some(Failed::Other(_)) => {
             schedule.verify.fail(SystemClock.now());

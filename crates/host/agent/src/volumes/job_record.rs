@@ -1,7 +1,7 @@
 //! The part of a volume's record in which its jobs and its database remember their progress.
 
 use super::snapshot_record;
-use holdfast_types::{Timestamp, database::WalEnd};
+use holdfast_types::{Timestamp, database::WalEnd, volume::Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -51,6 +51,12 @@ pub(crate) struct Upkeep {
     pub(crate) needs_repair: bool,
     /// No verification has passed since damage was found.
     pub(crate) was_damaged: bool,
+    /// The time of the last backup that read the whole volume; `None` if the next one has to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_full_read: Option<Timestamp>,
+    /// What a full read has recently found changed, although the comparison of snapshots did not name it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mismatch: Option<Failure>,
 }
 
 /// The series that is being written.

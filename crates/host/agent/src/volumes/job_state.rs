@@ -30,6 +30,8 @@ pub(crate) struct JobState {
     pub(crate) has_slept: AtomicBool,
     /// Held during a backup or verification. An upgrade makes backups beside the schedule.
     pub(crate) running: Mutex<()>,
+    /// Whether the pool is known to have no base for its next backup.
+    pub(crate) has_no_backup_base: AtomicBool,
     /// Held while the repository may be created.
     pub(crate) opening: Mutex<()>,
     /// The repository for new backups, as it was last fetched.

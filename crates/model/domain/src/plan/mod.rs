@@ -67,7 +67,7 @@ pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
 pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, Verdicts};
-pub use volume_alerts::Fullness;
+pub use volume_alerts::{Fullness, Overdue};
 pub use volume_moves::{DrainedEnv, MoveWait, move_progress, move_wait, plan_drain, plan_move};
 pub use volume_placement::check_volumes;
 pub use waits::{deploy_waits, process_waits};

@@ -16,10 +16,21 @@ use std::fmt;
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.
 const VOLUME_VERIFY_GRACE_PERIOD: DurationMs = DurationMs::from_secs(600);
+/// How late the next backup may be, beyond [`VOLUME_BACKUP_ROUNDS`]. It waits for proofs and for other volumes.
+const VOLUME_BACKUP_GRACE_PERIOD: DurationMs = DurationMs::from_secs(3600);
+/// The intervals between backups that may pass without one.
+const VOLUME_BACKUP_ROUNDS: u64 = 4;
 /// How far the use of a nearly full volume must fall before its alert ends, in percent.
 const VOLUME_FULL_HYSTERESIS_PERCENT: u64 = 2;
 /// A volume is nearly full from this share of use on, in percent.
 const VOLUME_NEARLY_FULL_PERCENT: u64 = 90;
+
+/// What the schedule of a volume should long have made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overdue {
+    Proof,
+    Backup,
+}
 
 /// What a nearly full volume is short of, with the percentage that is used. Its text is a sentence without its subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,14 +103,15 @@ fn findings(
         None => None,
     };
 
-    let unproven = match &volume.report.verify_failure {
-        Some(failure) => {
+    let unproven = match (&volume.report.verify_failure, state.overdue(volume, now)) {
+        (Some(failure), _) => {
             Some(format!("failed its verification: {}; {}", failure.error, last_proven_copy(volume)))
         }
-        None if volume.proof_due().is_some_and(|due| now > due) => {
+        (None, Some(Overdue::Proof)) => {
             Some(format!("is overdue for verification: {}", last_proven_copy(volume)))
         }
-        None => None,
+        (None, Some(Overdue::Backup)) => Some(format!("is overdue for a backup: {}", newest_backup(volume))),
+        (None, None) => None,
     };
     let unproven = state.move_mismatch(volume).or(unproven);
 
@@ -130,6 +142,13 @@ fn last_proven_copy(volume: &Volume) -> String {
     match volume.last_proven() {
         Some(backup) => format!("its last proven copy is from {}", backup.at),
         None => "it has no proven copy".to_owned(),
+    }
+}
+
+fn newest_backup(volume: &Volume) -> String {
+    match volume.report.backups.last() {
+        Some(backup) => format!("its newest one is from {}", backup.at),
+        None => "it has none".to_owned(),
     }
 }
 
@@ -180,14 +199,27 @@ impl Volume {
         }
         if problems.is_empty() { None } else { Some(problems.join(". It also ")) }
     }
+}
 
-    /// When its last proven copy is too old: after twice the time that its policy takes for a backup and its proof.
-    /// `None` without a policy.
-    pub fn proof_due(&self) -> Option<Timestamp> {
-        let policy = self.backup.as_ref()?;
-        let began = self.ready?.max(self.scheduled);
-        let since = self.last_proven().map_or(began, |backup| backup.at.max(began));
+impl State {
+    /// What is too old of a volume with a backup policy.
+    pub fn overdue(&self, volume: &Volume, now: Timestamp) -> Option<Overdue> {
+        let policy = self.backup_policy(volume)?;
+        let began = volume.ready?.max(volume.scheduled);
+
+        // The last proven copy is too old after twice the time that the policy takes for a backup and its proof.
+        let proven = volume.last_proven().map_or(began, |backup| backup.at.max(began));
         let round = policy.every.as_ms().saturating_add(policy.verify_interval().as_ms());
-        Some(since.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(VOLUME_VERIFY_GRACE_PERIOD))
+        if now > proven.plus(DurationMs::from_ms(round.saturating_mul(2))).plus(VOLUME_VERIFY_GRACE_PERIOD) {
+            return Some(Overdue::Proof);
+        }
+
+        // Where proofs are much rarer than backups, that would notice too late that backups have stopped.
+        let newest = volume.report.backups.last().map_or(began, |backup| backup.at.max(began));
+        let rounds = DurationMs::from_ms(policy.every.as_ms().saturating_mul(VOLUME_BACKUP_ROUNDS));
+        if now > newest.plus(rounds).plus(VOLUME_BACKUP_GRACE_PERIOD) {
+            return Some(Overdue::Backup);
+        }
+        None
     }
 }

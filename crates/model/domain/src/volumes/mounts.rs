@@ -21,6 +21,8 @@ impl State {
         let is_active = desired == DesiredVolume::Active;
         let is_being_filled = is_active && volume.ready.is_none();
         let is_backed_up = is_active && !self.volumes.is_rehearsal && !volume.is_unfinished_move();
+        let backup = if is_backed_up { self.backup_policy(volume) } else { None };
+        let keeps_backup_base = backup.is_some() && !volume.is_disposable && self.supports(Feature::V1_1);
 
         Some(VolumePlan {
             env: volume.env,
@@ -31,7 +33,7 @@ impl State {
             writer: volume.writer,
             sharers: volume.sharers.clone(),
             snapshot: volume.snapshot.clone(),
-            backup: if is_backed_up { volume.backup.clone() } else { None },
+            backup,
             tasks: volume.tasks.clone(),
             microvm: if desired == DesiredVolume::Deleted { None } else { self.required_microvm(volume.env) },
             is_trusted: volume.is_trusted,
@@ -41,6 +43,7 @@ impl State {
             is_of_preview: self.supports(Feature::V1_1) && self.is_preview(volume.env),
             sending: self.sending(id, volume),
             receiving: self.receiving(id, volume),
+            keeps_backup_base,
         })
     }
 

@@ -2,6 +2,7 @@
 
 mod env_deletion;
 pub mod event_encoding;
+mod frequent_backups;
 mod preview_backups;
 mod quotas;
 mod recovery;
@@ -61,11 +62,11 @@ fn bare() -> Manifest {
     manifest("shop", "1", &[("db", 1, 64)], None)
 }
 
-/// One process with the volume `data`, which is backed up each hour.
+/// One process with the volume `data`, which is backed up and verified each hour.
 fn database() -> Manifest {
     let every = DurationMs::from_secs(3600);
     let data = manifest::Volume {
-        backup: Some(BackupPolicy { every, keep: 3, ..BackupPolicy::default() }),
+        backup: Some(BackupPolicy { every, keep: 3, verify_every: Some(every), ..BackupPolicy::default() }),
         ..manifest::Volume::new(name("data"), name("db"), "/data".into(), mib(64))
     };
     Manifest { volumes: vec![data], ..bare() }

@@ -362,7 +362,7 @@ impl BackupPolicy {
         let kept_backups: u64 = self.counts().into_iter().map(u64::from).sum();
         if !(1..=u64::from(limits::VOLUME_BACKUPS)).contains(&kept_backups) {
             let problem = format!(
-                "is {kept_backups}; expected 1 to {}, together with keep_daily, keep_weekly and keep_monthly",
+                "is {kept_backups}; expected 1 to {}, together with keep_hourly, keep_daily, keep_weekly and keep_monthly",
                 limits::VOLUME_BACKUPS
             );
             errors.add(format!("{path}.keep"), problem);

@@ -115,9 +115,13 @@ pub struct SnapshotPolicy {
 pub struct BackupPolicy {
     /// The time between two backups.
     pub every: DurationMs,
-    /// How many of the newest scheduled backups are kept. Manual ones and the newest verified one are kept too.
+    /// How many of the newest scheduled backups are kept. Manual ones and the newest verified one are kept too. A file
+    /// without any of the `keep` keys keeps the 12 newest, 24 hourly, 7 daily, 4 weekly and 6 monthly backups.
     #[serde(default)]
     pub keep: u32,
+    /// For how many hours the last scheduled backup of each is kept.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keep_hourly: u32,
     /// For how many days the last scheduled backup of each is kept.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keep_daily: u32,
@@ -127,7 +131,7 @@ pub struct BackupPolicy {
     /// The same for months.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keep_monthly: u32,
-    /// Between two verifications; absent means `every`.
+    /// Between two verifications; absent means `every`, but at least six hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<DurationMs>,
     /// A command that must succeed in the process's image, with the restored copy mounted and no network.
@@ -142,7 +146,7 @@ pub struct BackupPolicy {
 }
 
 impl BackupPolicy {
-    /// The time between two verifications.
+    /// The time between two verifications, in a policy from a plan or from the API.
     pub fn verify_interval(&self) -> DurationMs {
         self.verify_every.unwrap_or(self.every)
     }

@@ -208,12 +208,12 @@ fn volume_question(state: &State, env: EnvId, before: &Volume, new: &Manifest) -
     None
 }
 
-/// The numbers of newest, daily, weekly and monthly backups that a volume keeps, and the milliseconds that the newest
-/// span.
-fn backups_kept(state: &State, env: EnvId, volume: &Volume) -> [u64; 5] {
+/// The numbers of newest, hourly, daily, weekly and monthly backups that a volume keeps, and the milliseconds that the
+/// newest span.
+fn backups_kept(state: &State, env: EnvId, volume: &Volume) -> [u64; 6] {
     let default = if volume.disposable { None } else { state.default_backup(env, &volume.name) };
-    let Some(policy) = volume.backup.clone().or(default) else { return [0; 5] };
+    let Some(policy) = volume.backup.clone().or(default) else { return [0; 6] };
 
-    let [newest, daily, weekly, monthly] = policy.counts().map(u64::from);
-    [newest, daily, weekly, monthly, newest.saturating_mul(policy.every.as_ms())]
+    let [newest, hourly, daily, weekly, monthly] = policy.counts().map(u64::from);
+    [newest, hourly, daily, weekly, monthly, newest.saturating_mul(policy.every.as_ms())]
 }

@@ -4,7 +4,7 @@ use super::to_api::{Rows, name_or_id, node_name};
 use holdfast_api::VolumeProblem;
 use holdfast_domain::{
     Alert,
-    plan::Fullness,
+    plan::{Fullness, Overdue},
     volumes::{RecoveryAdvice, Volume},
 };
 use holdfast_types::{
@@ -185,8 +185,12 @@ impl Rows<'_> {
         if let Some(failure) = &report.verify_failure {
             problems
                 .push(VolumeProblem::new(format!("its last verification failed: {}", failure.error), prove));
-        } else if volume.proof_due().is_some_and(|due| self.now > due) {
-            problems.push(VolumeProblem::new("a proven copy is overdue", prove));
+        } else if let Some(overdue) = self.state.overdue(volume, self.now) {
+            let problem = match overdue {
+                Overdue::Proof => "a proven copy is overdue",
+                Overdue::Backup => "a backup is overdue",
+            };
+            problems.push(VolumeProblem::new(problem, prove));
         }
         problems
     }

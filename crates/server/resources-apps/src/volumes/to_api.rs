@@ -179,7 +179,7 @@ impl<'a> Rows<'a> {
             is_guest_written: volume.guest_since.is_some(),
             is_trusted: volume.is_trusted,
             activity: usage.and_then(|usage| usage.activity.clone()),
-            policy: volume.backup.clone(),
+            policy: state.backup_policy(volume),
             snapshots: report.snapshots.clone(),
             backups,
             earlier_backups: Vec::new(),

@@ -38,7 +38,7 @@ fn cluster_store_schedules_volumes_that_declare_no_backups() {
     };
     assert_eq!([before, after, fixture.data].map(|id| hours(&fixture, id)), [Some(24), Some(24), Some(1)]);
     let planned = fixture.plan(fixture.home).volumes[&after].clone();
-    assert_eq!(planned.backup.expect("a policy").counts(), [7, 0, 4, 6]);
+    assert_eq!(planned.backup.expect("a policy").counts(), [7, 0, 0, 4, 6]);
     fixture.request(Task::Backup).expect("the org has the cluster's store");
     let mut manifest = database();
     manifest.volumes[0].backup = None;

@@ -255,7 +255,7 @@ fn manual_backups_of_a_deleted_predecessor_expire() {
     fixture.delete(old, false).expect("deleted");
     assert_eq!(expired(&fixture), 0, "the new volume has too few backups");
     let counts = fixture.volume(new).backup.as_ref().expect("a policy").counts();
-    for nth in 1..counts.into_iter().max().expect("four rules") {
+    for nth in 1..counts.into_iter().max().expect("five rules") {
         fixture.prove(2 + u8::try_from(nth).expect("a small policy"));
     }
     assert_eq!(expired(&fixture), 1);
