@@ -152,8 +152,8 @@ pub use logs::{
 };
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use moves::{
-    DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow, MoveState, MovingVolume,
-    PlannedMove,
+    DrainMoveRequest, DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow, MoveState,
+    MovingVolume, PlannedMove,
 };
 pub use node_client::NodeClient;
 pub use nodes::{

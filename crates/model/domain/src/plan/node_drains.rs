@@ -3,6 +3,7 @@
 //! A move lasts from the placement of a replacement until the old instance leaves the routes. A process has one move at
 //! a time. One that stops first (`recreate`, `unique`) counts as one move while it stops. Deploys are not limited.
 
+use super::volume_moves::{MoveWait, move_wait};
 use super::{
     Observed,
     environment_inventory::{Group, Inventory, Mode},
@@ -14,6 +15,7 @@ use crate::{
     nodes::NodeHealth,
     state::{Environment, Instance, InstanceState, NodeState, State},
 };
+use holdfast_types::advice::Advice;
 use holdfast_types::{DurationMs, EnvId, Name, NodeId, Timestamp, manifest::Strategy};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +53,14 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
     }
 
     let mut stuck = Vec::new();
+    for (move_id, record) in state.volumes.moves.iter().filter(|(_, record)| record.from == id) {
+        let wait = move_wait(state, observed, *move_id, now);
+        if let Some(wait @ (MoveWait::Consent(_) | MoveWait::Work(_) | MoveWait::Interrupted(_))) = wait {
+            let follow = Advice::MoveDataOff { node: node.name.to_string() };
+            stuck.push(format!("{}: {wait}; to follow its move, run {follow}", state.env_label(record.env)));
+        }
+    }
+
     for env in envs {
         let Some(inventory) = Inventory::new(state, env, observed, now) else { continue };
         for (name, group) in &inventory.groups {

@@ -351,19 +351,32 @@ pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
 /// The fenced and the kept volumes that are forgotten with a node.
 pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     let mut texts = Vec::new();
+    let mut moved_count = 0;
     for (id, volume) in state.volumes.on_node(node) {
         let label = &volume.label;
+        let backups = if volume.report.backups.is_empty() { "" } else { " Its backups stay." };
         if volume.is_kept() {
-            texts.push(format!(
-                "The deleted volume {label} ({id}) can no longer be brought back. Its backups stay."
-            ));
+            texts.push(format!("The deleted volume {label} ({id}) can no longer be brought back.{backups}"));
+        } else if volume.desired == DesiredVolume::Fenced && volume.has_moved_intact() {
+            moved_count += 1;
         } else if volume.desired == DesiredVolume::Fenced {
             texts.push(format!(
-                "The replaced volume {label} ({id}) is abandoned with its snapshots. Its backups stay."
+                "The replaced volume {label} ({id}) is abandoned with its snapshots.{backups}"
             ));
         }
     }
-    texts.into_iter().take(LISTED_NAMES_MAX)
+
+    let unlisted_count = texts.len().saturating_sub(LISTED_NAMES_MAX);
+    texts.truncate(LISTED_NAMES_MAX);
+    if unlisted_count > 0 {
+        texts.push(format!("The same holds for further volumes ({unlisted_count})."));
+    }
+    if moved_count > 0 {
+        texts.push(format!(
+            "The old copies of moved volumes ({moved_count}) are abandoned with their snapshots. All their data has arrived."
+        ));
+    }
+    texts.into_iter()
 }
 
 /// One warning for each process that goes on with fewer replicas, and so no longer serves the volumes of the others.
