@@ -88,6 +88,14 @@ impl Repository {
     }
 
     fn unlock(objects: Objects, password: &str) -> Result<Self> {
+        // Trying keys takes a while. A store that is unmounted meanwhile seems to have lost them.
+        match Self::try_unlock(objects.clone(), password) {
+            Err(error) if error.is_damage() && !has_config(&objects)? => Err(objects.gone()),
+            unlocked => unlocked,
+        }
+    }
+
+    fn try_unlock(objects: Objects, password: &str) -> Result<Self> {
         let master = find_key(&objects, password)?;
         let credentials = Credentials::Masterkey(master.clone());
         match rustic::with(&objects, None, |closed| Ok(closed.open(&credentials)?.config().version))? {
@@ -105,8 +113,12 @@ impl Repository {
     }
 }
 
+fn has_config(objects: &Objects) -> Result<bool> {
+    Ok(objects.size(Kind::Config, &Id::default())?.is_some())
+}
+
 fn exists(objects: &Objects) -> Result<bool> {
-    if objects.size(Kind::Config, &Id::default())?.is_some() {
+    if has_config(objects)? {
         return Ok(true);
     }
     for kind in [Kind::Snapshot, Kind::Index, Kind::Pack] {
