@@ -15,6 +15,7 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     advice::Advice,
+    manifest::RouteMode,
     quota::Resource,
     volume::{DesiredVolume, Origin, VolumePlan},
     volume_move::{MoveStage, Progress, RoundHash},
@@ -34,6 +35,13 @@ impl Default for Link {
     fn default() -> Self {
         Self { last_round: Some(DurationMs::from_ms(200)), is_up: true, received_hash: 1 }
     }
+}
+
+/// Like [`super::db`], with a route whose requests can wait.
+fn db(tag: &str, replicas: u32) -> Manifest {
+    let mut app = super::db(tag, replicas);
+    app.routes[0].mode = Some(RouteMode::Http);
+    app
 }
 
 fn hash(byte: u8) -> Option<RoundHash> {
@@ -236,7 +244,9 @@ fn old_volume_goes_after_a_day_only_if_the_hashes_match() {
             fixture.sim.step(step);
         }
         assert!(fixture.sim.state.volumes.all[&id].alerts.contains_key(&Alert::VolumeUnproven));
-        fixture.suggests(&format!("holdfast volumes restore {old} --snapshot 1"));
+        let state = &fixture.sim.state;
+        let mismatch = state.move_mismatch(&state.volumes.all[&id]).expect("it is described");
+        assert!(mismatch.contains(&format!("holdfast volumes restore {old} --snapshot 1")), "{mismatch}");
         assert!(fixture.sim.state.node_has_no_volumes(from).is_err());
     }
 }
