@@ -1,5 +1,6 @@
 //! A simulated host: an agent and an edge that follow their stored plans, with or without a control plane.
 
+pub(crate) mod moves;
 mod sleeping;
 
 use holdfast_domain::{Command, volumes::VolumeCommand};
@@ -8,7 +9,8 @@ use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
     run::{Outcome, RunEnd},
-    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumeReport},
+    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumePlan, VolumeReport},
+    volume_move,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +28,8 @@ pub(crate) struct Machine {
     pub off_until: Timestamp,
     /// The connection of each role to the control plane.
     pub links: BTreeMap<NodeRole, Link>,
+    /// Until this time it reaches no other host, whether it reaches the control plane or not.
+    pub overlay_cut_until: Timestamp,
     /// How far its clock is ahead, in milliseconds.
     pub clock_ahead: i64,
     /// The stored plan of its agent.
@@ -39,6 +43,8 @@ pub(crate) struct Machine {
     pub sleepers: sleeping::Sleepers,
     /// The machine's volumes.
     pub disks: BTreeMap<VolumeId, Disk>,
+    /// A deliberate bug: the last round of a move does not wait for the processes that have the volume.
+    pub sends_last_round_early: bool,
     /// The runs that it has started or given up, and how each has really ended. They survive a loss of power.
     pub runs: BTreeMap<InstanceId, Option<Outcome>>,
     /// The last reported wait reason of each instance.
@@ -94,6 +100,7 @@ impl Machine {
             roles,
             memory,
             off_until: Timestamp::ZERO,
+            overlay_cut_until: Timestamp::ZERO,
             clock_ahead: 0,
             plan: None,
             earlier_plan: None,
@@ -101,6 +108,7 @@ impl Machine {
             processes: BTreeMap::new(),
             sleepers: Default::default(),
             disks: BTreeMap::new(),
+            sends_last_round_early: false,
             runs: BTreeMap::new(),
             waits: BTreeMap::new(),
             outbox: Vec::new(),
@@ -123,6 +131,9 @@ impl Machine {
         self.processes.clear();
         self.waits.clear();
         self.sleepers.pool = Default::default();
+        for disk in self.disks.values_mut() {
+            disk.moves.progress = None;
+        }
     }
 
     /// Crashes a ready process. Returns whether there was one.
@@ -147,6 +158,7 @@ impl Machine {
         for (id, change) in changes {
             self.report(id, change, now);
         }
+        self.write_to_volumes();
         started
     }
 
@@ -268,44 +280,116 @@ fn crashed() -> Change {
     Change::Crashed { reason: Reason::Exited, detail: String::new(), restarts: 1 }
 }
 
-/// A volume on a machine. It survives a loss of power.
+/// A volume on a machine. It survives a loss of power. That of a deleted volume stays, for the invariants.
 #[derive(Debug)]
 pub(crate) struct Disk {
     pub label: String,
-    pub origin: Origin,
+    /// `None` if it was deleted before it was made.
+    pub origin: Option<Origin>,
+    /// Its content: the number of writes that were made durable. A restored volume counts from zero.
+    pub writes: u64,
+    pub moves: moves::MoveRecord,
     /// Whether any plan has fenced it.
     pub is_fenced: bool,
     pub report: VolumeReport,
     pub is_reported: bool,
 }
 
+impl Disk {
+    /// An empty volume, which is not ready yet.
+    fn new(wanted: &VolumePlan) -> Self {
+        Self {
+            label: wanted.label.clone(),
+            origin: wanted.origin.clone(),
+            writes: 0,
+            moves: moves::MoveRecord::default(),
+            is_fenced: false,
+            report: VolumeReport { size: wanted.size, ..VolumeReport::default() },
+            is_reported: true,
+        }
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.report.condition == Condition::Deleted
+    }
+
+    /// Makes the agent send the report again.
+    fn note_change(&mut self) {
+        self.report.sequence += 1;
+        self.is_reported = false;
+    }
+}
+
 impl Machine {
-    /// Creates, grows and fences volumes according to the stored plan. Creation is randomly delayed.
+    /// Creates, grows, fences and deletes volumes according to the stored plan. Creation is randomly delayed.
     pub(crate) fn reconcile_volumes(&mut self, random: &SimRandom) {
         for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
-            if let Some(origin) = wanted.origin.clone()
-                && !self.disks.contains_key(id)
-                && random.percent(30)
-            {
-                let report = VolumeReport { condition: Condition::Ready, ..VolumeReport::default() };
-                let label = wanted.label.clone();
-                self.disks.insert(*id, Disk { label, origin, is_fenced: false, report, is_reported: false });
+            let is_due = match wanted.origin {
+                // A move that waits for its turn has no `receiving` yet.
+                Some(Origin::Move { .. }) => wanted.receiving.is_some(),
+                Some(_) => true,
+                None => wanted.desired == DesiredVolume::Deleted,
+            };
+            if is_due && !self.disks.contains_key(id) && random.percent(30) {
+                self.disks.insert(*id, Disk::new(wanted));
             }
+
+            let is_in_use = self.is_in_use(*id);
             let Some(disk) = self.disks.get_mut(id) else { continue };
             disk.is_fenced |= wanted.desired != DesiredVolume::Active;
-            if disk.report.size < wanted.size {
+            if disk.is_deleted() {
+                continue;
+            }
+            if wanted.desired == DesiredVolume::Deleted {
+                if !is_in_use {
+                    disk.report.condition = Condition::Deleted;
+                    disk.note_change();
+                }
+                continue;
+            }
+
+            let is_moved_here = matches!(disk.origin, Some(Origin::Move { .. }));
+            if disk.report.condition == Condition::Creating && !is_moved_here {
+                disk.report.condition = Condition::Ready;
+                disk.note_change();
+            }
+            disk.follow_moves(wanted, random);
+
+            let is_leaving =
+                wanted.sending.is_some_and(|sending| sending.stage != volume_move::Stage::Copying);
+            if disk.report.size < wanted.size && !is_leaving {
                 disk.report.size = wanted.size;
-                disk.is_reported = false;
-                disk.report.sequence += 1;
+                disk.note_change();
             }
         }
     }
 
-    /// Why an instance cannot start yet. Trusts the plan's writers, even for a fenced volume.
+    /// Whether a process has a volume.
+    pub(crate) fn is_in_use(&self, volume: VolumeId) -> bool {
+        let mut mounts = self.processes.values().flat_map(|process| &process.spec.volumes);
+        mounts.any(|mount| mount.volume == volume)
+    }
+
+    /// Lets each process make one durable write to each of its volumes, also while it boots or stops.
+    fn write_to_volumes(&mut self) {
+        for mount in self.processes.values().flat_map(|process| &process.spec.volumes) {
+            if let Some(disk) = self.disks.get_mut(&mount.volume) {
+                disk.writes += 1;
+            }
+        }
+    }
+
+    /// Why an instance cannot start yet. Trusts the plan's writers, even for a volume that is fenced or not filled yet.
     pub(crate) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
         let planned = &self.plan.as_ref()?.volumes;
-        if spec.volumes.iter().any(|mount| !self.disks.contains_key(&mount.volume)) {
-            return Some(Reason::VolumeUnavailable);
+        for mount in &spec.volumes {
+            let (Some(disk), Some(wanted)) = (self.disks.get(&mount.volume), planned.get(&mount.volume))
+            else {
+                return Some(Reason::VolumeUnavailable);
+            };
+            if disk.is_deleted() || disk.is_barred(wanted) {
+                return Some(Reason::VolumeUnavailable);
+            }
         }
 
         for mount in &spec.volumes {
@@ -319,12 +403,13 @@ impl Machine {
 
     /// The volume status sent with lease renewals. The pool is twice the size of the memory.
     pub(crate) fn room(&self) -> NodeVolumes {
-        let taken: u64 = self.disks.values().map(|disk| disk.report.size.bytes()).sum();
-        NodeVolumes {
-            room: ByteSize::from_bytes((2 * self.memory.bytes()).saturating_sub(taken)),
-            unsupported: None,
-            usage: self.disks.keys().map(|id| (*id, Usage::default())).collect(),
+        let mut room = 2 * self.memory.bytes();
+        let mut usage = BTreeMap::new();
+        for (id, disk) in self.disks.iter().filter(|(_, disk)| !disk.is_deleted()) {
+            room = room.saturating_sub(disk.report.size.bytes());
+            usage.insert(*id, Usage { move_progress: disk.moves.progress.clone(), ..Usage::default() });
         }
+        NodeVolumes { room: ByteSize::from_bytes(room), unsupported: None, usage }
     }
 
     /// The reports that are not acknowledged. Without an answer they are sent again.

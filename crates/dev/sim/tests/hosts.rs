@@ -3,8 +3,8 @@
 use holdfast_sim::{
     hosts::{Mistake, Round, Tally, hosts_round},
     invariants::{
-        converges, memory_is_never_oversubscribed, one_writer, partial_view_removes_nothing,
-        route_is_never_crossed, task_starts_once, unique_runs_once,
+        converges, memory_is_never_oversubscribed, move_loses_nothing, one_writer,
+        partial_view_removes_nothing, route_is_never_crossed, task_starts_once, unique_runs_once,
     },
 };
 
@@ -14,13 +14,19 @@ const SEEDS: u64 = 40;
 #[test]
 fn every_invariant_of_hosts_holds() {
     let mut sum = Tally::default();
+    let mut rounds_with_finished_move = 0;
     for seed in 0..SEEDS {
         let Round { violation, timeline, tally } = hosts_round(seed, None);
         assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", timeline.join("\n"));
         sum = sum.plus(&tally);
+        rounds_with_finished_move += u64::from(tally.moves_finished > 0);
     }
     assert_eq!(sum.never(), Vec::<&str>::new(), "{sum}");
     assert!(sum.deploys_succeeded > SEEDS && sum.instances_lost > SEEDS / 4, "{sum}");
+
+    // About a third of the rounds have moves.
+    assert!(rounds_with_finished_move >= SEEDS / 5, "{rounds_with_finished_move} rounds: {sum}");
+    assert!(sum.moves_finished > sum.moves_requested / 3, "{sum}");
 }
 
 #[test]
@@ -80,4 +86,9 @@ fn detects_volume_recreated_empty() {
 #[test]
 fn detects_start_before_sleepers_have_made_room() {
     noticed(Mistake::SmallerPoolIgnored, memory_is_never_oversubscribed::NAME, 78);
+}
+
+#[test]
+fn detects_last_round_sent_before_the_app_has_stopped() {
+    noticed(Mistake::LastRoundSentEarly, move_loses_nothing::NAME, 0);
 }

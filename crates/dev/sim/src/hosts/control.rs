@@ -11,7 +11,7 @@ use holdfast_domain::{
     NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, State,
     plan::{self, Observed, RoleStatus, Step},
     runs::{RunCommand, RunEvent},
-    volumes::VolumeEvent,
+    volumes::{VolumeEvent, moves::MoveChange},
 };
 use holdfast_os::{Random, SimRandom};
 use holdfast_types::{
@@ -220,6 +220,21 @@ impl Control {
                     self.instances_written_off.extend(&self.state.volumes.all[volume].instances);
                 }
             }
+            Event::Volume(VolumeEvent::Move { volume, change }) => match change {
+                MoveChange::Requested { is_of_drain, .. } => {
+                    tally.moves_requested += 1;
+                    tally.moves_of_drains += u64::from(*is_of_drain);
+                }
+                MoveChange::PauseAllowed { .. } => tally.pauses_allowed += 1,
+                MoveChange::Moved => tally.moves_finished += 1,
+                MoveChange::Abandoned(_) => {
+                    let pause = self.state.volumes.moves.get(volume).and_then(|record| record.pause.as_ref());
+                    tally.moves_abandoned += 1;
+                    tally.pauses_abandoned += u64::from(pause.is_some());
+                }
+                MoveChange::Started | MoveChange::Paused { .. } | MoveChange::Resumed => {}
+            },
+            Event::Volume(VolumeEvent::MoveSourceDeleted { .. }) => tally.move_sources_deleted += 1,
             Event::InstanceLost { .. } => tally.instances_lost += 1,
             Event::DeploySucceeded { .. } => tally.deploys_succeeded += 1,
             Event::DeployFailed { .. } => tally.deploys_failed += 1,

@@ -8,10 +8,9 @@ use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 impl SimHosts {
-    /// Injects one random fault, and adds it to the timeline.
-    pub(super) fn inject_fault(&mut self) {
+    /// Injects one random fault, and adds it to the timeline. If it is a fault of one machine, `index` names that.
+    pub(super) fn inject_fault(&mut self, index: usize) {
         let now = self.control.now;
-        let index = self.random.below(self.machines.len() as u64) as usize;
         let name = self.machines[index].name.clone();
 
         // A fault is shorter than a lease, about as long, or long enough for everything to be replaced.
@@ -32,6 +31,11 @@ impl SimHosts {
                 }
                 self.change_leader(random_time_within(now, 30, &self.random));
                 "all machines lose power".to_owned()
+            }
+            7..9 if self.has_moves => {
+                self.control.tally.overlay_cuts += 1;
+                self.machines[index].overlay_cut_until = until;
+                format!("{name} reaches no other host for {span}")
             }
             7..12 => self.cut(index, until),
             12 => {
@@ -98,6 +102,7 @@ impl SimHosts {
         self.control.log("everything is repaired");
         for machine in &mut self.machines {
             machine.off_until = Timestamp::ZERO;
+            machine.overlay_cut_until = Timestamp::ZERO;
             machine.links.values_mut().for_each(|link| *link = Default::default());
             let activate = Command::Node(NodeCommand::Activate { node: machine.id });
             self.control.submit(&activate).expect("any node can be activated");

@@ -6,8 +6,8 @@
 //!                              └──── leases, reports ────┘
 //! ```
 //! A round has [`FAULTS`] of faults and changes. Then everything is repaired, except in some rounds one host,
-//! and the cluster has to converge within [`CONVERGENCE`]. Invariants are checked on the machines, which the
-//! control plane sees only through messages.
+//! and the cluster has to converge within [`CONVERGENCE`]. If volumes have moved, it has to do so again a day later,
+//! without their old copies. Invariants are checked on the machines, which the control plane sees only through messages.
 //!
 //! The log is assumed to be sound; [`crate::cluster`] tests it. Every planner runs at every tick, so the
 //! server's choice of environments to look at is not tested here.
@@ -15,6 +15,7 @@
 mod control;
 mod faults;
 mod memory_caps;
+mod moves;
 mod sim_hosts;
 mod tasks;
 mod volumes;
@@ -53,6 +54,8 @@ pub enum Mistake {
     UnknownIsFailed,
     /// An agent starts an instance while sleepers still have the memory that was lent to them.
     SmallerPoolIgnored,
+    /// An agent sends the last round of a move while the app is still stopping.
+    LastRoundSentEarly,
 }
 
 tally! {
@@ -70,6 +73,8 @@ tally! {
     cuts,
     /// Times that the control plane was cut off from most hosts.
     cuts_of_most,
+    /// Times that a host was cut off from the other hosts, and not from the control plane.
+    overlay_cuts,
     wrong_clocks,
     leader_changes,
     crashes,
@@ -94,6 +99,18 @@ tally! {
     volumes_fenced,
     /// Of these, on a node that was declared off.
     volumes_fenced_off,
+    moves_requested,
+    /// Of these, by a drain.
+    moves_of_drains,
+    /// Times that an operator has accepted a long pause.
+    pauses_allowed,
+    /// Moves whose new volumes took the names.
+    moves_finished,
+    moves_abandoned,
+    /// Of these, after the app was told to stop.
+    pauses_abandoned,
+    /// Old volumes of moves that were deleted by themselves.
+    move_sources_deleted,
     runs_placed,
     /// Of these, after a failure for the same cause.
     runs_retried,

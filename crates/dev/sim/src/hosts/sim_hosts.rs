@@ -4,8 +4,8 @@ use super::{CONVERGENCE, FAULTS, Mistake, TICK, control::Control};
 use crate::{
     Violation,
     invariants::{
-        converges, memory_is_never_oversubscribed, one_writer, partial_view_removes_nothing,
-        route_is_never_crossed, unique_runs_once,
+        converges, memory_is_never_oversubscribed, move_loses_nothing, one_writer,
+        partial_view_removes_nothing, route_is_never_crossed, unique_runs_once,
     },
     machine::{Link, Machine},
 };
@@ -30,6 +30,8 @@ pub(super) struct SimHosts {
     pub random: SimRandom,
     /// Whether apps of this round have volumes.
     pub has_volumes: bool,
+    /// Whether operators move those.
+    pub has_moves: bool,
     /// Whether most of their releases sleep.
     pub has_sleepers: bool,
     /// Whether they have tasks.
@@ -45,11 +47,14 @@ pub(super) struct SimHosts {
 impl SimHosts {
     pub fn new(seed: u64, mistake: Option<Mistake>) -> Self {
         let random = SimRandom::new(seed);
+        let control = Control::new(&random, mistake);
+        let has_volumes = random.percent(60);
         Self {
-            control: Control::new(&random, mistake),
+            control,
             machines: Vec::new(),
             has_sleepers: seed % 5 >= 3,
-            has_volumes: random.percent(60),
+            has_volumes,
+            has_moves: has_volumes && seed % 7 < 4,
             has_tasks: random.percent(50),
             has_microvms: seed % 4 == 2,
             has_caps: seed % 3 == 1,
@@ -67,19 +72,33 @@ impl SimHosts {
         let command_percent = 2 + self.random.below(8);
         for _ in 0..FAULTS.as_ms() / TICK.as_ms() {
             if self.random.percent(fault_percent) {
-                self.inject_fault();
+                self.inject_fault(self.random.below(self.machines.len() as u64) as usize);
             }
             if self.control.has_leader() && self.random.percent(command_percent) {
                 self.operate();
             }
+            if self.has_moves && self.control.has_leader() && self.random.percent(6) {
+                self.operate_moves();
+            }
+            self.disturb_pause();
             for machine in &mut self.machines {
                 machine.receive_requests(self.control.now, &self.random);
             }
             self.tick()?;
         }
 
-        // End all faults, except that one machine may stay dead. The cluster must then converge before the deadline.
+        // End all faults, except that one machine may stay dead.
         let dead_index = self.end_faults();
+        self.converge(dead_index)?;
+        if self.control.tally.moves_finished > 0 {
+            self.skip_keep_time();
+            self.converge(dead_index)?;
+        }
+        Ok(())
+    }
+
+    /// Runs without faults until the cluster has converged, which it must before a deadline.
+    fn converge(&mut self, dead_index: Option<usize>) -> Result<(), Violation> {
         let dead_node = dead_index.map(|index| self.machines[index].id);
         let deadline = self.control.now.plus(CONVERGENCE);
         loop {
@@ -87,9 +106,11 @@ impl SimHosts {
             if let Some(index) = dead_index {
                 self.confirm_if_needed(index);
             }
+            self.end_moves_if_needed(dead_node);
             self.restore_if_needed(dead_node);
 
-            let result = converges::check(&self.control.state, &self.machines, dead_node, LOG);
+            let result =
+                converges::check(&self.control.state, &self.machines, dead_node, LOG, self.control.now);
             if result.is_ok() && !is_busy {
                 return Ok(());
             }
@@ -116,6 +137,7 @@ impl SimHosts {
         route_is_never_crossed::check(&self.machines)?;
         memory_is_never_oversubscribed::check(state, &self.machines)?;
         one_writer::check(&self.machines, instances_written_off)?;
+        move_loses_nothing::check(state, &self.machines)?;
         unique_runs_once::check(&self.machines, unique_instances, instances_written_off)?;
         Ok(is_busy)
     }
@@ -199,6 +221,10 @@ impl SimHosts {
                 instance.process, instance.env, instance.state
             ));
         }
+        for (id, record) in &state.volumes.moves {
+            let wait = self.move_wait(*id);
+            self.control.log(format_args!("the move {id} is {:?}, and waits for {wait:?}", record.phase));
+        }
         for env in state.envs.keys() {
             for line in plan::explain(&state, *env, &self.control.observed, self.control.now) {
                 self.control.log(format_args!("{env} {}", line.fault));
@@ -213,12 +239,14 @@ impl SimHosts {
             return Ok(());
         }
         machine.sleepers.ignores_smaller_pool = self.control.mistake == Some(Mistake::SmallerPoolIgnored);
+        machine.sends_last_round_early = self.control.mistake == Some(Mistake::LastRoundSentEarly);
         for id in machine.supervise(now, &self.random) {
             self.control.tally.wakes += u64::from(self.machines[index].sleepers.ready.contains(&id));
             let is_stale = self.control.state.instances.get(&id).is_none_or(|found| !found.is_live());
             self.control.tally.stale_starts += u64::from(is_stale);
             self.control.starts.check(&self.machines, id)?;
         }
+        self.fetch_rounds(index);
         for role in [NodeRole::Agent, NodeRole::Edge] {
             if let Some(link) = self.machines[index].links.get(&role).copied()
                 && self.control.has_leader()

@@ -16,7 +16,7 @@ use holdfast_types::{
 use std::collections::BTreeMap;
 
 /// The maximum memory of an instance, and the maximum total volume size of a replica.
-const LARGEST: ByteSize = ByteSize::from_mib(256);
+pub(super) const LARGEST: ByteSize = ByteSize::from_mib(256);
 
 /// Adds up to two volumes to a manifest. Their presence, size, process and sharing vary between releases.
 pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {

@@ -101,7 +101,7 @@ impl SimHosts {
     }
 
     /// Returns whether the command was accepted.
-    fn ask(&mut self, what: &str, command: &Command) -> bool {
+    pub(super) fn ask(&mut self, what: &str, command: &Command) -> bool {
         let result = self.control.submit(command);
         match &result {
             Ok(_) => self.control.log(format_args!("operator: {what}")),

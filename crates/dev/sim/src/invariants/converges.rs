@@ -1,5 +1,8 @@
 //! `converges`: when faults have ended, exactly what is declared runs, and every node has its newest plan.
 //!
+//! Every move has ended by then. Its new volumes are gone if it was abandoned, and otherwise its old ones are when
+//! their time is over.
+//!
 //! Plans are sent only when their generation changes. So a plan that changes without its generation would
 //! never arrive.
 
@@ -7,9 +10,11 @@ use crate::{
     Violation,
     machine::{Machine, Stage},
 };
-use holdfast_domain::{NodeHealth, State, node_plans, state::InstanceState};
+use holdfast_domain::{
+    NodeHealth, State, node_plans, state::InstanceState, volumes::moves::MOVE_SOURCE_KEPT,
+};
 use holdfast_types::{
-    NodeId,
+    NodeId, Timestamp,
     plan::{NodePlan, NodeRole},
 };
 
@@ -28,7 +33,12 @@ pub(crate) fn check(
     machines: &[Machine],
     dead: Option<NodeId>,
     log: &str,
+    now: Timestamp,
 ) -> Result<(), Violation> {
+    for (id, record) in &state.volumes.moves {
+        ensure(record.phase.has_ended(), || format!("the move {id} is {:?}", record.phase))?;
+    }
+
     // Each process has as many instances as it wants.
     for (id, env) in &state.envs {
         ensure(env.rolling.is_none(), || format!("a deploy of {id} is under way"))?;
@@ -56,6 +66,7 @@ pub(crate) fn check(
 
     for machine in machines.iter().filter(|machine| Some(machine.id) != dead) {
         check_machine(state, machine, log)?;
+        check_copies(state, machine, dead, now)?;
     }
 
     let alerts = &state.scheduler.alerts;
@@ -76,6 +87,33 @@ fn check_machine(state: &State, machine: &Machine, log: &str) -> Result<(), Viol
     ensure(running.eq(expected), || format!("{name} does not run what is placed there"))?;
 
     machine.roles.iter().try_for_each(|role| check_plan(state, machine, *role, log))
+}
+
+/// Checks that a machine has no copy that a move should have removed.
+fn check_copies(
+    state: &State,
+    machine: &Machine,
+    dead: Option<NodeId>,
+    now: Timestamp,
+) -> Result<(), Violation> {
+    let name = &machine.name;
+    for (id, _) in machine.disks.iter().filter(|(_, disk)| !disk.is_deleted()) {
+        let Some(volume) = state.volumes.get(*id) else {
+            return ensure(false, || format!("{name} has {id}, which the log has forgotten"));
+        };
+        ensure(!volume.is_unfinished_move(), || format!("{name} has {id} of an abandoned move"))?;
+
+        // An old volume also stays with its deleted environment, and if the hash of the new one died with its host.
+        let is_expired = volume.ended.is_some_and(|moved| now >= moved.plus(MOVE_SOURCE_KEPT));
+        if volume.move_check.is_none() || !is_expired || state.kept_env(volume.env).is_some() {
+            continue;
+        }
+        let target = volume.replaced_by.and_then(|target| state.volumes.get(target));
+        let is_hash_lost = target
+            .is_some_and(|target| Some(target.node) == dead && target.report.move_hashes.received.is_none());
+        ensure(is_hash_lost, || format!("{name} still has {id}, whose move is {:?}", volume.move_check))?;
+    }
+    Ok(())
 }
 
 /// Checks that a machine's role has the plan derived from the current state.

@@ -13,6 +13,7 @@ pub mod converges;
 pub mod gapless_order;
 pub mod linearizable;
 pub mod memory_is_never_oversubscribed;
+pub mod move_loses_nothing;
 pub mod no_confirmation_no_act;
 pub(crate) mod observations;
 pub mod one_authority;

@@ -2,7 +2,7 @@
 //! processes that all declare it as shared.
 //!
 //! - A host never starts a writer of a volume that its plan has fenced.
-//! - A volume is created empty once per name; later volumes of that name come only from restores.
+//! - A volume is created empty once per name; later volumes of that name come only from restores and moves.
 //!
 //! Exception: a host that was declared off and is switched on again runs its stored plan until it gets a new
 //! one. It then writes to a fenced volume, which no other instance uses.
@@ -27,7 +27,7 @@ pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) ->
 
     for Machine { name: host, processes, disks, .. } in machines {
         // A volume may start empty only once. A second time would mean that its data was lost.
-        for (id, disk) in disks.iter().filter(|(_, disk)| disk.origin == Origin::Empty) {
+        for (id, disk) in disks.iter().filter(|(_, disk)| disk.origin == Some(Origin::Empty)) {
             if let Some(other) = created_empty.insert(&disk.label, id) {
                 return broken(format!("{} was created empty as {other} and as {id}", disk.label));
             }
