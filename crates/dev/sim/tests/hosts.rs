@@ -45,7 +45,7 @@ fn noticed(mistake: Mistake, by: &str, from: u64) {
 
 #[test]
 fn detects_reused_address() {
-    noticed(Mistake::AddressesReused, route_is_never_crossed::NAME, 0);
+    noticed(Mistake::AddressesReused, route_is_never_crossed::NAME, 4);
 }
 
 #[test]
@@ -75,20 +75,20 @@ fn detects_returning_host_keeping_stale_plan() {
 
 #[test]
 fn detects_unconfirmed_volume_restore() {
-    noticed(Mistake::RestoredWhenOffline, one_writer::NAME, 23);
+    noticed(Mistake::RestoredWhenOffline, one_writer::NAME, 39);
 }
 
 #[test]
 fn detects_volume_recreated_empty() {
-    noticed(Mistake::RecreatedWhenOffline, one_writer::NAME, 95);
+    noticed(Mistake::RecreatedWhenOffline, one_writer::NAME, 110);
 }
 
 #[test]
 fn detects_start_before_sleepers_have_made_room() {
-    noticed(Mistake::SmallerPoolIgnored, memory_is_never_oversubscribed::NAME, 78);
+    noticed(Mistake::SmallerPoolIgnored, memory_is_never_oversubscribed::NAME, 108);
 }
 
 #[test]
 fn detects_last_round_sent_before_the_app_has_stopped() {
-    noticed(Mistake::LastRoundSentEarly, move_loses_nothing::NAME, 0);
+    noticed(Mistake::LastRoundSentEarly, move_loses_nothing::NAME, 2);
 }
