@@ -354,11 +354,12 @@ impl State {
         release.database_server(&release.declared_volume(name)?.name).map(Box::new)
     }
 
-    /// Whether an instance cannot be in the way of another, although it has not stopped: it waits for a move, or it is on
-    /// an offline node, and a restore that declared that node off has fenced its volume.
+    /// Whether an instance cannot be in the way of another, although it has not stopped: it waits for a move that is not
+    /// in its last round, or it is on an offline node, and a restore that declared that node off has fenced its volume.
     pub fn is_fenced_off(&self, instance: InstanceId) -> bool {
+        // A move in its last round starts the instance with its next event, whatever has been placed in the meantime.
         if self.awaits_move(instance) {
-            return true;
+            return !self.volumes.of_instance(instance).any(|(id, volume)| self.is_paused(id, volume));
         }
         self.volumes.of_instance(instance).any(|(_, volume)| {
             let by = volume.replaced_by.and_then(|by| self.volumes.get(by));

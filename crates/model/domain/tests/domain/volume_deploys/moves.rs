@@ -349,6 +349,34 @@ fn deploy_during_the_pause_follows_on_the_target() {
 }
 
 #[test]
+fn unique_process_that_gets_another_volume_during_the_pause_waits_for_the_successor() {
+    let mut app = db("1", 1);
+    app.processes.values_mut().for_each(|process| process.unique = true);
+    let mut fixture = Fixture::with(3, app.clone());
+    fixture.link.is_up = false;
+    let id = fixture.move_away();
+    fixture.run_until(id, MovePhase::Paused);
+    let to = fixture.record(id).to;
+    let successor = *fixture.plan(to).instances.keys().next().expect("it was placed before the pause");
+
+    // The last round may arrive at any moment, and would start the successor.
+    fixture.sim.apply(Manifest { volumes: vec![volume("other", 100)], ..app }).expect("accepted");
+    for _ in 0..20 {
+        fixture.seconds(1);
+        let has_new_instance = fixture.writers().iter().any(|(release, _)| *release == 2);
+        assert!(
+            !(has_new_instance && fixture.plan(to).instances.contains_key(&successor)),
+            "unique_runs_once"
+        );
+    }
+
+    fixture.link.is_up = true;
+    assert_eq!(fixture.finish(), DeployState::Succeeded, "{}", fixture.explained());
+    fixture.run_until(id, MovePhase::Done);
+    assert_eq!(fixture.running.len(), 1);
+}
+
+#[test]
 fn deploy_that_adds_or_grows_a_volume_abandons_the_move() {
     for volumes in [vec![volume("data", 100), volume("more", 100)], vec![volume("data", 200)]] {
         let mut fixture = Fixture::with(2, db("1", 1));
