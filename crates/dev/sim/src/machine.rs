@@ -10,7 +10,7 @@ use holdfast_types::{
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
     run::{Outcome, RunEnd},
     volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumePlan, VolumeReport},
-    volume_move,
+    volume_move::MoveStage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -355,8 +355,7 @@ impl Machine {
             }
             disk.follow_moves(wanted, random);
 
-            let is_leaving =
-                wanted.sending.is_some_and(|sending| sending.stage != volume_move::Stage::Copying);
+            let is_leaving = wanted.sending.is_some_and(|sending| sending.stage != MoveStage::Copying);
             if disk.report.size < wanted.size && !is_leaving {
                 disk.report.size = wanted.size;
                 disk.note_change();

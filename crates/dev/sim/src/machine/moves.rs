@@ -7,7 +7,7 @@ use holdfast_os::SimRandom;
 use holdfast_types::{
     Digest, DurationMs, VolumeId,
     volume::{Condition, DesiredVolume, VolumePlan},
-    volume_move::{Progress, Receiving, RoundHash, Sending, Stage},
+    volume_move::{MoveStage, Progress, Receiving, RoundHash, Sending},
 };
 use std::net::Ipv6Addr;
 
@@ -74,7 +74,7 @@ impl Disk {
     pub(super) fn follow_moves(&mut self, plan: &VolumePlan, random: &SimRandom) {
         match plan.sending {
             None => self.moves.bar = None,
-            Some(Sending { stage: Stage::Moved, .. }) => {
+            Some(Sending { stage: MoveStage::Moved, .. }) => {
                 if self.report.move_hashes.sent.is_none() && random.percent(20) {
                     self.report.move_hashes.sent = Some(hash(self.moves.bar.map(|bar| bar.round)));
                     self.note_change();
@@ -86,7 +86,7 @@ impl Disk {
         let Some(Receiving { stage, .. }) = plan.receiving else { return };
         if self.report.condition == Condition::Creating
             && let Some(Round { writes, is_last: true }) = self.moves.received
-            && stage != Stage::Copying
+            && stage != MoveStage::Copying
             && random.percent(60)
         {
             self.writes = writes;
@@ -94,7 +94,7 @@ impl Disk {
             self.report.condition = Condition::Ready;
             self.note_change();
         }
-        if stage == Stage::Moved && self.report.move_hashes.received.is_none() && random.percent(20) {
+        if stage == MoveStage::Moved && self.report.move_hashes.received.is_none() && random.percent(20) {
             self.report.move_hashes.received = Some(hash(self.moves.received));
             self.note_change();
         }
@@ -129,7 +129,7 @@ impl Machine {
         let Some(stage) = self.sending_stage(request) else { return Answer::Interrupted };
         let must_wait = self.is_in_use(request.from) && !self.sends_last_round_early;
         let Some(disk) = self.disks.get_mut(&request.from) else { return Answer::Interrupted };
-        if stage == Stage::Copying {
+        if stage == MoveStage::Copying {
             return Answer::Round(Round { writes: disk.writes, is_last: false });
         }
 
@@ -148,10 +148,10 @@ impl Machine {
     }
 
     /// The stage of the move that a request is for, if the stored plan lets this host answer it.
-    fn sending_stage(&self, request: Request) -> Option<Stage> {
+    fn sending_stage(&self, request: Request) -> Option<MoveStage> {
         let planned = self.plan.as_ref()?.volumes.get(&request.from)?;
         let sending = planned.sending?;
-        let is_open = planned.desired == DesiredVolume::Active && sending.stage != Stage::Moved;
+        let is_open = planned.desired == DesiredVolume::Active && sending.stage != MoveStage::Moved;
         if is_open && sending.to == request.to && sending.peer == request.peer {
             return Some(sending.stage);
         }
