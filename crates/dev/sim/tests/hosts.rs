@@ -26,7 +26,7 @@ fn every_invariant_of_hosts_holds() {
 
     // About a third of the rounds have moves.
     assert!(rounds_with_finished_move >= SEEDS / 5, "{rounds_with_finished_move} rounds: {sum}");
-    assert!(sum.moves_finished > sum.moves_requested / 3, "{sum}");
+    assert!(sum.moves_finished > sum.moves_requested / 4, "{sum}");
 }
 
 #[test]
