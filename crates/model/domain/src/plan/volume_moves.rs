@@ -325,7 +325,10 @@ impl Inventory<'_> {
             let is_ready_there = group.ready().any(|replica| replica.instance.node == node);
             let mut replicas = group.staying.iter().filter(|replica| replica.instance.node == node);
             let is_starting_there = replicas.any(|replica| !replica.is_ready());
-            if group.desired > 0 && (!is_ready_there || is_starting_there) {
+
+            // A deploy during the pause may have given the process other volumes, on any node.
+            let is_served_elsewhere = group.ready().count() >= group.desired as usize;
+            if group.desired > 0 && (is_starting_there || !(is_ready_there || is_served_elsewhere)) {
                 return false;
             }
         }
