@@ -68,6 +68,9 @@ check_prerequisites() {
     if is_for tests && ! has_program micromamba; then
         fail "these tests need micromamba, which fetches Buildah and Gitea; see https://mamba.readthedocs.io"
     fi
+    if is_for long && ! has_program micromamba; then
+        fail "the long runs need micromamba, which fetches Valkey; see https://mamba.readthedocs.io"
+    fi
     if is_for package && [[ ${PACKAGES:-builder} = *builder* ]] && ! has_program micromamba; then
         fail "the package holdfast-builder needs micromamba, which fetches Buildah; see https://mamba.readthedocs.io
 To make only the main package, run: make package PACKAGES=holdfast"
@@ -300,4 +303,8 @@ if is_for tests stack; then
 fi
 if is_for tests; then
     fetch_tools_of_system_tests
+fi
+# Debian 12 has no Valkey.
+if is_for long && [ ! -x target/tools/valkey/bin/valkey-server ]; then
+    micromamba create --quiet --yes --prefix "$PWD/target/tools/valkey" --channel conda-forge valkey-server=9.1 >/dev/null
 fi

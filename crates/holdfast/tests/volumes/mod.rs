@@ -10,6 +10,7 @@ mod damage;
 mod foreign_backups;
 mod full_disk;
 mod host_loss;
+mod move_faults;
 mod moves;
 mod recipes;
 mod restic;

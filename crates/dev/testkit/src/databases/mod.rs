@@ -1,4 +1,4 @@
-//! Debian's PostgreSQL, MariaDB and SQLite as apps with a volume: their images, manifests and clients.
+//! Debian's PostgreSQL, MariaDB and SQLite, and conda-forge's Valkey, as apps with a volume: their images, manifests and clients.
 
 mod sequence_writer;
 pub use sequence_writer::{Numbers, now_ms};
@@ -15,6 +15,12 @@ pub fn postgres_version() -> Outcome<u32> {
     let servers = entries.filter(|entry| entry.path().join("bin/postgres").exists());
     let newest = servers.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).max();
     newest.ok_or_else(|| Failure("PostgreSQL is not installed; run: make setup".into()))
+}
+
+/// The server that `scripts/setup.sh long` fetches. It has the same path in its image, because it finds its libraries from there.
+fn valkey_server() -> String {
+    let root = env!("CARGO_MANIFEST_DIR").trim_end_matches("crates/dev/testkit");
+    format!("{root}target/tools/valkey/bin/valkey-server")
 }
 
 // Each script creates its database at the first start. Logs and caches are small, to fit small volumes.
@@ -58,6 +64,13 @@ sqlite3 /data/numbers.db 'pragma journal_mode = wal' >/dev/null
 exec nc -ll -p 5000 -e sqlite3 -batch -bail -cmd '.timeout 10000' -cmd 'pragma synchronous = full' /data/numbers.db
 "#;
 
+/// It syncs each write before its answer, and rewrites its log often.
+const VALKEY: &str = r#"#!/bin/sh
+set -e
+[ "$RELEASE" != broken ]
+exec "$SERVER" --dir /data --protected-mode no --appendonly yes --appendfsync always --auto-aof-rewrite-min-size 16kb
+"#;
+
 /// A database. Its app has its name, the process `db`, and the volume `data`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Database {
@@ -67,6 +80,8 @@ pub enum Database {
     Mariadb,
     /// SQLite with a write-ahead log.
     Sqlite,
+    /// Valkey with an append-only file. Only the long runs have it.
+    Valkey,
 }
 
 impl Database {
@@ -76,6 +91,7 @@ impl Database {
             Self::Postgres => "postgres",
             Self::Mariadb => "mariadb",
             Self::Sqlite => "sqlite",
+            Self::Valkey => "valkey",
         }
     }
 
@@ -85,6 +101,7 @@ impl Database {
             Self::Postgres => 5432,
             Self::Mariadb => 3306,
             Self::Sqlite => 5000,
+            Self::Valkey => 6379,
         }
     }
 
@@ -98,7 +115,7 @@ impl Database {
         match self {
             Self::Postgres => "/var/lib/postgresql/data",
             Self::Mariadb => "/var/lib/mysql",
-            Self::Sqlite => "/data",
+            Self::Sqlite | Self::Valkey => "/data",
         }
     }
 
@@ -118,6 +135,8 @@ impl Database {
         let postgres = ["postgres", "initdb", "psql", "pg_controldata", "pg_isready"]
             .map(|at| format!("{home}/bin/{at}"));
         let postgres_path = format!("PATH={home}/bin:/usr/bin");
+        let valkey = valkey_server();
+        let valkey_variable = format!("--config.env=SERVER={valkey}");
         let (programs, data, script, config): (Vec<&str>, &[&str], _, &[&str]) = match self {
             Self::Postgres => (
                 postgres.iter().map(String::as_str).collect(),
@@ -139,6 +158,7 @@ impl Database {
                 &["--config.user=mysql"],
             ),
             Self::Sqlite => (vec!["/usr/bin/sqlite3"], &[], SQLITE, &["--config.user=1000:1000"]),
+            Self::Valkey => (vec![&valkey], &[], VALKEY, &["--config.user=1000:1000", &valkey_variable]),
         };
         let users = "root:x:0:0::/:/bin/sh\npostgres:x:70:70::/:/bin/sh\nmysql:x:71:71::/:/bin/sh\n";
         let files = [

@@ -53,7 +53,9 @@ impl Numbers {
         let shared =
             Arc::new(WriterState { host: Mutex::new(host.clone()), is_stopped, acknowledged, tally });
         let mut numbers = Self { database, shared: Arc::clone(&shared), writer: None };
-        numbers.query("create table if not exists numbers (n bigint primary key, filler text)")?;
+        if database != Database::Valkey {
+            numbers.query("create table if not exists numbers (n bigint primary key, filler text)")?;
+        }
         numbers.writer = Some(thread::spawn(move || write(database, &shared)));
         numbers.wait_written(10)?;
         Ok(numbers)
@@ -98,7 +100,8 @@ impl Numbers {
     /// numbers, and returns their count.
     pub fn check_restored(&self, from_ms: u64, to_ms: u64) -> Outcome<usize> {
         let mut missing = self.shared.acknowledged.lock().clone();
-        let rows = self.query("select n from numbers")?;
+        let is_valkey = self.database == Database::Valkey;
+        let rows = self.query(if is_valkey { "SMEMBERS numbers" } else { "select n from numbers" })?;
         let stored: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
         missing.retain(|number, _| !stored.contains(number));
         let mut lost = missing.iter().filter(|(_, at)| !(from_ms..=to_ms).contains(at));
@@ -127,7 +130,10 @@ fn write(database: Database, shared: &WriterState) {
         let began = Instant::now();
         let reconnects = session.is_none();
         let open = session.take().map_or_else(|| shared.open(database), Ok);
-        let statement = format!("insert into numbers values ({number}, '{number:0>100}')");
+        let statement = match database {
+            Database::Valkey => format!("SADD numbers {number}"),
+            _ => format!("insert into numbers values ({number}, '{number:0>100}')"),
+        };
         let written = open.and_then(|mut open| open.query(&statement).map(|_| open));
         let mut tally = shared.tally.lock();
         tally.requests += 1;

@@ -16,6 +16,7 @@ const DONE: &str = "done";
 
 /// One connection. Its client is killed when it is dropped.
 pub struct Session {
+    database: Database,
     client: Child,
     stream: BufReader<UnixStream>,
 }
@@ -34,29 +35,40 @@ impl Session {
                 "mariadb",
                 &["--no-defaults", "-BNn", "--skip-reconnect", "-h", &address, "-P", &port, "numbers"],
             ),
-            Database::Sqlite => ("busybox", &["nc", &address, &port]),
+            Database::Sqlite | Database::Valkey => ("busybox", &["nc", &address, &port]),
         };
         let mut command = Command::new(program);
         host.run_here(command.args(arguments));
-        Self::start(command).map_err(|error| Failure::new(format!("start {program}"), error))
+        Self::start(database, command).map_err(|error| Failure::new(format!("start {program}"), error))
     }
 
-    fn start(mut command: Command) -> std::io::Result<Self> {
+    fn start(database: Database, mut command: Command) -> std::io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_read_timeout(Some(TIMEOUT))?;
         let end = || theirs.try_clone().map(|end| Stdio::from(OwnedFd::from(end)));
         let client = command.stdin(end()?).stdout(end()?).stderr(end()?).spawn()?;
-        Ok(Self { client, stream: BufReader::new(ours) })
+        Ok(Self { database, client, stream: BufReader::new(ours) })
     }
 
-    /// Runs a statement and returns its rows. When this succeeds, the database has acknowledged it.
+    /// Runs a statement and returns its rows. When this succeeds, the database has acknowledged it. The rows of
+    /// Valkey are the lines of its protocol.
     pub fn query(&mut self, statement: &str) -> Outcome<Vec<String>> {
-        let sent = self.stream.get_mut().write_all(format!("{statement};\nselect '{DONE}';\n").as_bytes());
+        let is_valkey = self.database == Database::Valkey;
+        let request = if is_valkey {
+            format!("{statement}\r\nECHO {DONE}\r\n")
+        } else {
+            format!("{statement};\nselect '{DONE}';\n")
+        };
+        let sent = self.stream.get_mut().write_all(request.as_bytes());
         sent.map_err(|_| Failure("the connection has ended".into()))?;
         let mut rows = Vec::new();
         for line in (&mut self.stream).lines().map_while(Result::ok) {
             if line == DONE {
                 return Ok(rows);
+            }
+            // Valkey keeps the connection after an error.
+            if is_valkey && line.starts_with('-') {
+                return Err(Failure(line));
             }
             rows.push(line);
         }
