@@ -111,7 +111,7 @@ choose_packages() {
     fi
     if is_for long; then
         packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
-            golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server)
+            golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server rsync)
     fi
     if is_for pictures; then
         packages+=(fonts-inter)
