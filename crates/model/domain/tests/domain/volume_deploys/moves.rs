@@ -156,6 +156,14 @@ impl Fixture {
         names
     }
 
+    /// Asserts that `db` runs on a node, and has no fault. Its route has one, because the fixture issues no certificate.
+    #[track_caller]
+    fn assert_serves_on(&self, node: NodeId) {
+        assert_eq!(self.running_on(node), ["db"]);
+        let faults = self.explained();
+        assert!(faults.lines().all(|line| line.contains("no certificate yet")), "{faults}");
+    }
+
     /// Asserts that a move was abandoned, that its app serves where it was, and that the target has nothing of it.
     #[track_caller]
     fn assert_returned(&mut self, id: MoveId) -> Abandonment {
@@ -184,7 +192,7 @@ fn app_runs_until_the_copy_has_caught_up_and_then_on_the_target() {
 
     fixture.seconds(30);
     assert_eq!(fixture.wait_of(id), Some(MoveWait::Copy));
-    assert_eq!((fixture.running_on(from), fixture.explained()), (vec!["db"], String::new()));
+    fixture.assert_serves_on(from);
     let sending = fixture.plan(from).volumes[&old].sending.expect("it may be sent");
     assert_eq!((sending.to, sending.peer), (id, fixture.sim.state.nodes[&to].prefix));
     assert_eq!(fixture.plan(to).volumes[&id].backup, None);
@@ -330,7 +338,7 @@ fn app_is_not_stopped_for_a_target_that_lacks_its_image() {
     assert!(
         matches!(fixture.wait_of(id), Some(MoveWait::Successors(why)) if why.contains("cannot prepare db"))
     );
-    assert_eq!((fixture.running_on(from), fixture.explained()), (vec!["db"], String::new()));
+    fixture.assert_serves_on(from);
 
     // A deploy does not wait for the move, which then takes the new release along.
     assert_eq!(fixture.deploy(db("2", 1)), DeployState::Succeeded);
