@@ -119,7 +119,9 @@ fn new_host_is_lost_before_its_first_backup() -> Outcome {
 
     // Any other host can have the backups and the WAL from before the move.
     let backup = text(&old["backups"][0], "id");
-    cluster.guarded(&["db", "restore", "db", "--in-place", "--backup", backup, "--to", "h0"])?.executed()?;
+    let restore = ["db", "restore", "db", "--in-place", "--backup", backup, "--to", "h0"];
+    assert_contains(&cluster.run(&[&restore[..], &["--explain"]].concat())?, &["Unlogged tables are empty"]);
+    cluster.guarded(&restore)?.executed()?;
     assert_eq!(cluster.row("shop", "db")?["node"], "h0");
     let orders =
         cluster.hosts.wait("the database", || cluster.sql("prod", "select count(*) from orders").ok())?;

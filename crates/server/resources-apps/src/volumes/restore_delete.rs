@@ -171,6 +171,9 @@ fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) ->
     {
         shown.will.push(format!("{node} reads the backup from {}.", backup.repository));
     }
+    if new.database.is_some() && matches!(new.origin, Origin::Backup { .. }) {
+        shown.will.push("Unlogged tables are empty afterwards, as after a crash.".to_owned());
+    }
     if let Some(id) = failed_restore {
         shown.will.push(format!("The failed restore {id} is deleted."));
     }

@@ -627,3 +627,35 @@ fn old_volume_counts_against_the_quota_once_the_new_one_is_deleted() {
     assert_eq!(state.volumes.all[&old].move_check, Some(MoveCheck::Impossible));
     assert_eq!(quotas::usage(state, fixture.sim.org)[&None][&Resource::VolumeSpace], mib(100).bytes());
 }
+
+#[test]
+fn move_that_waits_for_its_own_deploy_lets_the_next_of_a_drain_go_ahead() {
+    let mut fixture = Fixture::new(2);
+    let [from, to] = fixture.nodes[..] else { panic!("two hosts") };
+    let app = |app, tag| Manifest {
+        volumes: vec![volume("data", 100)],
+        ..manifest(app, tag, &[("db", 1, 100)], None)
+    };
+    fixture.pools.insert(to, 0);
+    fixture.deploy(app("shop", "1"));
+    fixture.deploy(app("blog", "1"));
+    fixture.pools.insert(to, 1000);
+    fixture.link.last_round = None;
+    fixture.sim.ok(Command::Node(NodeCommand::Drain { node: from }));
+
+    let mut ids = Vec::new();
+    for name in ["shop", "blog"] {
+        let env = fixture.sim.env(name, "prod");
+        let request = MoveRequest { env, is_of_drain: true, ..fixture.request(Selection::Environment, to) };
+        ids.push(fixture.ask(request).expect("accepted"));
+        fixture.sim.wait(DurationMs::from_ms(1));
+    }
+    fixture.seconds(5);
+    assert_eq!(fixture.record(ids[1]).phase, MovePhase::Queued);
+
+    fixture.without_images.insert(from);
+    fixture.sim.apply(app("shop", "2")).expect("accepted");
+    fixture.link = Link::default();
+    fixture.run_until(ids[1], MovePhase::Done);
+    assert!(matches!(fixture.wait_of(ids[0]), Some(MoveWait::Work(_))));
+}
