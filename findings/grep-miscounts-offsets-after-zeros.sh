@@ -3,7 +3,7 @@
 #
 # A disk image is mostly zeros, and --null-data is the usual way to keep grep from reading them as one huge line. For a
 # word that follows 10 MiB of zeros, grep then prints an offset below 1 MiB, without a warning. The line number of the
-# same match is right. Whoever patches an image at that offset changes other bytes.
+# same match is right. A patch at that offset would change other bytes.
 #
 # Way round: leave out --null-data, and give grep the memory for the longest run.
 #

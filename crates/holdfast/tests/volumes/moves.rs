@@ -96,11 +96,11 @@ fn move_asks_if_the_app_writes_faster_than_the_link_carries() -> Outcome {
     deploy_with(&cluster, "", "", &format!("({writer}) >/dev/null 2>&1 &"))?;
     cluster.hosts.wait("the first write", || (page(&cluster, "/hot").ok()?.len() > 1 << 20).then_some(()))?;
 
-    let asked = cluster.hosts.cli(&["move", "--to", "h0", "--rate", "1Mi", "--max-pause", "2s", "--yes"])?;
-    assert_refused(&asked, &["would have to stop for about", "holdfast move --max-pause"]);
+    let output = cluster.hosts.cli(&["move", "--to", "h0", "--rate", "1Mi", "--max-pause", "2s", "--yes"])?;
+    assert_refused(&output, &["would have to stop for about", "holdfast move --max-pause"]);
     assert_eq!(page(&cluster, "/starts")?, "started\n");
 
-    let advice = asked.stderr.split_once("holdfast move --max-pause ").expect("it is advised").1;
+    let advice = output.stderr.split_once("holdfast move --max-pause ").expect("it is advised").1;
     let max_pause = advice.split([' ', ';']).next().expect("a time");
     cluster.run(&["move", "--max-pause", max_pause])?;
     assert_eq!(cluster.row(APP, "data")?["node"], "h0");
