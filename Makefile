@@ -98,7 +98,7 @@ pictures: setup ## make the pictures of docs/images; PICTURES_DIR=path: also eve
 upgrade-test: setup build ## upgrade running clusters from the program of commit BASE=revision, while clients write
 	$(ROOT) scripts/upgrade-test.sh $(BASE)
 
-sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk, cluster or hosts; ONLY=n,n: these troubles of one)
+sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk, cluster, hosts or pairs; ONLY=n,n: these troubles of one)
 	SEEDS=$(SEEDS) $(CARGO) run --quiet --profile sim -p holdfast-sim --bin holdfast-sim
 
 fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, certificates, log reader, events, guest channel, WAL)

@@ -10,7 +10,7 @@
 #   long                            also what the long runs and the benchmarks need
 #   pictures                        also the console's font
 #   up                              what `make up` needs
-#   demo [full] [stack] [microvm]   what that demo needs
+#   demo [full] [stack] [microvm] [standby]   what that demo needs
 #   package                         what the Debian packages are made with
 #   docs                            mdBook, which builds the manual
 #
@@ -111,7 +111,8 @@ choose_packages() {
     fi
     if is_for long; then
         packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
-            golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server rsync)
+            golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server rsync
+            python3-sqlalchemy)
     fi
     if is_for pictures; then
         packages+=(fonts-inter)
@@ -282,6 +283,11 @@ elif is_for up && ! { has_program npm && fetch_console_libraries; }; then
     echo "setup: the console will have no plots and no terminal; they are fetched with npm" >&2
 fi
 
+# A client of databases with a standby. Debian's package of it goes only with Debian's Node.js.
+if is_for long && [ ! -d target/tools/node-pg/node_modules/pg ]; then
+    npm install --silent --ignore-scripts --no-audit --no-fund --prefix target/tools/node-pg pg@8.23.1 >/dev/null
+fi
+
 mdbook=0.5.2
 if is_for docs && [ "$(PATH=target/tools/bin:$PATH mdbook --version 2>/dev/null)" != "mdbook v$mdbook" ]; then
     echo "setup: building mdBook $mdbook, which builds the manual, into target/tools" >&2
@@ -298,7 +304,7 @@ if is_for check quick tests; then
     fi
 fi
 
-if is_for tests stack; then
+if is_for tests stack standby; then
     scripts/postgres-images.sh
 fi
 if is_for tests; then

@@ -9,6 +9,7 @@ use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
     run::{Outcome, RunEnd},
+    standby::PairStatus,
     volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage, VolumePlan, VolumeReport},
     volume_move::MoveStage,
 };
@@ -43,6 +44,8 @@ pub(crate) struct Machine {
     pub sleepers: sleeping::Sleepers,
     /// The machine's volumes.
     pub disks: BTreeMap<VolumeId, Disk>,
+    /// What its agent says of the databases that have a role in a pair.
+    pub pairs: BTreeMap<VolumeId, PairStatus>,
     /// A deliberate bug: the last round of a move does not wait for the processes that have the volume.
     pub sends_last_round_early: bool,
     /// The runs that it has started or given up, and how each has really ended. They survive a loss of power.
@@ -108,6 +111,7 @@ impl Machine {
             processes: BTreeMap::new(),
             sleepers: Default::default(),
             disks: BTreeMap::new(),
+            pairs: BTreeMap::new(),
             sends_last_round_early: false,
             runs: BTreeMap::new(),
             waits: BTreeMap::new(),
@@ -130,6 +134,7 @@ impl Machine {
         self.off_until = until;
         self.processes.clear();
         self.waits.clear();
+        self.pairs.clear();
         self.sleepers.pool = Default::default();
         for disk in self.disks.values_mut() {
             disk.moves.progress = None;
@@ -408,7 +413,7 @@ impl Machine {
             room = room.saturating_sub(disk.report.size.bytes());
             usage.insert(*id, Usage { move_progress: disk.moves.progress.clone(), ..Usage::default() });
         }
-        NodeVolumes { room: ByteSize::from_bytes(room), unsupported: None, usage }
+        NodeVolumes { room: ByteSize::from_bytes(room), unsupported: None, usage, pairs: self.pairs.clone() }
     }
 
     /// The reports that are not acknowledged. Without an answer they are sent again.

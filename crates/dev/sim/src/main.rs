@@ -1,5 +1,5 @@
-//! Runs many rounds: `SEEDS=2000 holdfast-sim`. `FROM=n` sets the first seed. `KIND=disk`, `KIND=cluster` or
-//! `KIND=hosts` selects one kind. `ONLY=3,8` runs the first seed's cluster round with only these faults and
+//! Runs many rounds: `SEEDS=2000 holdfast-sim`. `FROM=n` sets the first seed. `KIND=disk`, `KIND=cluster`,
+//! `KIND=hosts` or `KIND=pairs` selects one kind. `ONLY=3,8` runs the first seed's cluster round with only these faults and
 //! prints its timeline.
 //!
 //! A run continues after a failure. It explains the first of each kind, and ends with one line per kind that
@@ -14,7 +14,10 @@
 use holdfast_sim::{
     Violation,
     cluster::{self, cluster_round},
-    hosts::{self, hosts_round},
+    hosts::{
+        self, hosts_round,
+        pairs::{self, pairs_round},
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -95,6 +98,24 @@ fn of_hosts(seeds: &Range<u64>) -> Outcome {
         println!("hosts, seed {seed}:");
         print_timeline(
             &hosts_round(seed, None).timeline,
+            if seeds.end - seeds.start == 1 { usize::MAX } else { LINES },
+        );
+    }
+    outcome
+}
+
+/// Rounds of hosts with a database and its standby.
+fn of_pairs(seeds: &Range<u64>) -> Outcome {
+    let (sum, failures) = run_all("pairs", seeds, pairs::Tally::plus, |seed| {
+        let round = pairs_round(seed, None);
+        round.violation.map_or(Ok(round.tally), Err)
+    });
+    println!("pairs: {sum}");
+    let outcome = Outcome { failures, never: sum.never() };
+    if let Some((seed, _)) = outcome.first() {
+        println!("pairs, seed {seed}:");
+        print_timeline(
+            &pairs_round(seed, None).timeline,
             if seeds.end - seeds.start == 1 { usize::MAX } else { LINES },
         );
     }
@@ -215,12 +236,17 @@ fn run_from_environment() -> Result<bool, String> {
     }
 
     let kind = std::env::var("KIND").unwrap_or_default();
-    if !["", "disk", "cluster", "hosts"].contains(&kind.as_str()) {
-        return Err(format!("KIND must be disk, cluster or hosts, not {kind:?}"));
+    if !["", "disk", "cluster", "hosts", "pairs"].contains(&kind.as_str()) {
+        return Err(format!("KIND must be disk, cluster, hosts or pairs, not {kind:?}"));
     }
 
     let seeds = first_seed..first_seed + count;
-    let kinds = [("disk", disks as fn(&Range<u64>) -> Outcome), ("cluster", clusters), ("hosts", of_hosts)];
+    let kinds = [
+        ("disk", disks as fn(&Range<u64>) -> Outcome),
+        ("cluster", clusters),
+        ("hosts", of_hosts),
+        ("pairs", of_pairs),
+    ];
     let mut outcomes = Vec::new();
     for (name, run) in kinds {
         if kind.is_empty() || kind == name {

@@ -2,5 +2,6 @@
 
 mod cluster;
 mod hosts;
+mod pairs;
 mod power_loss;
 mod rounds;

@@ -79,6 +79,7 @@ pub fn volume_plan() -> VolumePlan {
         is_of_preview: false,
         sending: None,
         receiving: None,
+        replication: None,
         keeps_backup_base: true,
         writer: None,
         sharers: Vec::new(),

@@ -162,6 +162,7 @@ const SAMPLES: &[&str] = &[
     "db export -o shop.dump",
     "db import shop.dump",
     "db rotate-password",
+    "db promote",
     "db restore --at 10m",
     "db upgrade --to 18",
     "git show",

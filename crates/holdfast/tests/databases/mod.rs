@@ -11,5 +11,6 @@ mod ordinary_use;
 mod refusals;
 mod renames;
 mod restores;
+mod standbys;
 mod upgrades;
 mod writer;

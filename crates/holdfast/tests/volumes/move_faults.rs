@@ -5,12 +5,12 @@
 //!
 //! `HOLDFAST_MOVES` is the number of moves that must succeed. `HOLDFAST_SEED` repeats the choices of a run, but not its timing.
 
-use crate::{apps::large_tempdir, volumes::volume_cluster::text};
+use crate::apps::large_tempdir;
 use holdfast_api::{MoveRow, MoveState, Page, VolumeRow, VolumeState};
 use holdfast_os::{OsRandom, Random as _, SimRandom};
 use holdfast_testkit::{
-    Cli, Database, Failure, Hosts, Numbers, Outcome, Running, Stamp, Traffic, VolumeSite, net::Direction,
-    now_ms, pause, program, wait_for,
+    Cli, Database, Failure, Hosts, Numbers, Outcome, Running, Traffic, VolumeSite, net::Direction, now_ms,
+    pause, program,
 };
 use holdfast_types::VolumeId;
 use serde::de::DeserializeOwned;
@@ -25,8 +25,6 @@ use std::{
 
 const DATABASES: [Database; 4] = [Database::Postgres, Database::Mariadb, Database::Valkey, Database::Sqlite];
 const HOSTS: usize = 3;
-/// A host that is silent for so long counts as offline.
-const LEASE_MS: u64 = 15_000;
 /// How long a move or its clean-up may take after a fault. A pause that gets stuck is abandoned well within this time.
 const TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -126,7 +124,7 @@ struct Run {
 
 impl Run {
     fn start(dir: &Path, seed: u64) -> Outcome<Self> {
-        let site = VolumeSite { hosts: start_hosts(dir)? };
+        let site = VolumeSite { hosts: Hosts::three_servers(&program(), dir, "3000-6000")? };
         site.run(&["nodes", "label", "h2", "db=yes"])?;
         site.set_store(VolumeSite::PASSWORD)?;
 
@@ -155,9 +153,10 @@ impl Run {
         let step = self.pick(&STEPS);
         let delay = Duration::from_millis(self.random.below(40).pow(2));
         let is_long = self.random.percent(30);
-        let outage = Duration::from_millis(self.random.below(3000) + if is_long { LEASE_MS } else { 0 });
+        let outage =
+            Duration::from_millis(self.random.below(3000) + if is_long { Hosts::LEASE_MS } else { 0 });
 
-        let leader = wait_leader(&self.site.hosts)?;
+        let leader = self.site.hosts.wait_leader()?;
         for app in &self.apps {
             self.start_move(app)?;
         }
@@ -225,10 +224,10 @@ impl Run {
         match fault {
             Fault::KillAgent(victim) => {
                 for host in parties.hosts(victim) {
-                    kill_role(hosts, host, "agent")?;
+                    hosts.kill_role(host, "agent")?;
                 }
             }
-            Fault::KillLeader => kill_role(hosts, parties.leader, "server")?,
+            Fault::KillLeader => hosts.kill_role(parties.leader, "server")?,
             Fault::CutLink => {
                 hosts.cut_between(parties.source, parties.target, Traffic::Overlay, Direction::Both);
                 pause("the link to return", outage)?;
@@ -380,65 +379,6 @@ const fn rank(state: MoveState) -> u8 {
         MoveState::Starting | MoveState::Returning => 3,
         MoveState::Done | MoveState::Abandoned => 4,
     }
-}
-
-/// Starts three servers with their agents, on disks that lose what was not synced.
-fn start_hosts(dir: &Path) -> Outcome<Hosts> {
-    let mut hosts = Hosts::new(&program(), dir, HOSTS)?;
-    for host in 0..HOSTS {
-        hosts.add_disk(host, VolumeSite::DISK)?;
-    }
-
-    // With the default, servers that are not optimized hold elections on a busy machine.
-    let address = hosts.host(0).address();
-    let init = format!(
-        "cluster init --data-dir h0 --name h0 --election-ms 3000-6000 --peer {address}:7071 --api {}",
-        hosts.url()
-    );
-    hosts.run(&Vec::from_iter(init.split(' ')))?;
-    hosts.add_flags(0, &["--node-lease", &format!("{LEASE_MS}ms")]);
-    hosts.start(0)?;
-    hosts.wait_ready(0)?;
-
-    for host in 1..HOSTS {
-        let printed = hosts.json(&["nodes", "join-token", "--roles", "server,agent"])?;
-        hosts.use_join_token(host, text(&printed["result"], "secret"));
-        hosts.add_flags(host, &["--roles", "server,agent"]);
-        hosts.start(host)?;
-        hosts.wait_ready(host)?;
-    }
-    wait_leader(&hosts)?;
-    Ok(hosts)
-}
-
-fn wait_leader(hosts: &Hosts) -> Outcome<usize> {
-    hosts.wait("three voters", || leader_of_all(hosts))
-}
-
-/// The host of the leader, if all servers vote and answer.
-fn leader_of_all(hosts: &Hosts) -> Option<usize> {
-    let status = hosts.json(&["cluster", "status"]).ok()?;
-    let members = status["members"].as_array()?;
-    let voters = members.iter().filter(|row| row["votes"] == true && row["applied_event"].is_u64());
-    if voters.count() < HOSTS {
-        return None;
-    }
-
-    let leader = members.iter().find(|row| row["leads"] == true)?;
-    (0..HOSTS).find(|host| leader["name"] == Hosts::name(*host).as_str())
-}
-
-/// Sends SIGKILL to the process of a role.
-fn kill_role(hosts: &Hosts, host: usize, role: &str) -> Outcome {
-    let find = || hosts.host(host).processes().into_iter().find(|process| has_role(*process, role));
-    let process = hosts.wait(&format!("the {role} of h{host}"), find)?;
-    process.kill(libc::SIGKILL);
-    wait_for("the killed process to end", Hosts::TIMEOUT, || (!process.runs()).then_some(()))
-}
-
-fn has_role(process: Stamp, role: &str) -> bool {
-    let line = fs::read_to_string(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
-    line.split('\0').nth(1) == Some(role)
 }
 
 /// Fails if a pool has a subvolume, a mount or a loop device that belongs to none of these volumes.

@@ -14,6 +14,7 @@ mod nat64;
 mod network;
 pub mod overlay;
 mod rtnetlink;
+mod tcp_prompt;
 pub mod veth;
 
 pub use config::NetworkConfig;

@@ -26,7 +26,12 @@ use std::{
     io,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
+    time::{Duration, Instant},
 };
+
+/// A host that has been silent for this time counts as lost: connections to its instances are refused, and open ones are broken.
+/// Connections outlast a shorter fault.
+const HOST_LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// For each environment, the others that may connect to it.
 pub type AllowedEnvs = BTreeMap<EnvId, BTreeSet<EnvId>>;
@@ -39,8 +44,10 @@ struct Policy {
     ready: BTreeSet<InstanceId>,
     /// The instances of this host that run and do not pass their probes.
     starting: BTreeSet<InstanceId>,
-    /// The hosts that do not answer.
-    silent: BTreeSet<Ipv6Addr>,
+    /// The hosts that do not answer, and since when.
+    silent: BTreeMap<Ipv6Addr, Instant>,
+    /// Those of them that have been silent for [`HOST_LOST_AFTER`].
+    lost: BTreeSet<Ipv6Addr>,
     /// The ports on which instances listen with IPv4 only. Also stored with each, for the next agent.
     ipv4_only: BTreeMap<InstanceId, BTreeSet<u16>>,
 }
@@ -166,7 +173,21 @@ impl Network {
         }
         policy.ready = ready;
         policy.starting = starting;
-        policy.silent = silent;
+
+        policy.silent.retain(|host, _| silent.contains(host));
+        policy.lost.clear();
+        for host in silent {
+            if policy.silent.entry(host).or_insert_with(Instant::now).elapsed() >= HOST_LOST_AFTER {
+                policy.lost.insert(host);
+            }
+        }
+    }
+
+    /// The time until the next silent host counts as lost, and [`Network::observe`] has to be called.
+    pub fn time_to_next_loss(&self) -> Option<Duration> {
+        let policy = self.policy.lock();
+        let not_yet_lost = policy.silent.iter().filter(|(host, _)| !policy.lost.contains(host));
+        not_yet_lost.map(|(_, since)| HOST_LOST_AFTER.saturating_sub(since.elapsed())).min()
     }
 
     /// Updates the firewall, and looks for connections to instances that are no longer ready.
@@ -188,14 +209,36 @@ impl Network {
         }
 
         let removed = &*used - &serving;
-        let still_connected =
-            if removed.is_empty() { BTreeSet::new() } else { sweep_connections(removed).await };
+        let mut still_connected = BTreeSet::new();
+        if !removed.is_empty() {
+            let lost = self.lost_among(&removed, &table);
+            still_connected = sweep_connections(removed, lost).await;
+        }
         *self.draining.lock() = still_connected
             .iter()
             .filter_map(|address| table.instance_at(*address))
             .map(|entry| entry.id)
             .collect();
         *used = &serving | &still_connected;
+    }
+
+    /// Picks the addresses from which no answer will come: those of instances that have left the plan, that are on a lost
+    /// host, or that were primaries and can acknowledge nothing.
+    fn lost_among(&self, addresses: &BTreeSet<IpAddr>, table: &Table) -> BTreeSet<IpAddr> {
+        let policy = self.policy.lock();
+        let remote_envs = policy.plan.iter().flat_map(|plan| plan.remote.envs.values());
+        let deposed: BTreeSet<InstanceId> =
+            remote_envs.flat_map(|env| &env.instances).filter(|it| it.is_deposed).map(|it| it.id).collect();
+
+        let mut lost = addresses.clone();
+        for entry in &table.instances {
+            if !deposed.contains(&entry.id) && !entry.is_on_any(&policy.lost) {
+                for address in &entry.addresses {
+                    lost.remove(address);
+                }
+            }
+        }
+        lost
     }
 
     /// The instances that were no longer ready at the last update, and still had connections through a service address.
@@ -213,13 +256,18 @@ impl Network {
 
         let mut local = Vec::new();
         for (id, planned) in &plan.instances {
-            let is_wanted = planned.desired == Desired::Running && !plan.services.draining.contains(id);
+            let mut volumes = planned.spec.volumes.iter().filter_map(|mount| plan.volumes.get(&mount.volume));
+            let is_wanted = planned.desired == Desired::Running
+                && !plan.services.draining.contains(id)
+                && !volumes.any(|volume| volume.is_standby());
             let is_ready = is_wanted && policy.ready.contains(id);
             let is_starting = is_wanted && planned.spec.run.is_none() && policy.starting.contains(id);
             let ipv4 = self.addresses.of(*id).map(|endpoint| endpoint.address);
             local.push(Entry { is_starting, ..Entry::of(*id, &planned.spec, ipv4, is_ready) });
         }
-        Table::of(plan, local.into_iter()).avoiding(&policy.silent)
+        Table::of(plan, local.into_iter())
+            .without(&policy.lost)
+            .avoiding(&policy.silent.keys().copied().collect())
     }
 
     /// Computes the input of the firewall rules from the current plan and the local instances.
@@ -360,9 +408,9 @@ impl Network {
     }
 }
 
-/// Forgets the UDP flows to these instances, and returns the addresses of those that still have TCP connections.
-async fn sweep_connections(removed: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-    let task = tokio::task::spawn_blocking(move || conntrack::sweep(&removed));
+/// Runs [`conntrack::sweep`], and returns the addresses of the instances that still have TCP connections.
+async fn sweep_connections(removed: BTreeSet<IpAddr>, lost: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+    let task = tokio::task::spawn_blocking(move || conntrack::sweep(&removed, &lost));
     task.await.expect("reading connections does not panic").unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot list tracked connections; draining does not wait for them");
         BTreeSet::new()

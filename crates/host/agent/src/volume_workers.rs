@@ -54,6 +54,7 @@ pub(crate) async fn run(volumes: Arc<Volumes>) {
                 tokio::select! {
                     () = run_worker(Arc::clone(&volume), &volumes) => {}
                     () = volume_moves::follow_up(&volume) => {}
+                    () = Box::pin(databases::pair::run(&volume)) => {}
                 }
                 volume
             });
@@ -139,9 +140,9 @@ async fn run_worker(volume: Arc<Volume>, volumes: &Volumes) {
     }
 }
 
-/// A volume that a move has made has no backups and no archive until it has taken the place of the old one.
+/// The new volume of a move, and a standby, have no backups and no archive until they have taken the place of the old one.
 fn may_run_jobs(volume: &Volume) -> bool {
-    volume.blocker().is_none() && !volume.is_arriving()
+    volume.blocker().is_none() && !volume.is_arriving() && !volume.is_standby()
 }
 
 /// Reports damage and unmounts. With `jobs` it also follows the plan.
@@ -246,8 +247,9 @@ async fn fill_from_origin(
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     match origin {
-        Some(Origin::Backup { repository, id, cluster, replay }) => {
-            let wanted = WantedBackup { repository, id, cluster: cluster.as_deref(), replay: *replay };
+        Some(Origin::Backup { repository, id, cluster, replay, sequels }) => {
+            let wanted =
+                WantedBackup { repository, id, cluster: cluster.as_deref(), replay: *replay, sequels };
             volume_jobs::restore(volume, wanted, &Postgres, cancel).await
         }
         Some(Origin::Copy { volume: id }) => {
@@ -259,7 +261,7 @@ async fn fill_from_origin(
             databases::origins::upgrade(volume, &source, cancel).await
         }
         Some(Origin::Move { volume: from }) => volume_moves::receive(volume, *from, cancel).await,
-        None | Some(Origin::Empty | Origin::Snapshot { .. }) => Ok(()),
+        None | Some(Origin::Empty | Origin::Snapshot { .. } | Origin::Standby { .. }) => Ok(()),
     }
 }
 

@@ -129,6 +129,9 @@ impl Backends {
                 self.retired.push(*id);
             }
             counters.is_retired.store(is_retired, SeqCst);
+            if plan.deposed.contains(id) {
+                counters.deposed.cancel();
+            }
         }
 
         // If the list is too long, the oldest instances without an open connection are forgotten.

@@ -251,6 +251,10 @@ async fn pass_through(
             |side| first_speakers.record(side),
         ) => Some(side),
         () = &mut backend.host_lost => None,
+        () = backend.open.deposed() => {
+            reset(&client_end.stream);
+            Some(Side::Backend)
+        }
     };
 
     match ended_by {

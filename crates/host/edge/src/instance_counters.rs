@@ -9,6 +9,7 @@ use std::sync::{
     },
 };
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 /// The counters of one instance, for all its addresses.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub struct InstanceCounters {
     pub refused: AtomicU64,
     /// Whether it has left the plan.
     pub is_retired: AtomicBool,
+    /// Cancelled when it is a primary whose standby was promoted. It will answer no commit any more.
+    pub deposed: CancellationToken,
     /// Notified when a retired instance has drained.
     changed: Arc<Notify>,
 }
@@ -48,6 +51,7 @@ impl InstanceCounters {
             closed_first: zero(),
             refused: zero(),
             is_retired: AtomicBool::new(false),
+            deposed: CancellationToken::new(),
             changed,
         }
     }
@@ -112,6 +116,11 @@ impl OpenConnection {
 
     pub fn instance(&self) -> InstanceId {
         self.counters.instance
+    }
+
+    /// Completes when the instance is deposed.
+    pub fn deposed(&self) -> impl Future<Output = ()> {
+        self.counters.deposed.cancelled()
     }
 
     /// Counts that the backend ended this connection before the client did.

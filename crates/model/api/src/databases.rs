@@ -23,6 +23,51 @@ pub struct VolumeDatabase {
     pub restored_to: Option<Timestamp>,
     /// For recent releases with a migration, by their numbers: the time before that began.
     pub restore_points: BTreeMap<String, Timestamp>,
+    /// Present if it has a standby, or is to have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<DatabaseStandby>,
+}
+
+/// The standby of a database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DatabaseStandby {
+    /// Who promotes it; absent while it is being removed.
+    pub mode: Option<holdfast_types::manifest::StandbyMode>,
+    /// The first primary has epoch 1, and each promotion adds one.
+    pub epoch: u64,
+    /// The name of its node; absent while the database has no standby.
+    pub node: Option<String>,
+    /// The WAL that it has not replayed; absent while it is not connected.
+    pub lag: Option<ByteSize>,
+    /// Why a failover would not be safe now; absent if it would be.
+    pub obstacle: Option<String>,
+    /// Whether an attempt to promote it is under way.
+    pub is_being_promoted: bool,
+    /// Why the last attempt that did not succeed was abandoned.
+    pub last_abandonment: Option<String>,
+}
+
+impl DatabaseStandby {
+    /// `on eu-2, 0 B behind`
+    pub fn summary(&self) -> String {
+        match (&self.node, self.lag) {
+            (None, _) => "none".to_owned(),
+            (Some(node), _) if self.is_being_promoted => format!("on {node}, being promoted"),
+            (Some(node), Some(lag)) => format!("on {node}, {} behind", crate::rounded_size(lag)),
+            (Some(node), None) => format!("on {node}, not connected"),
+        }
+    }
+
+    /// Whether a failover would be safe now, and who would begin it.
+    pub fn failover(&self) -> String {
+        match (&self.obstacle, self.mode) {
+            (Some(why), _) => format!("not safe now: {why}"),
+            (None, Some(holdfast_types::manifest::StandbyMode::Automatic)) => {
+                "safe now, and automatic".to_owned()
+            }
+            (None, _) => "safe now, and only by holdfast db promote".to_owned(),
+        }
+    }
 }
 
 /// A range of time that includes both of its ends.

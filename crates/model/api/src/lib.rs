@@ -72,6 +72,7 @@ mod secrets;
 mod server_address;
 pub mod shell;
 mod short_plan;
+mod sizes;
 mod sse;
 mod state_label;
 mod system;
@@ -130,7 +131,9 @@ pub use config::values::{
 };
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
 pub use confirmation::{ActRequest, ConfirmedBy, Explained, InvariantProof, Override, UnknownConfirmedBy};
-pub use databases::{DatabaseRestoreRequest, DatabaseUpgradeRequest, TimeRange, VolumeDatabase};
+pub use databases::{
+    DatabaseRestoreRequest, DatabaseStandby, DatabaseUpgradeRequest, TimeRange, VolumeDatabase,
+};
 pub use deploys::{
     DeployKind, DeployRequest, DeployRow, DeployState, DeployStep, DeployTimeline, Deployed, FailedInstance,
     PhaseKind, ProcessSelection, ReleaseRow, ReleaseState, RestartRequest, RollbackPlan, RollbackQuery,
@@ -188,6 +191,7 @@ pub use secrets::{
 };
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use short_plan::{PlanGroup, short_plan};
+pub use sizes::rounded_size;
 pub use sse::{SseError, SseMessage, SseParser};
 pub use state_label::{StateClass, StateLabel};
 pub use system::{
@@ -206,7 +210,7 @@ pub use volumes::{
     BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, NodeBackupStore,
     VolumeAttachRequest, VolumeAttachment, VolumeDeleteRequest, VolumeGrowRequest, VolumeProblem,
     VolumeReports, VolumeRequest, VolumeRestoreRequest, VolumeRow, VolumeState, VolumeTaskRequest,
-    VolumesQuery, proven_copy, rounded_duration, rounded_size,
+    VolumesQuery, proven_copy, rounded_duration,
 };
 pub use webhooks::{DeliveryRow, DeliveryState, WebhookMessage, WebhookRequest, WebhookRow};
 pub use write_outcome::{WriteAttempt, WriteResult};

@@ -6,6 +6,7 @@ use crate::state_label::{StateClass, StateLabel};
 use crate::{
     PageQuery, RecoveryCopy, RecoveryPointRow, SecretText,
     pagination::{Cell, Column, Listed},
+    rounded_size,
 };
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
@@ -98,7 +99,7 @@ pub struct VolumeRow {
     pub replaces: Option<VolumeId>,
     /// The volume that took its name, or takes it when it is restored.
     pub replaced_by: Option<VolumeId>,
-    /// For the old volume of a move: whether its data has arrived and when it is deleted, as sentences.
+    /// For the old volume of a move or a promotion: whether its data has arrived and when it is deleted, as sentences.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_move: Option<String>,
     /// The number of the volume's backups.
@@ -132,6 +133,8 @@ pub enum VolumeState {
     Restoring,
     /// A move fills the volume from the one on another node whose place it is to take.
     Receiving,
+    /// It has the standby of the database with the same name.
+    Standby,
     /// The volume could not be created or restored. Its node tries again.
     Failed,
     /// A process mounts it, but no instance has it now.
@@ -144,7 +147,7 @@ pub enum VolumeState {
     Damaged,
     /// The node of the volume is offline.
     NodeLost,
-    /// A restore or a move has replaced it. It is kept, and never written again.
+    /// A restore, a move or a promotion has replaced it. It is kept, and never written again.
     Fenced,
     /// The node has not removed the volume yet.
     Deleting,
@@ -159,7 +162,7 @@ impl From<VolumeState> for StateLabel {
             | VolumeState::Restoring
             | VolumeState::Receiving
             | VolumeState::Deleting => StateClass::Busy,
-            VolumeState::Attached | VolumeState::InUse => StateClass::Good,
+            VolumeState::Attached | VolumeState::InUse | VolumeState::Standby => StateClass::Good,
             VolumeState::Detached | VolumeState::Fenced | VolumeState::Deleted => StateClass::Idle,
             VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost => StateClass::Bad,
         };
@@ -174,6 +177,7 @@ impl VolumeState {
             Self::Creating => "creating",
             Self::Restoring => "restoring",
             Self::Receiving => "receiving",
+            Self::Standby => "standby",
             Self::Failed => "failed",
             Self::Attached => "attached",
             Self::InUse => "in use",
@@ -527,7 +531,14 @@ impl VolumeRow {
             return Vec::new();
         };
 
-        let mut facts = vec![("Database", state), ("Recovery", restorable)];
+        let mut facts = vec![("Database", state)];
+        if let Some(standby) = &database.standby {
+            facts.push(("Primary", format!("on {}, epoch {}", self.node, standby.epoch)));
+            facts.push(("Standby", standby.summary()));
+            facts.push(("Failover", standby.failover()));
+        }
+
+        facts.push(("Recovery", restorable));
         // The summary covers the newest range.
         for range in database.restorable.iter().rev().skip(1) {
             let [from, to] = range.seconds();
@@ -540,6 +551,9 @@ impl VolumeRow {
 
     /// `PostgreSQL 18, 1.2 GiB in tables, 4 of 100 connections` and `restorable from … to 4 s ago, proven 6 h ago`.
     pub fn database_summary(&self, now: Timestamp) -> Option<[String; 2]> {
+        if self.state == VolumeState::Standby {
+            return None;
+        }
         let database = self.database.as_ref()?;
         let mut state = vec![format!("PostgreSQL {}", database.version)];
         if let Some(size) = database.size {
@@ -607,16 +621,6 @@ pub fn rounded_duration(duration: DurationMs) -> String {
     }
 }
 
-/// A size in its largest fitting unit, with one decimal: `1.2 GiB`.
-pub fn rounded_size(size: ByteSize) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let Some((shift, unit)) = units.into_iter().find(|(shift, _)| size.bytes() >> shift > 0) else {
-        return format!("{} B", size.bytes());
-    };
-    let tenths = (u128::from(size.bytes()) * 10) >> shift;
-    format!("{}.{} {unit}", tenths / 10, tenths % 10)
-}
-
 fn attachment_text(attachment: &VolumeAttachment) -> String {
     let VolumeAttachment { process, path, instance, mounts } = attachment;
     if mounts.is_empty() {
@@ -668,6 +672,7 @@ impl Listed for VolumeRow {
                     | VolumeState::Restoring
                     | VolumeState::Receiving
                     | VolumeState::Failed
+                    | VolumeState::Standby
             )
         });
         if needs_ids { &[] } else { &["Id"] }

@@ -22,7 +22,7 @@ use crate::{
     undelete::UndeleteEvent,
     upgrades::UpgradeEvent,
     users::second_factor::SecondFactorEvent,
-    volumes::{VolumeChange, VolumeEvent, moves::MoveChange},
+    volumes::{VolumeChange, VolumeEvent, moves::MoveChange, standby::PairChange},
     webhooks::WebhookEvent,
 };
 use holdfast_types::{
@@ -425,6 +425,15 @@ fn class_of_volume(event: &VolumeEvent) -> Class<'static> {
             MoveChange::PauseAllowed { .. } => {
                 MAJOR.charges(Kind::Volumes, Payer::Env(EnvOf::Volume(*volume)))
             }
+            _ => MAJOR,
+        },
+        VolumeEvent::StandbyCreated { .. } => STEP,
+        VolumeEvent::Pair { volume, change } => match change {
+            PairChange::PromotionBegan { confirmed: Some(_), .. } => {
+                MAJOR.charges(Kind::Volumes, Payer::Env(EnvOf::Volume(*volume)))
+            }
+            PairChange::Promoted { .. } | PairChange::Abandoned { .. } | PairChange::Demoted(_) => NOTABLE,
+            PairChange::Joining | PairChange::Yielded => MINOR,
             _ => MAJOR,
         },
         VolumeEvent::Resized { volume, .. } => MAJOR.claims(EnvOf::Volume(*volume)),

@@ -48,6 +48,15 @@
 //! - `VolumePlan.sending`: only a move sets it.
 //! - `VolumePlan.receiving`: the same.
 //! - `EdgeRoute.is_paused`: the same.
+//! - `Database.standby`: [`Event::feature`] asks for it in a new release.
+//! - `VolumeEvent::StandbyCreated`: [`Event::feature`].
+//! - `VolumeEvent::Pair`: [`Event::feature`].
+//! - `Origin::Standby`: only `VolumeEvent::StandbyCreated` stores it.
+//! - `VolumePlan.replication`: only those two events set it.
+//! - `RemoteInstance.is_deposed`: only a promotion sets it.
+//! - `EdgePlan.deposed`: the same.
+//! - `ArchiveReport.sequel`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
+//! - `Origin::Backup.sequels`: it follows from that field.
 
 use crate::{decide::Rejection, event::Event, state::State};
 use holdfast_types::{manifest, upgrade::ProgramVersion};
@@ -75,6 +84,12 @@ impl Event {
             // Version 1.0 does not check the number in this event. It has to stop here, and not at some later event.
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
             Self::Volume(event) if event.refines_history() || event.is_of_move() => Some(Feature::V1_1),
+            Self::Volume(event) if event.is_of_standby() => Some(Feature::V1_1),
+            Self::ReleaseCreated { manifest, .. }
+                if manifest.databases().any(|(_, it)| it.standby.is_some()) =>
+            {
+                Some(Feature::V1_1)
+            }
             Self::Undelete(_) => Some(Feature::V1_1),
             Self::Run(event) if event.is_new_in_1_1() => Some(Feature::V1_1),
             Self::DeployFailed { failure, .. } if failure.is_new_in_1_1() => Some(Feature::V1_1),

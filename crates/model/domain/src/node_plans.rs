@@ -325,7 +325,17 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         .map(|(_, host, stored)| (host.clone(), stored.facts().fingerprint.clone()))
         .collect();
     let challenges = state.certificates.offered_challenges();
-    EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, certificates, challenges }
+    let deposed = state.deposed_instances();
+    EdgePlan {
+        cluster,
+        epoch,
+        generation,
+        adoption: state.adoption(),
+        routes,
+        certificates,
+        challenges,
+        deposed,
+    }
 }
 
 /// The ready instances that serve a route.
@@ -334,7 +344,7 @@ fn ready_backends(state: &State, route: &Route) -> Vec<Backend> {
     let mut protocols = BTreeMap::new();
 
     let mut backends = Vec::new();
-    for (id, instance) in state.instances_of(route.env) {
+    for (id, instance) in state.replicas_of(route.env) {
         if instance.state != InstanceState::Ready || !route.leads_to(&instance.process) {
             continue;
         }

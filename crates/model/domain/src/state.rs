@@ -286,9 +286,9 @@ impl State {
         self.env_instances.range(range).filter_map(|(_, id)| Some((*id, self.instances.get(id)?)))
     }
 
-    /// Those of them that are replicas of processes, and not runs.
+    /// Those of them that are replicas of processes, and neither runs nor standbys.
     pub fn replicas_of(&self, env: EnvId) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
-        self.instances_of(env).filter(|(_, instance)| !instance.is_run)
+        self.instances_of(env).filter(|(_, instance)| !instance.is_run && !instance.is_standby)
     }
 
     /// The instances placed on a node, in order of id.

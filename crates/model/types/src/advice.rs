@@ -40,6 +40,11 @@ pub enum Advice {
         /// The base backup and the WAL.
         from: DatabaseSource,
     },
+    /// Make the standby of a database its primary.
+    Promote {
+        /// The name of the database.
+        database: String,
+    },
     /// Back up a volume now.
     BackUp {
         /// The volume.
@@ -119,6 +124,7 @@ impl fmt::Display for Advice {
                 write!(f, "holdfast db restore {database}")?;
                 from.write_flag(f)
             }
+            Self::Promote { database } => write!(f, "holdfast db promote {database}"),
             Self::BackUp { volume } => write!(f, "holdfast volumes backup {volume}"),
             Self::DeleteVolume { volume } => write!(f, "holdfast volumes delete {volume}"),
             Self::Move { volume: Some(volume), to } => write!(f, "holdfast move --volume {volume} --to {to}"),

@@ -66,6 +66,8 @@ crate::named_enum! {
         SchedulerMoveLimit = "scheduler.move_limit",
         /// A part of the scheduler was restarted.
         SchedulerRestarted = "scheduler.restarted",
+        /// A database that should have a standby has none that could take over.
+        VolumeUnprotected = "volume.unprotected",
     }
 }
 
@@ -107,6 +109,7 @@ impl AlertKind {
                 | Self::AppDegraded
                 | Self::AppWaiting
                 | Self::VolumeAtRisk
+                | Self::VolumeUnprotected
                 | Self::ChannelSuspended
                 | Self::NodeUnhealthy
                 | Self::ServerUnhealthy

@@ -176,6 +176,24 @@ pub struct StoredWal {
     pub end: WalEnd,
 }
 
+/// The beginning of a promoted standby's archive, which goes on from the archive of its former primary. So the base backups
+/// of that one reach across the promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WalSequel {
+    /// The URL of the repository that has it.
+    pub repository: String,
+    /// Its series in that repository.
+    pub series: u64,
+    /// The start of a segment, at or before `fork`. From here on the former primary's archive is not read.
+    pub start: Lsn,
+    /// The position at which the standby was promoted.
+    pub fork: Lsn,
+    /// The timeline that begins there.
+    pub timeline: u32,
+    /// When it was stored.
+    pub at: Timestamp,
+}
+
 /// The state of a database's archive that goes into the log. It changes with backups and faults, and not with commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchiveReport {
@@ -189,6 +207,9 @@ pub struct ArchiveReport {
     pub failure: Option<String>,
     /// What was given up or damaged. It is reported until a backup from after the gap is proven.
     pub gap: Option<String>,
+    /// Present while the archive of a promoted standby has the WAL from before its first base backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequel: Option<WalSequel>,
 }
 
 /// What an agent has last seen of a database, in its lease.

@@ -54,6 +54,7 @@ pub mod secret_reference;
 mod signal;
 mod size;
 pub mod sleep;
+pub mod standby;
 mod text_values;
 mod time;
 pub mod upgrade;

@@ -29,7 +29,7 @@ mod volume;
 
 pub use basic_auth::{BasicAuth, PasswordHash};
 pub use check::ValidationError;
-pub use database::{Database, Engine};
+pub use database::{Database, Engine, StandbyMode};
 pub use folder::Folder;
 pub use placement::Placement;
 pub use restart::Restart;

@@ -226,6 +226,9 @@ pub struct RemoteInstance {
     /// Whether its program has been started and is not ready. Its own environment reaches it while none is ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starting: bool,
+    /// Whether it is a primary that its standby has replaced. It acknowledges nothing, so connections to it are broken.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deposed: bool,
     /// The host name that it has because of its volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_name: Option<String>,

@@ -258,6 +258,9 @@ pub struct EdgePlan {
     /// ACME challenges that edges answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub challenges: Vec<Challenge>,
+    /// The primaries that their standbys have replaced, and that may still run. Edges reset the connections to them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub deposed: BTreeSet<InstanceId>,
 }
 
 /// An ACME challenge. Edges answer it as HTTP-01 (RFC 8555, 8.3) and as TLS-ALPN-01 (RFC 8737).

@@ -6,9 +6,10 @@
 
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, Timestamp, VolumeId,
-    database::{ArchiveReport, DatabaseServer, DatabaseUsage, Replay, WalBreak, WalEnd, WalStart},
+    database::{ArchiveReport, DatabaseServer, DatabaseUsage, Replay, WalBreak, WalEnd, WalSequel, WalStart},
     manifest::{BackupPolicy, SnapshotPolicy},
     microvm::MicroVm,
+    standby::{PairStatus, Replication},
     volume_move::{MoveHashes, Progress, Receiving, Sending},
 };
 use schemars::JsonSchema;
@@ -101,6 +102,9 @@ pub struct VolumePlan {
     /// Whether the snapshot of its last backup stays in the pool, so that the next backup reads only what has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_backup_base: bool,
+    /// Present if its database is a standby, or has or had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
 }
 
 /// Where a host keeps a volume. Its snapshots and backups are the same in each case.
@@ -115,6 +119,11 @@ pub enum Storage {
 }
 
 impl VolumePlan {
+    /// Whether its database follows another one, and so must get no clients.
+    pub const fn is_standby(&self) -> bool {
+        matches!(self.replication, Some(Replication::Standby(_)))
+    }
+
     /// Whether it names an instance as its writer, or as one that shares it.
     pub fn admits(&self, instance: InstanceId) -> bool {
         self.writer == Some(instance) || self.sharers.contains(&instance)
@@ -157,6 +166,9 @@ pub enum Origin {
         cluster: Option<String>,
         /// For a database: the archived WAL that is replayed after the backup.
         replay: Option<Replay>,
+        /// The archives of promoted standbys in which that WAL goes on, in order.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        sequels: Vec<WalSequel>,
     },
     /// The present data of a database on the same node, without its credentials and subscriptions.
     Copy {
@@ -170,6 +182,20 @@ pub enum Origin {
     Move {
         volume: VolumeId,
     },
+    /// Nothing at first. Its instance copies the database of this volume on another node, and then follows it.
+    Standby {
+        volume: VolumeId,
+    },
+}
+
+impl Origin {
+    /// The URLs of the repositories that it is read from.
+    pub fn repositories(&self) -> Vec<&str> {
+        let Self::Backup { repository, sequels, .. } = self else { return Vec::new() };
+        let mut urls = vec![repository.as_str()];
+        urls.extend(sequels.iter().map(|sequel| sequel.repository.as_str()));
+        urls
+    }
 }
 
 /// An action that a user asked for.
@@ -390,6 +416,9 @@ pub struct NodeVolumes {
     pub unsupported: Option<String>,
     /// Each volume that has its room.
     pub usage: BTreeMap<VolumeId, Usage>,
+    /// The state of each database that has a role in a pair.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pairs: BTreeMap<VolumeId, PairStatus>,
 }
 
 /// The space and the inodes that a volume uses.

@@ -4,7 +4,7 @@ use crate::{
     deploy_command::{check, check_volumes, command, existing_env, existing_env_id, route_urls},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
-    secrets,
+    secrets, standbys,
     undone_changes::{self, Applier},
     variables, volumes,
 };
@@ -83,6 +83,7 @@ pub(crate) async fn prepare(
     request: ApplyRequest,
 ) -> Result<Prepared> {
     check_volumes(http, org, &request)?;
+    standbys::check(http, org, &request)?;
     let images =
         image_pinning::pin(http, caller, org, &request.manifest, |workload: Option<&Name>| match workload {
             Some(name) => request.digests.get(name).cloned(),
@@ -161,6 +162,7 @@ pub(crate) async fn plan(
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
+    standbys::check(http, org, &request)?;
 
     // The closure supplies no known digest, so each image is resolved now.
     let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;

@@ -68,6 +68,7 @@ fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -
         if let Some(database) = &mut process.database {
             database.version = version;
             database.isolated = true;
+            database.standby = None;
             database.copy_from = None;
             database.copy_to_previews = false;
             // The restored data already has the extensions that were installed at its time.

@@ -344,9 +344,8 @@ fn choose<'a>(
     }
 
     let process = process_of(state, env, request.process.as_ref())?;
-    let running = state
-        .instances_of(env.id)
-        .filter(|(_, instance)| instance.process == process && !instance.is_run && is_running(instance));
+    let running =
+        state.replicas_of(env.id).filter(|(_, instance)| instance.process == process && is_running(instance));
 
     // Prefer an instance on an online node, then a ready one, then a booting one, and among equals the newest.
     let best = running.max_by_key(|(_, instance)| {

@@ -67,6 +67,9 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
     let (reason, detail) = instance.obstacle().unzip();
     let detail = match instance.start_wait() {
         Some(finding) => Some(format!("not ready: {finding}")),
+        None if instance.is_standby && reason.is_none() => {
+            Some("a standby, which takes no clients".to_owned())
+        }
         None => detail.filter(|detail| !detail.is_empty()).map(str::to_owned),
     };
 

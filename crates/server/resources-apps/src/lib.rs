@@ -31,6 +31,7 @@ mod releases;
 mod remote_agents;
 mod routes;
 mod secrets;
+mod standbys;
 mod tasks;
 mod undelete;
 mod undone_changes;
@@ -102,6 +103,7 @@ handlers! {
     VOLUME_RESTORE: guarded(volumes::restore_delete::restore),
     DATABASE_RESTORE: write(databases::restore_beside),
     DATABASE_UPGRADE: guarded(databases::upgrade),
+    DATABASE_PROMOTE: guarded(standbys::promote),
     VOLUME_DELETE: guarded(volumes::restore_delete::delete),
     VOLUME_TRUST: guarded(volumes::trust::trust),
     MOVES: read(volumes::moves::list),

@@ -496,13 +496,15 @@ impl<'a> Targets<'a> {
             VolumeCommand::Restore { restore, .. } | VolumeCommand::RestoreBeside { restore, .. } => {
                 self.add(restore.env, Through::Volume(&restore.name));
             }
-            // A backup or a proof runs only the commands of the release. A move starts only instances that ran already.
+            // A backup or a proof runs only the commands of the release. A move or a promotion starts only
+            // instances that ran already.
             VolumeCommand::Create { .. }
             | VolumeCommand::CreateWithEnv { .. }
             | VolumeCommand::Grow { .. }
             | VolumeCommand::Request { .. }
             | VolumeCommand::Report { .. }
             | VolumeCommand::Move(_)
+            | VolumeCommand::Pair(_)
             | VolumeCommand::Delete { .. }
             | VolumeCommand::Trust { .. }
             | VolumeCommand::SetStore { .. }

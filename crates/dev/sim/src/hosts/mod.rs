@@ -16,6 +16,7 @@ mod control;
 mod faults;
 mod memory_caps;
 mod moves;
+pub mod pairs;
 mod sim_hosts;
 mod tasks;
 mod volumes;

@@ -10,9 +10,9 @@ use crate::{
     machine::{Link, Machine},
 };
 use holdfast_domain::{
-    Command, InstanceCommand, node_plans,
+    Command, InstanceCommand, State, node_plans,
     plan::{self, Step},
-    volumes::VolumeCommand,
+    volumes::{VolumeCommand, standby::PairCommand},
 };
 use holdfast_os::SimRandom;
 use holdfast_types::{
@@ -143,7 +143,7 @@ impl SimHosts {
     }
 
     /// Plans steps, or submits those that are pending. Returns whether there were any.
-    fn reconcile(&mut self) -> Result<bool, Violation> {
+    pub(super) fn reconcile(&mut self) -> Result<bool, Violation> {
         if self.pending.is_empty() {
             self.pending = self.control.plan();
             let Control { state, heartbeats, nodes_confirmed_off, now, .. } = &self.control;
@@ -198,6 +198,7 @@ impl SimHosts {
             Command::Volume(VolumeCommand::Grow { volume, .. }) => {
                 return format!("grow {}", state.volumes.all[volume].label);
             }
+            Command::Volume(VolumeCommand::Pair(command)) => return describe_pair_step(state, command),
             Command::Instance(InstanceCommand::HandOver { instance }) => ("hand over to", instance),
             Command::Instance(InstanceCommand::Drain { instance }) => ("drain", instance),
             Command::Instance(InstanceCommand::Release { instance, .. }) => ("release", instance),
@@ -212,7 +213,7 @@ impl SimHosts {
     }
 
     /// Adds the control plane's state to the timeline.
-    fn log_state(&mut self) {
+    pub(super) fn log_state(&mut self) {
         let state = self.control.state.clone();
         for (id, instance) in &state.instances {
             let node = &state.nodes[&instance.node].name;
@@ -232,7 +233,7 @@ impl SimHosts {
         }
     }
 
-    fn run_machine(&mut self, index: usize) -> Result<(), Violation> {
+    pub(super) fn run_machine(&mut self, index: usize) -> Result<(), Violation> {
         let now = self.control.now;
         let machine = &mut self.machines[index];
         if !machine.is_on(now) {
@@ -301,6 +302,13 @@ impl SimHosts {
         }
         Ok(())
     }
+}
+
+/// `Join, with the primary on host1`
+fn describe_pair_step(state: &State, command: &PairCommand) -> String {
+    let action = format!("{:?}", command.action);
+    let verb = action.split([' ', '(']).next().unwrap_or_default();
+    format!("{verb}, with the primary on {}", state.nodes[&state.volumes.all[&command.primary].node].name)
 }
 
 /// Sends a machine's edge or agent its plan if the generation has changed. Returns whether the plan was accepted.

@@ -111,7 +111,7 @@ impl SimHosts {
     }
 
     /// Confirms the loss of a machine that really is off, although it may return later.
-    fn confirm_loss(&mut self) {
+    pub(super) fn confirm_loss(&mut self) {
         let off = self.machines.iter().filter(|machine| !machine.is_on(self.control.now));
         let Some((node, name)) = pick(off.map(|machine| (machine.id, machine.name.clone())), &self.random)
         else {
@@ -123,7 +123,7 @@ impl SimHosts {
         }
     }
 
-    fn change_node(&self) -> Option<(String, Command)> {
+    pub(super) fn change_node(&self) -> Option<(String, Command)> {
         let Machine { id: node, name, .. } = pick(&self.machines, &self.random)?;
         let node = *node;
         let control = &self.control;

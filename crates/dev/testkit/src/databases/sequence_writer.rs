@@ -29,6 +29,8 @@ pub struct Numbers {
 
 struct WriterState {
     host: Mutex<Host>,
+    /// The URL of a PostgreSQL server that is not at the usual route.
+    url: Option<String>,
     is_stopped: AtomicBool,
     /// When each number was acknowledged, as in [`now_ms`].
     acknowledged: Mutex<BTreeMap<u64, u64>>,
@@ -37,7 +39,10 @@ struct WriterState {
 
 impl WriterState {
     fn open(&self, database: Database) -> Outcome<Session> {
-        Session::open(database, &self.host.lock())
+        match &self.url {
+            Some(url) => Session::open_url(url, &self.host.lock()),
+            None => Session::open(database, &self.host.lock()),
+        }
     }
 }
 
@@ -49,9 +54,18 @@ pub fn now_ms() -> u64 {
 impl Numbers {
     /// Creates the table through the route on `host`, and returns when the first numbers are written.
     pub fn start(database: Database, host: &Host) -> Outcome<Self> {
+        Self::start_with(database, None, host)
+    }
+
+    /// The same for the PostgreSQL server at a URL.
+    pub fn start_at(url: &str, host: &Host) -> Outcome<Self> {
+        Self::start_with(Database::Postgres, Some(url.to_owned()), host)
+    }
+
+    fn start_with(database: Database, url: Option<String>, host: &Host) -> Outcome<Self> {
         let (is_stopped, acknowledged, tally) = Default::default();
         let shared =
-            Arc::new(WriterState { host: Mutex::new(host.clone()), is_stopped, acknowledged, tally });
+            Arc::new(WriterState { host: Mutex::new(host.clone()), url, is_stopped, acknowledged, tally });
         let mut numbers = Self { database, shared: Arc::clone(&shared), writer: None };
         if database != Database::Valkey {
             numbers.query("create table if not exists numbers (n bigint primary key, filler text)")?;

@@ -22,6 +22,13 @@ pub struct Session {
 }
 
 impl Session {
+    /// Starts `psql` on `host` for the PostgreSQL server at a URL. It is killed when the calling thread exits.
+    pub fn open_url(url: &str, host: &Host) -> Outcome<Self> {
+        let mut command = Command::new(format!("/usr/lib/postgresql/{}/bin/psql", postgres_version()?));
+        host.run_here(command.args(["-XqAt", "-v", "ON_ERROR_STOP=1", url]));
+        Self::start(Database::Postgres, command).map_err(|error| Failure::new("start psql", error))
+    }
+
     /// Starts a client on `host` for the database's route there. It is killed when the calling thread exits.
     pub fn open(database: Database, host: &Host) -> Outcome<Self> {
         let address = host.address().to_string();

@@ -15,6 +15,8 @@ mod disks;
 mod partitions;
 pub use partitions::Traffic;
 
+mod servers;
+
 mod site;
 pub use site::Site;
 

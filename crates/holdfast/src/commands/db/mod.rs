@@ -3,6 +3,7 @@
 mod export;
 mod import;
 mod login;
+mod promote;
 mod restore;
 pub mod upgrade;
 
@@ -62,6 +63,11 @@ pub enum DbVerb {
     /// Give the app a new password, without a failed request
     #[command(add = Uses::SERVER | Uses::ENV)]
     RotatePassword(DatabaseArg),
+    /// Make the standby of a database its primary
+    ///
+    /// It is refused unless the standby has every acknowledged commit. A primary that serves hands over first.
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    Promote(promote::PromoteArgs),
     /// Restore a database to an earlier time, as a copy or in its place
     #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Restore(restore::RestoreArgs),
@@ -101,17 +107,20 @@ pub async fn run(context: &Context, verb: Option<DbVerb>) -> Result<(), Failure>
             let (name, _) = database.find(context).await?;
             login::rotate(context, &name).await
         }
+        DbVerb::Promote(args) => promote::run(context, args).await,
         DbVerb::Restore(args) => restore::run(context, args).await,
         DbVerb::Upgrade(args) => upgrade::run(context, args).await,
     }
 }
 
-/// The volumes of an app's databases in the present environment. An old copy, or a restore under way, is not among them.
+/// The volumes of an app's databases in the present environment. An old copy, a standby, or a restore under way is not
+/// among them.
 async fn databases(context: &Context, app: Name) -> Result<Vec<VolumeRow>, Failure> {
     let query = VolumesQuery { app: Some(app), env: Some(context.env.clone()), ..VolumesQuery::default() };
     let mut rows = context.rows_with(routes::VOLUMES, &[&context.org], &query).await?;
     rows.retain(|row| {
-        row.database.is_some() && !matches!(row.state, VolumeState::Fenced | VolumeState::Deleting)
+        row.database.is_some()
+            && !matches!(row.state, VolumeState::Fenced | VolumeState::Deleting | VolumeState::Standby)
     });
     let pending: Vec<_> = rows.iter().filter_map(|row| row.replaced_by).collect();
     rows.retain(|row| !pending.contains(&row.id));

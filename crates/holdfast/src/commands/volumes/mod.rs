@@ -307,6 +307,30 @@ impl<'a> Target<'a> {
         Self::in_env(self.context, self.env.clone(), new.to_string()).wait_created(event).await
     }
 
+    /// Waits until the attempt to promote the standby of the volume `primary` has ended. Returns the node of the new primary.
+    pub(super) async fn wait_promoted(
+        &self,
+        event: EventId,
+        primary: holdfast_types::VolumeId,
+    ) -> Result<String, Failure> {
+        let outcome = self.poll_until(event, |row| {
+            if row.id != primary {
+                return Some(Ok(row.node));
+            }
+            match row.database.and_then(|database| database.standby) {
+                Some(standby) if standby.is_being_promoted => None,
+                standby => Some(Err(standby.and_then(|standby| standby.last_abandonment))),
+            }
+        });
+
+        outcome.await?.map_err(|why| {
+            let why = why.map(|why| format!(", because {why}")).unwrap_or_default();
+            let what =
+                format!("the promotion was abandoned{why}. The primary stays, and nothing is tried again");
+            failure_after_write(Code::VolumeFailed, what, format!("holdfast db{}", self.env.flags()))
+        })
+    }
+
     /// Waits until its database answers, unless that is stopped.
     pub(super) async fn wait_answering(&self, event: EventId) -> Result<(), Failure> {
         let status =

@@ -113,7 +113,7 @@ impl Entry {
     }
 
     /// Whether it runs on one of these hosts. A host is given by its own address, the first of its /64.
-    fn is_on_any(&self, hosts: &BTreeSet<Ipv6Addr>) -> bool {
+    pub(crate) fn is_on_any(&self, hosts: &BTreeSet<Ipv6Addr>) -> bool {
         let Some(IpAddr::V6(address)) = self.addresses.first() else { return false };
         let prefix = address.to_bits() >> 64 << 64;
         hosts.contains(&Ipv6Addr::from_bits(prefix | 1))
@@ -176,6 +176,15 @@ impl Table {
             if entry.is_on_any(silent) && served_elsewhere.contains(&entry.path().map(Name::clone)) {
                 entry.is_ready = false;
             }
+        }
+        self
+    }
+
+    /// Takes all instances on `lost` hosts out of their services, so that their clients are refused and do not wait.
+    pub(crate) fn without(mut self, lost: &BTreeSet<Ipv6Addr>) -> Self {
+        for entry in self.instances.iter_mut().filter(|entry| entry.is_on_any(lost)) {
+            entry.is_ready = false;
+            entry.is_starting = false;
         }
         self
     }

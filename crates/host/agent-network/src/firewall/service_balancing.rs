@@ -11,6 +11,7 @@ use crate::{
     dns::{Entry, Service, Table},
     firewall::{ANTI_SPOOFING, elements::Elements},
     ipam::GROUPS,
+    tcp_prompt::PROMPT_MARK,
     veth::Endpoint,
 };
 use holdfast_types::{EnvId, InstanceId, Name, network::SERVICE_RANGES, plan::NodePlan};
@@ -179,6 +180,10 @@ impl Services {
     type nat hook prerouting priority dstnat; policy accept;
     iifgroup {ours} ip daddr {range4} goto to_service
     iifgroup {ours} ip6 daddr {range6} goto to_service
+  }}
+  chain prompts {{
+    type filter hook output priority raw; policy accept;
+    meta mark {PROMPT_MARK} notrack
   }}
   chain to_service {{
     {ANTI_SPOOFING}

@@ -268,6 +268,7 @@ impl AgentState {
                 () = sleep(pause) => {}
                 () = self.renew_lease.notified() => {}
                 () = self.shared.volumes.room_changed.notified() => {}
+                () = self.shared.volumes.context.jobs.lease_wanted.notified() => {}
             }
         }
     }

@@ -59,7 +59,7 @@ impl AgentState {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
                 changed = silent_hosts.changed() => changed.expect("the sender lives in self"),
                 () = self.shared.instances_changed.notified() => {}
-                () = sleep(pause) => {}
+                () = sleep(network.time_to_next_loss().map_or(pause, |time| time.min(pause))) => {}
             }
         }
     }

@@ -18,7 +18,8 @@ use holdfast_os::{Clock, SystemClock};
 use holdfast_restic::{SealedWal, WAL_CHUNK_BYTES_MAX, WalChunk};
 use holdfast_types::{
     ByteSize, DurationMs, Timestamp,
-    database::{Lsn, WalEnd},
+    database::{Lsn, WalEnd, WalSequel},
+    standby::Replication,
 };
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -368,14 +369,50 @@ impl Archiver<'_> {
         let last = self.volume.record().report.archive.ends.last_key_value().map_or(0, |(id, _)| *id);
         let id = SystemClock.now().as_ms().max(last + 1);
         let end = WalEnd { lsn: client.create_slot(id).await?.segment_start(), at: Timestamp::ZERO };
-        archive_state::begin(
-            self.volume,
-            Series { id, timeline, repository: repository.url().to_owned(), end },
-        )
-        .await?;
+        let series = Series { id, timeline, repository: repository.url().to_owned(), end };
+
+        let is_first = last == 0;
+        let sequel = if is_first { self.upload_sequel(client, &repository, &series).await? } else { None };
+        archive_state::begin(self.volume, series, sequel).await?;
         self.repository = Some(repository);
         self.volume.jobs.upload_wanted.notify_one();
         Ok(())
+    }
+
+    /// Stores the WAL between the archive of a former primary and the first series of its promoted standby. Returns `None` if
+    /// there is no such archive, or if the WAL of the promotion is gone.
+    async fn upload_sequel(
+        &mut self,
+        client: &mut Client,
+        repository: &Repository,
+        series: &Series,
+    ) -> Result<Option<WalSequel>, Failed> {
+        let replication = self.volume.plan.borrow().replication;
+        let Some(Replication::Primary(plan)) = replication else { return Ok(None) };
+        let Some(archived) = plan.sequel_from else { return Ok(None) };
+        let Some(fork) = client.fork(series.timeline).await? else { return Ok(None) };
+
+        // The file with the fork has the name of the new timeline, and a copy of all that precedes the fork.
+        let middle = fork.at.segment_start();
+        let start = archived.segment_start().clamp(fork.oldest, middle);
+        let at = SystemClock.now();
+        for (timeline, from, to) in [(fork.parent, start, middle), (series.timeline, middle, series.end.lsn)]
+        {
+            let range = WalChunk { series: series.id, start: from, end: to, written: at };
+            let uploaded = self.upload_all(client, repository, timeline, range).await;
+            self.last_chunk = None;
+            uploaded?;
+        }
+
+        let repository = series.repository.clone();
+        Ok(Some(WalSequel {
+            repository,
+            series: series.id,
+            start,
+            fork: fork.at,
+            timeline: series.timeline,
+            at,
+        }))
     }
 
     /// Takes the repository. After an error it is opened again, and gets the whole segment again, since it may be a new one.

@@ -31,6 +31,10 @@ const ANSWER_BYTES_MAX: usize = 2 << 20;
 
 /// Version 3.0 of the protocol, which PostgreSQL's manual describes under "Message Formats".
 const PROTOCOL: &str = "\0\x03\0\0";
+/// The message `AuthenticationOk`.
+const LOGIN_ACCEPTED: [u8; 9] = *b"R\0\0\0\x08\0\0\0\0";
+/// The agent's own commits never wait for a standby. It has to get in to end such waits.
+const LOCAL_COMMITS: &str = "-c synchronous_commit=local";
 
 /// The statement behind [`Client::refusal`]. Planning it costs more than running it, so each connection prepares it once.
 const REFUSAL_QUERY: &str = include_str!("scripts/refusal.sql");
@@ -39,7 +43,7 @@ const REFUSAL_QUERY: &str = include_str!("scripts/refusal.sql");
 pub(super) struct Client(Option<BufReader<TcpStream>>);
 
 /// The body of a `DataRow` whose values are binary.
-struct Row(Vec<u8>);
+pub(super) struct Row(Vec<u8>);
 
 /// The state of a server at one moment.
 pub(super) struct Sample {
@@ -56,8 +60,31 @@ pub(super) struct Sample {
     pub(super) connections: (u32, u32),
 }
 
+/// Where a standby was promoted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Fork {
+    pub(super) at: Lsn,
+    /// The timeline that it had followed.
+    pub(super) parent: u32,
+    /// The start of the oldest file of WAL that it has. It is not after `at`.
+    pub(super) oldest: Lsn,
+}
+
+impl Fork {
+    /// Each line of a timeline's history has an earlier timeline, the position at which that ends, and a reason.
+    fn parse(history: &str, oldest_file: &str) -> Option<Self> {
+        let mut fields = history.trim_end().lines().last()?.split_whitespace();
+        let parent = fields.next()?.parse().ok()?;
+        let (high, low) = fields.next()?.split_once('/')?;
+        let at = Lsn(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?);
+
+        let oldest = Lsn::of_file(oldest_file)?.segment_start();
+        if oldest > at { None } else { Some(Self { at, parent, oldest }) }
+    }
+}
+
 impl Row {
-    fn bytes(&self, column: usize) -> Option<&[u8]> {
+    pub(super) fn bytes(&self, column: usize) -> Option<&[u8]> {
         let mut rest = self.0.get(2..)?;
         let mut value = &rest[..0];
         for _ in 0..=column {
@@ -69,7 +96,7 @@ impl Row {
         Some(value)
     }
 
-    fn number(&self, column: usize) -> Result<u64, Failed> {
+    pub(super) fn number(&self, column: usize) -> Result<u64, Failed> {
         let bytes = self.bytes(column).and_then(|bytes| bytes.try_into().ok());
         Ok(i64::from_be_bytes(bytes.ok_or("the database has not answered with a number")?).unsigned_abs())
     }
@@ -81,7 +108,8 @@ fn message(kind: &str, body: &str) -> Vec<u8> {
 
 /// The first message of the agent's connections. It is the only one without a type.
 pub(super) fn startup_message() -> Vec<u8> {
-    message("", &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{SESSION_OPTIONS}\0\0"))
+    let options = format!("{SESSION_OPTIONS} {LOCAL_COMMITS}");
+    message("", &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{options}\0\0"))
 }
 
 /// The message that prepares a statement. The empty name is that of the unnamed statement.
@@ -138,16 +166,47 @@ fn exchange_failed(error: io::Error) -> Failed {
 }
 
 impl Client {
-    /// Connects to the database as the role `holdfast`. The role first gets a new random password, so the agent never
-    /// has to store one.
+    /// Connects to the database as the role `holdfast`.
     pub(super) async fn connect(volume: &Volume, instance: InstanceId) -> Result<Self, Failed> {
+        let may_be_standby = volume.plan.borrow().replication.is_some();
+        if may_be_standby && let Some(client) = Self::connect_to_standby(volume, instance).await? {
+            return Ok(client);
+        }
+        Self::connect_with_password(volume, instance).await
+    }
+
+    /// A standby cannot store a password. It admits no other client, so it asks for none. `None` if the server does ask.
+    async fn connect_to_standby(volume: &Volume, instance: InstanceId) -> Result<Option<Self>, Failed> {
+        let address = (Ipv4Addr::LOCALHOST, PORT).into();
+        let login = async {
+            let mut stream = BufReader::new(volume.context.runtime.connect(instance, address).await?);
+            stream.write_all(&startup_message()).await?;
+
+            let mut first_message = [0; LOGIN_ACCEPTED.len()];
+            stream.read_exact(&mut first_message).await?;
+            if first_message[0] == b'E' {
+                return Err(io::Error::other("it admits no sessions yet"));
+            }
+            if first_message != LOGIN_ACCEPTED {
+                return Ok(None);
+            }
+            read_answer(&mut stream).await?;
+            Ok(Some(Self(Some(stream))))
+        };
+        in_time(async { login.await.map_err(connect_failed) }).await
+    }
+
+    /// The role first gets a new random password, so the agent never has to store one.
+    async fn connect_with_password(volume: &Volume, instance: InstanceId) -> Result<Self, Failed> {
+        let _one_password_at_a_time = volume.jobs.logging_in.lock().await;
         let runtime = &volume.context.runtime;
         let password = format!("{:032x}", OsRandom.u128());
         let (input, mut writer) = io::pipe().map_err(connect_failed)?;
         writeln!(writer, "{password}").map_err(connect_failed)?;
         drop(writer);
 
-        let command = script(&["set-password", "holdfast"]);
+        let options = format!("HOLDFAST_PG_SESSION_OPTIONS={SESSION_OPTIONS} {LOCAL_COMMITS}");
+        let command = [vec!["env".to_owned(), options], script(&["set-password", "holdfast"])].concat();
         let set_password = run_command(
             "the login to the database",
             |streams: Streams| {
@@ -187,7 +246,8 @@ impl Client {
         Ok(row)
     }
 
-    async fn row(&mut self, query: &str) -> Result<Row, Failed> {
+    /// Runs one statement, and returns its last row.
+    pub(super) async fn row(&mut self, query: &str) -> Result<Row, Failed> {
         self.exchange(&[parse_message("", query), execute_messages("")]).await
     }
 
@@ -216,7 +276,7 @@ impl Client {
             "select (pg_current_wal_flush_lsn() - '0/0')::int8, ('x' || pg_walfile_name('0/1'))::bit(32)::int8,
                 (select (restart_lsn - '0/0')::int8 from pg_replication_slots where slot_name = '{slot}' and wal_status <> 'lost'),
                 (select count(*) from pg_replication_slots where slot_name ^@ 'holdfast_' and slot_name <> '{slot}'),
-                (select count(*) from pg_stat_get_activity(null) where client_addr is not null and pid <> pg_backend_pid()),
+                (select count(*) from pg_stat_get_activity(null) where client_addr is not null and usesysid <> to_regrole('holdfast')),
                 current_setting('max_connections')::int8,
                 (select count(*) from pg_replication_slots where slot_name = '{slot}')"
         );
@@ -279,6 +339,15 @@ impl Client {
         self.row(&query).await.map(drop)
     }
 
+    /// Finds the promotion with which a timeline began, if the server still has the WAL at that position.
+    pub(super) async fn fork(&mut self, timeline: u32) -> Result<Option<Fork>, Failed> {
+        let history =
+            self.row(&format!("select pg_read_file('pg_wal/{timeline:08X}.history', true)")).await?;
+        let oldest = self.row("select min(name) from pg_ls_waldir() where name ~ '^[0-9A-F]{24}$'").await?;
+        let text = |row: &Row| String::from_utf8_lossy(row.bytes(0).unwrap_or_default()).into_owned();
+        Ok(Fork::parse(&text(&history), &text(&oldest)))
+    }
+
     /// Appends durable WAL of one segment to `bytes`.
     pub(super) async fn read(
         &mut self,
@@ -313,6 +382,16 @@ fn slot_name(series: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fork_is_the_last_line_of_the_history_unless_its_wal_is_gone() {
+        let history =
+            "1\t0/3000148\tno recovery target specified\n\n2\t1/5000A0\tno recovery target specified\n";
+        let fork = Fork { at: Lsn(0x1_0050_00A0), parent: 2, oldest: Lsn(0xFF00_0000) };
+        assert_eq!(Fork::parse(history, "0000000200000000000000FF"), Some(fork));
+        assert_eq!(Fork::parse(history, "000000030000000100000001"), None);
+        assert_eq!(Fork::parse("", "000000010000000000000001"), None);
+    }
 
     #[tokio::test]
     async fn answer_is_one_row_and_its_notices_count_against_its_size() {

@@ -1,9 +1,12 @@
 //! What PostgreSQL adds to the backups, verifications and restores of its volume.
 
-use super::tool::{Tool, adopt, find_target, with_wal};
+use super::{
+    pair,
+    tool::{Tool, adopt, find_target, with_wal},
+};
 use crate::{
     volume_jobs::{
-        DatabaseSteps, Failed, Repository, restore_to_image,
+        Archive, DatabaseSteps, Failed, Repository, restore_to_image,
         snapshots_and_commands::{command, writer},
     },
     volumes::{Volume, archive_state},
@@ -26,6 +29,10 @@ impl DatabaseSteps for Postgres {
         checkpoint(volume).await;
     }
 
+    async fn after_snapshot(&self, volume: &Volume) -> Result<(), Failed> {
+        pair::await_standby(volume).await
+    }
+
     /// Replays the archived WAL on the restored copy of a database, and checks the result. If the WAL is broken, this
     /// records the damage and ends the series.
     async fn check_backup(
@@ -36,9 +43,10 @@ impl DatabaseSteps for Postgres {
         cancel: &CancellationToken,
     ) -> Result<(), Failed> {
         let tool = Tool { volume, model_volume: volume, cancel };
+        let source = &Archive::from(repository);
         let Some(base) = backup.wal else {
             // This backup has no archived WAL to replay, so only the copy itself is checked.
-            return tool.replay("prove", repository, None).await;
+            return tool.replay("prove", source, None).await;
         };
 
         // Find out how far the archived WAL must reach.
@@ -62,10 +70,10 @@ impl DatabaseSteps for Postgres {
             if let Some(proven) = proven_start
                 && proven.series == base.series
             {
-                last_earlier_commit = read_between(repository, proven, base).await?;
+                last_earlier_commit = read_between(source, proven, base).await?;
             }
-            let wal = find_target(repository, Some(base), Some(Replay::all(known_end))).await?;
-            tool.replay("prove", repository, wal).await
+            let wal = find_target(source, Some(base), Some(Replay::all(known_end))).await?;
+            tool.replay("prove", source, wal).await
         };
 
         let checked = checked.await;
@@ -82,21 +90,21 @@ impl DatabaseSteps for Postgres {
     async fn restore(
         &self,
         volume: &Arc<Volume>,
-        repository: &Repository,
+        archive: &Archive,
         backup: &Backup,
         replay: Option<Replay>,
         cancel: &CancellationToken,
     ) -> Result<(), Failed> {
-        let wal = find_target(repository, backup.wal, replay).await?;
+        let wal = find_target(archive, backup.wal, replay).await?;
         restore_to_image(
             volume,
-            repository,
+            &archive.repository,
             backup,
             holdfast_volume_pool::Image::Aside(volume.id),
             "restoring",
         )
         .await?;
-        Tool { volume, model_volume: volume, cancel }.replay("restore", repository, wal).await?;
+        Tool { volume, model_volume: volume, cancel }.replay("restore", archive, wal).await?;
 
         // The old volume may go on archiving. A later restore must know where this history left that one.
         let replayed = wal.map(|(_, target)| WalEnd { lsn: target.cut, at: target.complete_at });
@@ -118,8 +126,8 @@ pub(super) async fn checkpoint(volume: &Volume) {
 }
 
 /// Reads the WAL from one base backup to a later one, and returns its last commit.
-async fn read_between(repository: &Repository, from: WalStart, to: WalStart) -> Result<WalEnd, Failed> {
-    let read = with_wal(repository, from, move |mut wal| {
+async fn read_between(archive: &Archive, from: WalStart, to: WalStart) -> Result<WalEnd, Failed> {
+    let read = with_wal(archive, from, move |mut wal| {
         wal.send(to.lsn, std::io::sink(), |_, _| ())?;
         Ok(wal.intact())
     });

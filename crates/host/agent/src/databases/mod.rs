@@ -1,5 +1,5 @@
 //! PostgreSQL on a volume: the script and settings of its instance, the archive of its WAL, proofs and restores, copies
-//! for previews, major upgrades, and imports of dumps.
+//! for previews, major upgrades, imports of dumps, and standbys.
 //!
 //! This layer may import `volume_jobs`, `volumes` and `runtime`. They never import it: the runtime gets
 //! [`INSTANCE_SETUP`] from the agent, and jobs get [`Postgres`] from their callers.
@@ -12,9 +12,11 @@ mod import;
 mod instance;
 mod job_steps;
 pub(crate) mod origins;
+pub(crate) mod pair;
 mod preflight;
 mod refusals;
 mod script_run;
+mod sequels;
 mod settings;
 mod tool;
 #[cfg(test)]

@@ -33,7 +33,7 @@ const CHECKS_KEPT: usize = 4;
 const CHECKS_TO_REPORT: usize = 3;
 
 /// The message that asks whether the server speaks TLS. The server answers it before it gives the client a connection slot.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F];
+pub(super) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F];
 /// The most that the probe reads of an answer.
 const ANSWER_BYTES_MAX: usize = 1024;
 /// The start of the SQLSTATE field of an error of class 28, which is about the probe's own role and not about the app.

@@ -4,11 +4,12 @@ use super::{
     findings::{self, Integrity},
     instance::without_memory_settings,
     script_run::{ScriptRun, run_script},
+    sequels::{self, ContinuedWal},
     wal_reader::{Target, WalError, WalReader},
 };
 use crate::{
     runtime::one_off::{OneOff, OneOffError},
-    volume_jobs::{Failed, Repository, background, progress},
+    volume_jobs::{Archive, Failed, background, progress},
     volumes::{Volume, job_memory::Work},
 };
 use holdfast_agent_host::tenant::Tenant;
@@ -42,13 +43,20 @@ impl From<WalError> for Failed {
 
 /// Works with the WAL after a base backup, in the background.
 pub(super) async fn with_wal<T: Send + 'static>(
-    repository: &Repository,
+    archive: &Archive,
     base: WalStart,
     work: impl FnOnce(WalReader<'_>) -> Result<T, WalError> + Send + 'static,
 ) -> Result<T, Failed> {
-    let done = repository.call(move |repository| match WalReader::open(repository, base).and_then(work) {
-        Err(WalError::Store(error)) => Err(error),
-        done => Ok(done),
+    let sequels = archive.sequels.clone();
+    let done = archive.repository.call(move |repository| {
+        let mut store = ContinuedWal::new(repository, base.series);
+        for (sequel, repository) in &sequels {
+            store.continue_in(repository.opened(), sequel);
+        }
+        match WalReader::open(&store, base).and_then(work) {
+            Err(WalError::Store(error)) => Err(error),
+            done => Ok(done),
+        }
     });
     Ok(done.await??)
 }
@@ -137,7 +145,7 @@ impl Tool<'_> {
     pub(super) async fn replay(
         self,
         verb: &str,
-        repository: &Repository,
+        archive: &Archive,
         wal: Option<(WalStart, Target)>,
     ) -> Result<(), Failed> {
         const NAME: &str = "the recovery of PostgreSQL";
@@ -145,10 +153,14 @@ impl Tool<'_> {
 
         let (input, output) = std::io::pipe().map_err(|error| error.to_string())?;
         let own = Arc::clone(self.volume);
-        let send = with_wal(repository, base, move |mut wal| {
+        let send = with_wal(archive, base, move |mut wal| {
             wal.send(target.cut, output, progress(&own, "replaying its WAL"))
         });
-        let arguments = [verb, &target.record.to_string()];
+        let promotions = archive.sequels.iter().map(|(sequel, _)| sequel);
+        let timelines = sequels::timeline_arguments(base.timeline, promotions, target.cut);
+        let position = target.record.to_string();
+        let mut arguments = vec![verb, &position];
+        arguments.extend(timelines.iter().map(String::as_str));
         let (sent, ran) = tokio::join!(send, self.run(NAME, &arguments, Some(input.into())));
         sent.and(ran)
     }
@@ -178,7 +190,7 @@ fn judge(name: &str, run: ScriptRun) -> Result<(), Failed> {
 
 /// Finds where the replay after a backup ends; `None` if no WAL is replayed.
 pub(super) async fn find_target(
-    repository: &Repository,
+    archive: &Archive,
     base: Option<WalStart>,
     replay: Option<Replay>,
 ) -> Result<Option<(WalStart, Target)>, Failed> {
@@ -189,7 +201,7 @@ pub(super) async fn find_target(
     }
 
     let (Some(base), Some(replay)) = (base, replay) else { return Ok(None) };
-    let target = with_wal(repository, base, move |mut wal| wal.target(replay)).await?;
+    let target = with_wal(archive, base, move |mut wal| wal.target(replay)).await?;
     Ok(Some((base, target)))
 }
 

@@ -48,6 +48,11 @@ pub(super) struct Target {
 pub(super) trait WalStore: Sync {
     fn list_wal(&self) -> Result<Vec<WalChunk>, holdfast_restic::Error>;
     fn read_wal(&self, chunk: WalChunk) -> Result<Vec<u8>, holdfast_restic::Error>;
+
+    /// The timeline that a promotion has begun in or before a segment, for a replay that ends at `cut`.
+    fn later_timeline(&self, _segment: Lsn, _cut: Lsn) -> Option<u32> {
+        None
+    }
 }
 
 impl WalStore for Repository {
@@ -168,9 +173,11 @@ impl<'a> WalReader<'a> {
         progress: impl Fn(u64, u64),
     ) -> Result<(), WalError> {
         let base = self.base;
+        let store = self.repository;
         self.read(base.lsn, cut, |start, bytes, _| {
+            let timeline = store.later_timeline(start, cut).unwrap_or(base.timeline);
             progress(start.0 - base.lsn.0, cut.0 - base.lsn.0);
-            writeln!(to, "{} {}", start.file_name(base.timeline), bytes.len())
+            writeln!(to, "{} {}", start.file_name(timeline), bytes.len())
                 .and_then(|()| to.write_all(bytes))
                 .is_ok()
         })

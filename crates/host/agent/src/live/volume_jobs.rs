@@ -242,6 +242,7 @@ async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
         repository: backup.repository.clone(),
         id: "latest".into(),
         cluster: Some(cluster.into()),
+        sequels: Vec::new(),
     };
     let (image, report) = host.restore(2, origin("test")).await;
     assert_eq!(
@@ -428,7 +429,9 @@ async fn backup_reads_only_changes_and_a_full_read_reports_a_mismatch() {
     std::fs::write(host.in_volume("notes"), "new").expect("written");
     host.back_up().await;
     let Backup { repository, id, .. } = host.prove().await;
-    let (image, _) = host.restore(2, Origin::Backup { repository, id, cluster: None, replay: None }).await;
+    let (image, _) = host
+        .restore(2, Origin::Backup { repository, id, cluster: None, replay: None, sequels: Vec::new() })
+        .await;
     assert!(in_image(&image, "table") == table && in_image(&image, "notes") == b"new");
     assert_eq!(host.report().backup_failure, None);
 

@@ -154,8 +154,18 @@ async fn prune_wal(volume: &Arc<Volume>, repository: &Repository) -> Result<(), 
 
     // By the backup before the newest, so that one pause or one wrong clock expires nothing.
     let since = before.at.min(newest.at).minus(policy.wal_span());
+
+    // The backups of a former primary need the WAL from before this volume's first backup.
+    if record.report.archive.sequel.as_ref().is_some_and(|sequel| sequel.at >= since) {
+        return Ok(());
+    }
+
     let kept_from = record.report.archive.kept_from.max(Some(since)).min(Some(newest.at));
-    volume.update(move |record| record.report.archive.kept_from = kept_from).await?;
+    let expire = volume.update(move |record| {
+        record.report.archive.kept_from = kept_from;
+        record.report.archive.sequel = None;
+    });
+    expire.await?;
 
     let open = record.report.archive.open.or(Some(newest.at.as_ms()));
     repository.call(move |repository| repository.prune_wal(since, open)).await
@@ -224,6 +234,11 @@ async fn back_up(
         let after_snapshot = SystemClock.now().plus(DurationMs::from_ms(1));
         series.start_of_backup(after_snapshot)
     });
+
+    if let Err(error) = database.after_snapshot(volume).await {
+        incremental::keep_or_remove_snapshot(volume, None).await;
+        return Err(error);
+    }
 
     let owned_volume = Arc::clone(volume);
     let plan = volume.plan.borrow().clone();

@@ -214,7 +214,7 @@ fn copy_out(
         }
         Some(CopySource::Snapshot(number)) => pool.mount_snapshot(volume.id, *number),
         Some(CopySource::Backup { repository, id }) => {
-            let wanted = WantedBackup { repository, id, cluster: None, replay: None };
+            let wanted = WantedBackup { repository, id, cluster: None, replay: None, sequels: &[] };
             let restored = restore_for_reading(volume, wanted, cancel);
             tokio_handle.block_on(restored).map_err(|error| io::Error::other(error.text()))?;
             pool.mount_restored(volume.id)

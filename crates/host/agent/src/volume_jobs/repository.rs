@@ -113,6 +113,11 @@ impl Repository {
         &self.store.url
     }
 
+    /// The repository itself, for work in the [`Self::call`] of another one.
+    pub(crate) fn opened(&self) -> &holdfast_restic::Repository {
+        &self.opened
+    }
+
     /// Whether new backups of the volume still go here, with these credentials.
     pub(crate) fn is_current(&self, volume: &Volume) -> bool {
         volume.jobs.store.lock().as_ref() == Some(&self.store)

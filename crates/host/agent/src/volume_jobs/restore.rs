@@ -2,14 +2,14 @@
 
 use super::{
     background::{background, progress},
-    database_steps::DatabaseSteps,
+    database_steps::{Archive, DatabaseSteps},
     error::Failed,
     repository::Repository,
 };
 use crate::volumes::Volume;
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_types::{
-    database::{Replay, WalBreak},
+    database::{Replay, WalBreak, WalSequel},
     limits,
     volume::{Backup, Damage, PREFERRED_BACKUP},
 };
@@ -23,6 +23,7 @@ pub(crate) struct WantedBackup<'a> {
     pub(crate) id: &'a str,
     pub(crate) cluster: Option<&'a str>,
     pub(crate) replay: Option<Replay>,
+    pub(crate) sequels: &'a [WalSequel],
 }
 
 /// Creates a volume from a backup, at the size of the backup. It exists only once it is whole.
@@ -94,7 +95,8 @@ async fn restore_volume(
         if volume.plan.borrow().database.is_none() {
             return restore_to_image(volume, &repository, &backup, volume.id.into(), "restoring").await;
         }
-        database.restore(volume, &repository, &backup, wanted.replay, cancel).await
+        let archive = Archive { repository, sequels: open_sequels(volume, wanted.sequels, cancel).await? };
+        database.restore(volume, &archive, &backup, wanted.replay, cancel).await
     };
     let restored = restored.await;
 
@@ -115,6 +117,24 @@ async fn restore_volume(
         return restored;
     }
     remove_if_failed(volume, restored).await
+}
+
+async fn open_sequels(
+    volume: &Arc<Volume>,
+    sequels: &[WalSequel],
+    cancel: &CancellationToken,
+) -> Result<Vec<(WalSequel, Repository)>, Failed> {
+    let mut opened = Vec::new();
+    for sequel in sequels {
+        let repository =
+            Repository::open(volume, Some(&sequel.repository), holdfast_restic::Repository::open, cancel)
+                .await;
+        // Whatever is wrong with it, the base backup is not damaged.
+        let repository =
+            repository.map_err(|error| format!("cannot read the WAL from after a promotion: {error}"))?;
+        opened.push((sequel.clone(), repository));
+    }
+    Ok(opened)
 }
 
 /// Removes what a failed attempt has left of a volume that was never ready.

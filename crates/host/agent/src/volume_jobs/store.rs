@@ -13,14 +13,29 @@ use std::{path::PathBuf, sync::Arc};
 /// How often an agent asks whether the backup store of a volume has changed.
 pub(super) const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
 
+/// How often a volume without a copy asks a server that does not answer in time. The server derives a password for each repository
+/// that a restore reads, and keeps those that it has derived.
+const FIRST_FETCH_ATTEMPTS: u32 = 6;
+
+async fn fetch(volume: &Arc<Volume>) -> Result<Option<RepositoryAccess>, String> {
+    for _ in 0..FIRST_FETCH_ATTEMPTS {
+        let request = volume.context.link.backup_store(volume.id);
+        if let Ok(answer) = tokio::time::timeout(CREDENTIALS_FETCH_TIMEOUT.into(), request).await {
+            return answer.map_err(|error| error.to_string());
+        }
+
+        let owned_volume = Arc::clone(volume);
+        if !blocking(move || matches!(read(&owned_volume), Ok(None))).await {
+            break;
+        }
+    }
+    Err(format!("no answer within {CREDENTIALS_FETCH_TIMEOUT}"))
+}
+
 /// Fetches the address and credentials of the volume's backup store, and keeps a copy on disk. Falls back to that copy
 /// if no server answers.
 pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed> {
-    let request = volume.context.link.backup_store(volume.id);
-    let answer = match tokio::time::timeout(CREDENTIALS_FETCH_TIMEOUT.into(), request).await {
-        Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {}", CREDENTIALS_FETCH_TIMEOUT)),
-    };
+    let answer = fetch(volume).await;
 
     let owned_volume = Arc::clone(volume);
     // An answer from a server replaces the copy on disk. Without an answer, that copy is used.

@@ -9,7 +9,7 @@ use super::{
 };
 use holdfast_types::{
     Timestamp,
-    database::{DatabaseUsage, SERIES_MAX, WalEnd, WalStart},
+    database::{DatabaseUsage, SERIES_MAX, WalEnd, WalSequel, WalStart},
 };
 use std::sync::Arc;
 
@@ -27,9 +27,16 @@ pub(crate) fn current(volume: &Volume) -> Option<Series> {
     Some(Series { end: live.map_or(series.end, |(_, end)| end), ..series })
 }
 
-/// Records a new series, which makes a backup due.
-pub(crate) async fn begin(volume: &Arc<Volume>, series: Series) -> Result<(), RecordError> {
+/// Records a new series, which makes a backup due. It has a `sequel` if it goes on from the archive of a former primary.
+pub(crate) async fn begin(
+    volume: &Arc<Volume>,
+    series: Series,
+    sequel: Option<WalSequel>,
+) -> Result<(), RecordError> {
     let begun = volume.update(|record| {
+        if sequel.is_some() {
+            record.report.archive.sequel = sequel;
+        }
         record.report.archive.open = Some(series.id);
         record.jobs.series = Some(series);
         record.jobs.schedule.backup.failed = None;

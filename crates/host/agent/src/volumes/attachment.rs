@@ -298,7 +298,7 @@ impl Attachment {
     /// Whether this instance is new to a volume in a way that a user may want to undo.
     fn needs_snapshot(&self, claim: &Claim) -> bool {
         // Others may be writing to a shared volume, so a snapshot would not be from before this release.
-        if claim.is_shared || self.has_snapshot {
+        if claim.is_shared || self.has_snapshot || claim.volume.is_standby() {
             return false;
         }
 

@@ -3,7 +3,9 @@
 use crate::metrics::NamedCount;
 use holdfast_agent_host::tenant::{Slot, Tenant, TenantPool};
 use holdfast_os::SealingKey;
-use holdfast_types::{database::DatabaseUsage, volume::BackupStore, volume_move::Progress};
+use holdfast_types::{
+    database::DatabaseUsage, standby::PairStatus, volume::BackupStore, volume_move::Progress,
+};
 use std::{
     sync::{
         Arc,
@@ -38,6 +40,10 @@ pub(crate) struct JobState {
     pub(crate) store: parking_lot::Mutex<Option<BackupStore>>,
     /// What the archiver has last seen of a database.
     pub(crate) database: watch::Sender<DatabaseUsage>,
+    /// Held while the agent sets its password in a database and logs in with it.
+    pub(crate) logging_in: Mutex<()>,
+    /// Present while its database has a role in a pair.
+    pub(crate) pair: parking_lot::Mutex<Option<PairStatus>>,
     /// Notified when the archiver is not to wait for its next round.
     pub(crate) upload_wanted: Notify,
     /// Notified when a series of WAL needs its base backup.
@@ -61,6 +67,8 @@ pub(crate) struct Node {
     pub(crate) key: parking_lot::Mutex<Option<SealingKey>>,
     /// The time up to which the moves from this node have used their share of the disk and the link.
     pub(crate) moves_booked_until: parking_lot::Mutex<Instant>,
+    /// Notified when the leader has to learn the state of a pair at once.
+    pub(crate) lease_wanted: Notify,
     pub(crate) backups: Counter,
     pub(crate) verifications: Counter,
 }
@@ -79,6 +87,7 @@ impl Default for Node {
             restores: TenantPool::new("restores", NODE_RESTORES),
             key: parking_lot::Mutex::default(),
             moves_booked_until: parking_lot::Mutex::new(Instant::now()),
+            lease_wanted: Notify::new(),
             backups: Counter::default(),
             verifications: Counter::default(),
         }

@@ -162,6 +162,10 @@ impl Lifecycle<'_> {
             _ if self.record.get().is_fenced => return Ok(Next::Nothing),
             None => {}
             Some(Origin::Empty) => self.storage.create(self.id, self.plan.size)?,
+            Some(Origin::Standby { .. }) => {
+                self.record.update(|record| record.is_standby = true)?;
+                self.storage.create(self.id, self.plan.size)?;
+            }
             Some(Origin::Snapshot { volume, number }) => {
                 self.storage.create_from_snapshot(self.id, *volume, *number)?;
             }

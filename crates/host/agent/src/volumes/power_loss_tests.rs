@@ -150,6 +150,7 @@ impl SimHost {
                 id: "latest".into(),
                 cluster: None,
                 replay: None,
+                sequels: Vec::new(),
             },
         ];
         let known = |(origin, number)| VolumeModel {

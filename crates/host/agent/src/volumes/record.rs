@@ -35,6 +35,9 @@ pub(crate) struct Record {
     /// The volume whose data a move has brought into this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) moved_from: Option<VolumeId>,
+    /// It was made for a standby, and its files are not yet those of a promoted database.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_standby: bool,
     /// The instance that has it, or had it last. Of a shared volume: the last of the process that runs its commands.
     pub(crate) writer: Option<Writer>,
     /// The volume's usage at earlier times.
@@ -99,6 +102,12 @@ impl Record {
     pub(crate) fn note_move_from(&mut self, old_volume: VolumeId) {
         self.moved_from = Some(old_volume);
         self.jobs.mark_used(Timestamp::ZERO);
+    }
+
+    /// Notes that its standby has become a primary. Its first backup waits a moment for its archive of WAL to begin.
+    pub(crate) fn note_promotion(&mut self, now: Timestamp) {
+        self.is_standby = false;
+        self.jobs.schedule.used_since = Some(now);
     }
 
     /// Notes the number of the last round's snapshot, so that no other snapshot gets it.

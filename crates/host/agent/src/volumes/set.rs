@@ -166,9 +166,15 @@ impl Volumes {
         all.filter(|(_, report)| report.sequence > 0).collect()
     }
 
-    /// Room and usage at the last measurement. Does not block.
+    /// Room and usage at the last measurement, and the present state of pairs. Does not block.
     pub(crate) fn measured(&self) -> NodeVolumes {
-        self.measured.lock().clone()
+        let mut measured = self.measured.lock().clone();
+        for volume in self.planned() {
+            if let Some(status) = *volume.jobs.pair.lock() {
+                measured.pairs.insert(volume.id, status);
+            }
+        }
+        measured
     }
 
     /// The conditions of the planned volumes.
@@ -269,7 +275,7 @@ impl Volumes {
         if !has_same_volumes || estimated_moves(&measured.usage) != estimated_moves(&usage) {
             self.room_changed.notify_one();
         }
-        *measured = NodeVolumes { room, unsupported, usage };
+        *measured = NodeVolumes { room, unsupported, usage, pairs: BTreeMap::new() };
     }
 }
 

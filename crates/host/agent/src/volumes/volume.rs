@@ -283,6 +283,11 @@ impl Volume {
         }
     }
 
+    /// Whether its database is a standby, or is being promoted. A snapshot of it could not be restored.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.record().is_standby || self.plan.borrow().is_standby()
+    }
+
     /// A claim that is not held.
     pub(super) fn claim(self: &Arc<Self>) -> Claim {
         self.state.send_if_modified(|state| {
@@ -324,7 +329,9 @@ impl Volume {
             return Some(self.error(Reason::VolumeUnavailable, "is being moved to another node"));
         }
         if desired == DesiredVolume::Fenced || record.is_fenced {
-            return Some(self.error(Reason::VolumeUnavailable, "was replaced by a restore"));
+            return Some(
+                self.error(Reason::VolumeUnavailable, "was replaced by a restore, a move or a promotion"),
+            );
         }
 
         // The damage is either in the record already, or was found so recently that it is only in memory.

@@ -221,6 +221,8 @@ operations! {
     /// Upgrade a database to a higher major version, and fence the old data
     DATABASE_UPGRADE: Act<crate::DatabaseUpgradeRequest> =
         guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/upgrade") => Volume;
+    /// Make the standby of a database its primary
+    DATABASE_PROMOTE: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/promote") => Nothing;
     /// Delete a volume with its snapshots
     VOLUME_DELETE: Act<crate::VolumeDeleteRequest> =
         guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/delete") => Nothing;

@@ -287,6 +287,7 @@ fn is_same_process(old: &Process, new: &Process) -> bool {
         (Some(old_database), Some(new_database)) => Some(manifest::Database {
             copy_from: new_database.copy_from.clone(),
             copy_to_previews: new_database.copy_to_previews,
+            standby: new_database.standby,
             ..old_database.clone()
         }),
         _ => None,

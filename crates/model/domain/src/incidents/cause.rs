@@ -35,6 +35,8 @@ pub enum EnvPart {
     Task(Name),
     /// A change has stalled, or waits for a user.
     Waiting,
+    /// The database with this name has no standby that could take over.
+    Standby(String),
 }
 
 /// One problem of an incident. Stored: see [`crate::Event`].

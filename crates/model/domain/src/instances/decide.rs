@@ -253,7 +253,7 @@ fn is_kept_by_deploy(state: &State, id: InstanceId, instance: &Instance, target:
 /// How many other instances of its process are ready, on the route to an instance that has the fewest.
 fn count_other_ready_instances(state: &State, id: InstanceId, instance: &Instance) -> usize {
     let mut ready_by_release = BTreeMap::<ReleaseId, usize>::new();
-    for (other_id, other) in state.instances_of(instance.env) {
+    for (other_id, other) in state.replicas_of(instance.env) {
         if other_id != id && other.process == instance.process && other.state == InstanceState::Ready {
             *ready_by_release.entry(other.release).or_default() += 1;
         }

@@ -112,6 +112,8 @@ pub struct Instance {
     pub process: Name,
     /// Whether it is a [run](crate::runs), and no replica. A run is never ready.
     pub is_run: bool,
+    /// Whether it runs the [standby](crate::volumes::standby) of a database, and is no replica until that is promoted.
+    pub is_standby: bool,
     pub release: ReleaseId,
     /// The deploy that wanted it.
     pub deploy: DeployId,
@@ -297,6 +299,7 @@ impl State {
         let build_workload = self.build(id).map(|build| build.workload());
         let is_build = build_workload.is_some();
         let is_run = self.runs.get(id).is_some();
+        let is_standby = self.volumes.of_instance(id).any(|(_, volume)| volume.is_standby());
 
         // A build has no deploy, so it gets the newest secrets.
         let secrets = if is_build {
@@ -323,6 +326,7 @@ impl State {
             env,
             process,
             is_run,
+            is_standby,
             when_idle,
             release,
             deploy,

@@ -324,7 +324,7 @@ impl State {
 
     /// Whether an instance counts as ready for users. One on an offline node does not, though that was its last report.
     pub fn counts_as_ready(&self, instance: &Instance) -> bool {
-        instance.state == InstanceState::Ready && self.is_reachable(instance.node)
+        instance.state == InstanceState::Ready && !instance.is_standby && self.is_reachable(instance.node)
     }
 
     /// The name of a node, or its id if it was removed.

@@ -264,6 +264,7 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
             (false, false) => has_ipv4,
             _ => false,
         };
+        let takes_clients = is_connected && !instance.is_standby;
         let ipv4 = match state.nodes.get(&instance.node) {
             Some(node) if has_ipv4 => node.ipv4_of(instance),
             _ => None,
@@ -274,8 +275,9 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
             process: instance.process.clone(),
             address: instance.address,
             ipv4,
-            ready: instance.state == InstanceState::Ready && is_connected,
-            starting: instance.state == InstanceState::Booting && !instance.is_run && is_connected,
+            ready: instance.state == InstanceState::Ready && takes_clients,
+            starting: instance.state == InstanceState::Booting && !instance.is_run && takes_clients,
+            is_deposed: !instance.is_live() && state.is_deposed(instance_id),
             host_name: instance.host_name.clone(),
         });
     }

@@ -288,7 +288,7 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
     let wanted: u32 = state.wanted(env).values().sum();
 
     let mut ready_by_release = BTreeMap::<u32, u32>::new();
-    for (_, instance) in state.instances_of(env_id) {
+    for (_, instance) in state.replicas_of(env_id) {
         if instance.state != InstanceState::Ready {
             continue;
         }

@@ -34,6 +34,12 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
     }
     let name = volume.short_name();
     let command = Advice::MoveDataOff { node: state.node_name(node) };
+    if volume.standby().is_some() && state.promotion_obstacle(volume).is_none() {
+        let promote = Advice::Promote { database: name.clone() };
+        return Some(format!(
+            "it stays, because volume {name} is on this node; to let its standby take over, run {promote}; to move it, run {command}"
+        ));
+    }
     Some(format!("it stays, because volume {name} is on this node; to move it, run {command}"))
 }
 

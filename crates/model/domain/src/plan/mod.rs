@@ -16,7 +16,7 @@
 //! - an instance on an offline node is given up only when enough others are available. A `unique` one is replaced only
 //!   when it is known to have stopped.
 //! - an instance with volumes runs only on their node. One that has a volume to itself is replaced only by a hand-over
-//!   or a move, which stop it first.
+//!   or a move, which stop it first, or by the promotion of its standby.
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
@@ -36,11 +36,13 @@ mod explain_volumes;
 mod memory_caps;
 mod node_drains;
 mod node_liveness;
+mod pair_view;
 mod process_order;
 mod rollout;
 mod service_address_acks;
 mod shared_volumes;
 mod spread;
+mod standbys;
 mod symptoms;
 mod task_runs;
 mod verdict;
@@ -64,6 +66,7 @@ pub use explain_placement::{Candidate, candidates};
 pub use memory_caps::memory_caps;
 pub use node_drains::{Drain, drain};
 pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
+pub use pair_view::{PairView, PlannedPromotion};
 pub use rollout::{Round, next_wake, rollout};
 pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, Verdicts};

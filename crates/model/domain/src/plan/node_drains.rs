@@ -86,6 +86,12 @@ fn why_stuck(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: No
             return Some(instance_wait(inventory, replica).to_string());
         }
     }
+    if let Some(text) = inventory.staying_standby_text(name, node) {
+        return Some(text);
+    }
+    if inventory.drains_by_switchover(name) {
+        return None;
+    }
     if let Some(text) = staying_text(inventory, group, node) {
         return Some(text);
     }

@@ -61,6 +61,7 @@ impl Round {
         let Some(inventory) = self.inventory(state, env, observed, now) else { return Vec::new() };
         let mut pass = Pass { inventory: &inventory, steps: Vec::new(), round: self };
 
+        pass.reconcile_standbys();
         pass.release_drained();
         if pass.reconcile_moves() {
             return pass.bounded();

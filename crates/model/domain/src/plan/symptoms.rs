@@ -408,7 +408,8 @@ fn held_up_job(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> Opti
     if volume.is_current() {
         return memory_wait.map(|why| (VolumeFault::Unproven, format!("volume {label}: {why}")));
     }
-    if !volume.is_pending || volume.is_unfinished_move() || volume.desired != DesiredVolume::Active {
+    let is_restore = volume.is_pending && !volume.is_unfinished_move() && !volume.is_standby();
+    if !is_restore || volume.desired != DesiredVolume::Active {
         return None;
     }
 

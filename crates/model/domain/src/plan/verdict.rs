@@ -82,6 +82,7 @@ impl<'a> Verdicts<'a> {
         let is_leader = self.network.is_some();
         if let Some(network) = &self.network {
             reasons.extend(symptoms::of_instances(&inventory));
+            reasons.extend(inventory.standby_lines());
             reasons.extend(answer_lines(&inventory));
             reasons.extend(symptoms::of_sleep(&inventory));
             reasons.extend(network.symptoms(&inventory, &reasons));

@@ -170,7 +170,8 @@ impl Pass<'_, '_> {
         let Inventory { state, observed, now, env_id: env, .. } = *inventory;
         let must_wait = group.held_back.is_some()
             || inventory.backoff_until().is_some()
-            || inventory.awaits_other_processes();
+            || inventory.awaits_other_processes()
+            || inventory.deploys_by_switchover(name);
         if must_wait {
             return;
         }

@@ -7,9 +7,9 @@ use crate::{
 use holdfast_types::{
     ByteSize, EnvId, Name, OrgId,
     quota::{Amounts, Resource},
-    volume::{DesiredVolume, Task},
+    volume::DesiredVolume,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The use of one resource.
 #[derive(Clone, Copy, Default)]
@@ -118,8 +118,31 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     let declared = replicas.max(runs.of_deploys).max(largest_task);
 
     // Add the memory that hosts have not given back yet. Count at least what failed deploys have left running.
-    let counted = (declared + above_new_caps).max(left_by_failures);
+    let not_given_back = above_new_caps + above_declared_standbys(state, id, resource);
+    let counted = (declared + not_given_back).max(left_by_failures);
     Usage { declared: declared + runs.others, counted: counted + runs.others, held }
+}
+
+/// What the standbys of an environment hold beyond the memory that their databases declare.
+///
+/// A standby gets a smaller cap only after the deploy, and not at all while its primary is unwell.
+fn above_declared_standbys(state: &State, env: EnvId, resource: Resource) -> u64 {
+    let mut above = 0;
+    for (_, volume) in state.volumes.of_env(env).filter(|(_, volume)| volume.is_standby()) {
+        let mut declared = 0;
+        for demand in state.demands(env) {
+            if let Some(process) = demand.manifest.processes.get(&volume.name) {
+                declared = declared.max(cost_of(resource, state.replica_memory(env, &volume.name, process)));
+            }
+        }
+
+        for instance in volume.instances.iter().filter_map(|id| state.instances.get(id)) {
+            if instance.is_live() {
+                above += cost_of(resource, state.settled_memory(instance)).saturating_sub(declared);
+            }
+        }
+    }
+    above
 }
 
 /// What all replicas of a demand take of a quota.
@@ -127,7 +150,8 @@ fn demand_cost(state: &State, env: EnvId, demand: &Demand<'_>, resource: Resourc
     let mut cost = 0;
     for (name, count) in &demand.counts {
         let memory = state.replica_memory(env, name, &demand.manifest.processes[name]);
-        cost += cost_of(resource, memory) * u64::from(*count);
+        let has_standby = *count > 0 && state.declared_standby(env, demand.manifest, name).is_some();
+        cost += cost_of(resource, memory) * (u64::from(*count) + u64::from(has_standby));
     }
     cost
 }
@@ -187,8 +211,12 @@ fn largest_deploy_task(state: &State, id: EnvId, env: &Environment) -> Option<By
 fn volume_space(state: &State, env: EnvId) -> Usage {
     // Collect the sizes that the manifests declare, by volume name and replica.
     let mut planned = BTreeMap::<(&Name, u32), u64>::new();
+    let mut with_standby = BTreeSet::new();
     for (release, Demand { manifest, counts }) in state.demands_by_release(env) {
         for volume in &manifest.volumes {
+            if state.declared_standby(env, manifest, &volume.name).is_some() {
+                with_standby.insert(release.volume_names.current_name(&volume.name));
+            }
             for replica in 0..volume.count(&counts) {
                 // A volume may have been renamed since this release declared it.
                 let name = release.volume_names.current_name(&volume.name);
@@ -202,7 +230,14 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
     let mut snapshot_bytes = 0;
     for (_, volume) in state.volumes.of_env(env) {
-        if volume.desired == DesiredVolume::Deleted || state.is_passing_copy(volume) {
+        if volume.desired == DesiredVolume::Deleted || volume.is_standby() {
+            continue;
+        }
+        if state.is_passing_copy(volume) {
+            // Otherwise a promotion would make room for as many snapshots again.
+            if volume.is_former_primary() {
+                snapshot_bytes = volume.snapshot_space(volume.size.bytes()).saturating_add(snapshot_bytes);
+            }
             continue;
         }
 
@@ -214,19 +249,20 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
             size = size.max(planned_size);
         }
         copies.entry(key).or_default().push(size);
-
-        // The snapshots that Holdfast takes before a release are free.
-        let taken =
-            volume.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
-        let waiting = volume.tasks.values().filter(|task| **task == Task::Snapshot).count();
-        snapshot_bytes = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshot_bytes);
+        snapshot_bytes = volume.snapshot_space(size).saturating_add(snapshot_bytes);
     }
 
     // The loop has removed the existing volumes from `planned`. Add the rest, which are declared but do not exist yet.
     for (key, size) in planned {
         copies.entry(key).or_default().push(size);
     }
-    let counted = copies.values().flatten().copied().fold(snapshot_bytes, u64::saturating_add);
+    let mut counted = copies.values().flatten().copied().fold(snapshot_bytes, u64::saturating_add);
+
+    // A standby is as large as its primary, and counts from the moment a deploy declares it.
+    for name in with_standby {
+        let size = copies.get(&(name, 0)).and_then(|sizes| sizes.iter().max());
+        counted = counted.saturating_add(size.copied().unwrap_or(0));
+    }
 
     // Leave one extra copy of each volume out of `declared`, so that a restore works even at the quota.
     let extra_copies: u64 =

@@ -283,7 +283,8 @@ impl ActivityIndex {
             Event::Volume(
                 VolumeEvent::RestoreStarted { restore, .. }
                 | VolumeEvent::CopyStarted { restore, .. }
-                | VolumeEvent::MoveTargetCreated { restore, .. },
+                | VolumeEvent::MoveTargetCreated { restore, .. }
+                | VolumeEvent::StandbyCreated { restore, .. },
             ) => replica_name(&restore.name, restore.replica),
             Event::NodeEnrolled { name, .. }
             | Event::Webhook(

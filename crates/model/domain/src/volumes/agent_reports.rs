@@ -41,6 +41,7 @@ pub(super) fn decide(
         report.damage = Damage::default();
         report.replayed = None;
         report.move_hashes = MoveHashes::default();
+        report.archive.sequel = None;
     }
 
     // A report with an old sequence number is ignored, with one exception. An agent that has lost its data restarts
@@ -58,6 +59,7 @@ pub(super) fn decide(
     // The planner finishes a move, because all its volumes take their names together.
     let finishes_restore = volume.is_pending
         && !volume.is_unfinished_move()
+        && !volume.is_standby()
         && changes.contains(&VolumeChange::Condition(Condition::Ready));
 
     let mut events = Vec::new();
@@ -108,6 +110,10 @@ fn truncated(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     at_most("breaks of WAL in a report", report.damage.wal.len(), Damage::BREAKS_MAX)?;
     for id in &report.damage.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
+    }
+
+    if let Some(sequel) = &report.archive.sequel {
+        at_most("bytes of a repository's URL", sequel.repository.len(), 2 * BACKUP_STORE_URL_BYTES)?;
     }
 
     while report.results.len() > 4 * limits::VOLUME_TASKS {
@@ -419,6 +425,8 @@ impl Volume {
                         .map(|backup| backup.at)
                         .max();
                     self.pruned_until = self.pruned_until.max(newest_removed);
+                    // The WAL from before its first backup is pruned with them.
+                    report.archive.sequel = None;
                 }
                 report.backups.retain(|backup| !ids.contains(&backup.id));
             }

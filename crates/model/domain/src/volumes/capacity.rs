@@ -10,6 +10,7 @@ use crate::{
 use holdfast_types::{
     ByteSize, EnvId, NodeId, VolumeId,
     plan::{NodeRole, Reason},
+    standby::PairStatus,
     volume::{DesiredVolume, NodeVolumes, Usage},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -51,6 +52,11 @@ impl Rooms {
     /// How full a volume on this node is.
     pub(super) fn usage(&self, node: NodeId, volume: VolumeId) -> Option<&Usage> {
         self.0.get(&node)?.volumes.as_ref()?.usage.get(&volume)
+    }
+
+    /// What the agent of a node sees of a database that has a role in a pair.
+    pub(super) fn pair_status(&self, node: NodeId, volume: VolumeId) -> Option<PairStatus> {
+        self.0.get(&node)?.volumes.as_ref()?.pairs.get(&volume).copied()
     }
 
     /// The room on a node, whether it takes new volumes or not.

@@ -13,10 +13,10 @@ use crate::{
     state::{Release, State},
 };
 use holdfast_types::{
-    DeployId, EnvId, InstanceId, Name, StopSignal, Timestamp, VolumeId,
+    DeployId, DurationMs, EnvId, InstanceId, Name, StopSignal, Timestamp, VolumeId,
     advice::{Advice, DatabaseSource},
     database::script,
-    manifest::{Database, Manifest, Process},
+    manifest::{Database, Health, Manifest, Process},
     plan::{Change, InstanceSpec},
     volume::{Condition, Origin},
 };
@@ -24,6 +24,8 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 /// Where the random bits of new volumes begin, after those of an apply and its routes.
 const FIRST_VOLUME_BITS: u64 = 1 << 16;
+/// How long a standby may take to copy its primary.
+const COPY_GRACE: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 
 /// Validates the databases of the deploy that `decision` starts, if any.
 ///
@@ -82,6 +84,13 @@ fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind
     const MOVE_ADVICE: &str =
         "give the new database another name, and move the data with holdfast db import FILE";
     let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
+
+    for (name, _) in manifest.databases() {
+        if manifest.sleeps() && state.declared_standby(env, manifest, name).is_some() {
+            let problem = "cannot have a standby, because an app that may sleep runs on one host";
+            return Err(database_refusal(name, problem, "remove either standby or sleep_after"));
+        }
+    }
 
     for name in manifest.volumes.iter().map(|volume| &volume.name) {
         // A database, its process and its volume all have the same name.
@@ -305,6 +314,16 @@ impl State {
         spec.user = Some("postgres".to_owned());
         spec.stop_signal = Some(StopSignal::INT);
         spec.health = Some(Database::health());
+
+        // A specification never changes, so this stays after a promotion. The script copies only into an empty volume.
+        if self
+            .volumes
+            .of_instance(instance)
+            .any(|(_, volume)| matches!(volume.origin, Origin::Standby { .. }))
+        {
+            spec.command = script(&["start-copy"]);
+            spec.health = Some(Health { grace: COPY_GRACE, ..Database::health() });
+        }
     }
 
     /// Notes the image and the settings with which a database has last answered.

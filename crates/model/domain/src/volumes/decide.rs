@@ -62,6 +62,7 @@ pub(crate) fn decide(
             databases::restore_beside(state, apply, restore, rooms, context)
         }
         VolumeCommand::Move(command) => super::moves::decide(state, command, context),
+        VolumeCommand::Pair(command) => super::standby::decide(state, command, context),
         VolumeCommand::Delete { volume, force, shown, confirmed } => {
             delete(state, *volume, *force, shown, confirmed)
         }
@@ -126,7 +127,7 @@ pub(super) fn busy(volume: &Volume, is: impl Into<String>, instead: impl Into<St
     VolumeRefusal::Busy { volume: volume.short_name(), is: is.into(), instead: instead.into() }.into()
 }
 
-pub(super) fn database_refusal(name: &Name, is: impl Into<String>, instead: impl Into<String>) -> Rejection {
+pub(crate) fn database_refusal(name: &Name, is: impl Into<String>, instead: impl Into<String>) -> Rejection {
     VolumeRefusal::Database { name: name.clone(), is: is.into(), instead: instead.into() }.into()
 }
 
@@ -209,6 +210,7 @@ fn find_usable<'a>(
         (DesiredVolume::Fenced, _) => "fenced",
         (_, Condition::Damaged(_)) => "damaged",
         _ if volume.is_unfinished_move() => "being moved",
+        _ if volume.is_standby() => "a standby",
         _ if volume.is_pending => "being restored",
         _ => return Ok(volume),
     };
@@ -373,6 +375,10 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     if volume.is_unfinished_move() {
         return Err(restore_in_progress(state, volume, id));
     }
+    if volume.is_standby() {
+        let instead = format!("to remove it, take standby out of [databases.{name}] and apply the manifest");
+        return Err(busy(volume, "is a standby", instead));
+    }
     if let Some(process) = attached_to(state, volume) {
         let instead = if volume.is_current() && volume.database.is_some() {
             format!("remove [databases.{name}] from the manifest and apply it, which keeps the data")
@@ -469,7 +475,8 @@ fn remaining<'a>(
 
 impl State {
     /// Rejects the removal of a node that has volumes. Fenced and kept ones go with an offline node, and a
-    /// volume that is both goes with any node. So does the old volume of a move that has arrived intact.
+    /// volume that is both goes with any node. So do a standby, a former primary, and the old volume of a move that has
+    /// arrived intact.
     ///
     /// # Errors
     /// One of its volumes is not deleted, or is kept for an undelete.
@@ -478,7 +485,9 @@ impl State {
         let mut uncompared = Vec::new();
         for (id, volume) in self.volumes.on_node(node) {
             let goes_with_node = volume.desired != DesiredVolume::Active && volume.offline.is_some();
-            if goes_with_node || volume.has_moved_intact() {
+            let is_replaceable =
+                volume.is_standby() || (volume.is_former_primary() && self.is_passing_copy(volume));
+            if goes_with_node || is_replaceable || volume.has_moved_intact() {
                 continue;
             }
             if volume.is_being_compared() {

@@ -67,7 +67,13 @@ impl State {
     /// Whether a guest is known to have written what a restore reads.
     pub fn is_guest_written(&self, new: &Restored) -> bool {
         let original = match (&new.origin, &new.source) {
-            (Origin::Copy { volume } | Origin::Upgrade { volume } | Origin::Move { volume }, _) => {
+            (
+                Origin::Copy { volume }
+                | Origin::Upgrade { volume }
+                | Origin::Move { volume }
+                | Origin::Standby { volume },
+                _,
+            ) => {
                 return self.volumes.get(*volume).is_some_and(|it| it.guest_since.is_some());
             }
             (Origin::Snapshot { volume, .. }, _) => self.volumes.get(*volume),

@@ -9,7 +9,7 @@
 //! that fails changes nothing. A [move](moves) does the same with the present data, on another node.
 //!
 //! Invariant `one_writer`: a plan names one writer of a volume at most, or else instances that all declare it as shared;
-//! and none for a fenced one.
+//! and none for a fenced one. A database with a [standby] has two volumes with a writer each, of which one acknowledges commits.
 
 mod agent_reports;
 mod backup_history;
@@ -31,6 +31,7 @@ mod renames;
 mod restore;
 mod restore_sources;
 pub(crate) mod retention;
+pub mod standby;
 pub(crate) mod state;
 
 pub use capacity::{Rooms, room};
@@ -128,8 +129,20 @@ pub enum VolumeEvent {
         #[serde(with = "crate::codec::as_text")]
         change: moves::MoveChange,
     },
-    /// The old volume of a move has expired, and its node removes it. Its backups stay.
+    /// The old volume of a move or a promotion has expired, and its node removes it. Its backups stay.
     MoveSourceDeleted { volume: VolumeId },
+    /// A volume is made for the standby of a database. The event that adds it to its pair follows.
+    StandbyCreated {
+        volume: VolumeId,
+        #[serde(with = "crate::codec::as_text")]
+        restore: Box<Restored>,
+    },
+    /// A step of the pair that has this volume as its primary.
+    Pair {
+        volume: VolumeId,
+        #[serde(with = "crate::codec::as_text")]
+        change: standby::PairChange,
+    },
 }
 
 /// The volume that a restore makes.
@@ -245,6 +258,11 @@ impl VolumeEvent {
         )
     }
 
+    /// Whether it belongs to a standby, which version 1.0 does not know.
+    pub(crate) const fn is_of_standby(&self) -> bool {
+        matches!(self, Self::StandbyCreated { .. } | Self::Pair { .. })
+    }
+
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let (kind, volume) = match self {
@@ -254,6 +272,8 @@ impl VolumeEvent {
             Self::MoveTargetCreated { volume, .. } => ("volume.move_target_created", volume),
             Self::Move { volume, change } => (change.kind(), volume),
             Self::MoveSourceDeleted { volume } => ("volume.move_source_deleted", volume),
+            Self::StandbyCreated { volume, .. } => ("volume.standby_created", volume),
+            Self::Pair { volume, change } => (change.kind(), volume),
             Self::Attached { volume, .. } => ("volume.attached", volume),
             Self::Queued { volume, .. } => ("volume.handover_queued", volume),
             Self::Trusted { volume, .. } => ("volume.trusted", volume),
@@ -298,6 +318,8 @@ pub enum VolumeCommand {
     RestoreBeside { apply: Box<crate::decide::Command>, restore: Restore, rooms: Rooms },
     /// Asks for a move, or takes one a step further.
     Move(moves::MoveCommand),
+    /// Takes a database and its standby a step further.
+    Pair(standby::PairCommand),
     /// Deletes a volume, or abandons a restore. `shown` is what [`Content::of_volume`] gave.
     Delete { volume: VolumeId, force: bool, shown: Content, confirmed: Confirmed },
     /// Lets a container have a volume that a guest has written. `shown` is what [`Content::of_trust`] gave.

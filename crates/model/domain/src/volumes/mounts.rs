@@ -20,7 +20,8 @@ impl State {
         let desired = volume.planned();
         let is_active = desired == DesiredVolume::Active;
         let is_being_filled = is_active && volume.ready.is_none();
-        let is_backed_up = is_active && !self.volumes.is_rehearsal && !volume.is_unfinished_move();
+        let is_only_copy = volume.is_unfinished_move() || volume.is_standby();
+        let is_backed_up = is_active && !self.volumes.is_rehearsal && !is_only_copy;
         let backup = if is_backed_up { self.backup_policy(volume) } else { None };
         let keeps_backup_base = backup.is_some() && !volume.is_disposable && self.supports(Feature::V1_1);
 
@@ -44,6 +45,7 @@ impl State {
             sending: self.sending(id, volume),
             receiving: self.receiving(id, volume),
             keeps_backup_base,
+            replication: self.replication(id, volume),
         })
     }
 

@@ -40,7 +40,8 @@ impl Volume {
             | Origin::Snapshot { .. }
             | Origin::Copy { .. }
             | Origin::Upgrade { .. }
-            | Origin::Move { .. } => None,
+            | Origin::Move { .. }
+            | Origin::Standby { .. } => None,
         };
         let urls = origin.into_iter().chain(self.source.as_ref().map(|backup| &backup.repository));
         urls.filter_map(|url| Some(RepositoryName::of(url)?.volume)).collect()

@@ -213,6 +213,14 @@ impl State {
     /// How to bring back a lost or damaged volume.
     pub fn recovery_advice(&self, id: VolumeId, volume: &Volume, rooms: &Rooms) -> RecoveryAdvice {
         let name = volume.short_name();
+        let standby = volume.standby().and_then(|standby| self.volumes.get(standby.volume));
+        if standby.is_some_and(|standby| self.is_reachable(standby.node))
+            && self.promotion_obstacle(volume).is_none()
+        {
+            let finding = "its standby has every acknowledged commit".to_owned();
+            return RecoveryAdvice { finding, command: Some(Advice::Promote { database: name }) };
+        }
+
         let history = self.history(id, rooms);
         let to = if self.is_node_lost(volume) { Some(ANY_NODE.to_owned()) } else { None };
 

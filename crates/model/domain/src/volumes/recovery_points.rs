@@ -17,7 +17,7 @@ use super::{Rooms, Volume};
 use crate::state::State;
 use holdfast_types::{
     Timestamp, VolumeId,
-    database::{Lsn, Replay, WalBreak, WalEnd, WalStart},
+    database::{Lsn, Replay, WalBreak, WalEnd, WalSequel, WalStart},
     volume::{Backup, DesiredVolume, Integrity, Origin, RepositoryName, Snapshot, Task},
 };
 use std::collections::BTreeSet;
@@ -36,6 +36,16 @@ pub struct RecoveryPoint<'a> {
     pub at: Timestamp,
     /// What the proof of its backup has said. Snapshots have no proofs.
     pub integrity: Integrity,
+    /// The archive in which its WAL ends, if that is the one of a promoted standby.
+    last_sequel: Option<SequelArchive<'a>>,
+}
+
+/// The archive of a promoted standby, in which the WAL of an earlier primary goes on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SequelArchive<'a> {
+    id: VolumeId,
+    pub(super) volume: &'a Volume,
+    pub(super) sequel: &'a WalSequel,
 }
 
 /// What the restore of a point reads.
@@ -70,6 +80,8 @@ struct Branch<'a> {
     last_snapshot: u32,
     /// The series in which a restore has forked, and the replay that ends at that fork.
     fork: Option<(u64, Replay)>,
+    /// The series that promoted standbys have continued, and the archive of the last of them.
+    continued: Option<(u64, SequelArchive<'a>)>,
 }
 
 /// The damage that is known of the copies of one volume.
@@ -137,9 +149,13 @@ impl<'a> RecoveryPoint<'a> {
         let is_known_to_reach = self.time_range().is_some_and(|(_, end)| time <= end);
 
         // After its agent has stopped reporting, only the store can tell how far a series has got.
-        let silent_since = self.owner.offline.or(self.owner.ended);
+        let (archiver, series) = match self.last_sequel {
+            Some(last) => (last.volume, last.sequel.series),
+            None => (self.owner, start.series),
+        };
+        let silent_since = archiver.offline.or(archiver.ended);
         let may_reach =
-            replay.is_open_ended() && self.owner.is_series_open(start.series) && silent_since >= Some(time);
+            replay.is_open_ended() && archiver.is_series_open(series) && silent_since >= Some(time);
 
         if time < start.finished || !(is_known_to_reach || may_reach) {
             return None;
@@ -221,7 +237,7 @@ impl State {
 
         for (earlier_id, earlier) in self.predecessors(id).into_iter().rev() {
             let present_part = branches.iter().find(|branch| branch.id == earlier_id);
-            for point in self.points_of(&Branch::whole(earlier_id, earlier), rooms) {
+            for point in self.points_of(&self.whole_branch(earlier_id, earlier), rooms) {
                 if !present_part.is_some_and(|branch| branch.contains(&point)) {
                     history.abandoned.push(point);
                 }
@@ -232,23 +248,54 @@ impl State {
 
     /// The volume itself, and the part of each volume that it descends from, newest first.
     fn present_branches<'a>(&'a self, id: VolumeId, volume: &'a Volume, rooms: &Rooms) -> Vec<Branch<'a>> {
-        let mut branches = vec![Branch::whole(id, volume)];
+        let mut branches = vec![self.whole_branch(id, volume)];
         while branches.len() <= FORKS_MAX {
             let child = branches[branches.len() - 1];
             let Some((parent_id, parent)) = self.parent_of(child.volume) else {
                 branches.extend(self.borrowed_branch(child.id, child.volume));
                 break;
             };
-            branches.push(Branch::up_to_fork(parent_id, parent, child.volume, rooms));
+            branches.push(self.whole_branch(parent_id, parent).up_to_fork(child.volume, rooms));
         }
         branches
     }
 
-    /// The volume of the same name that a volume was restored, upgraded or moved from.
+    /// All copies of a volume.
+    fn whole_branch<'a>(&'a self, id: VolumeId, volume: &'a Volume) -> Branch<'a> {
+        let mut branch = Branch::whole(id, volume);
+        if let Some(series) = volume.continued_series() {
+            branch.continued = self.sequels(volume, series).pop().map(|last| (series, last));
+        }
+        branch
+    }
+
+    /// The archives in which a series of a volume goes on after promotions, in order.
+    pub(super) fn sequels<'a>(&'a self, mut volume: &'a Volume, mut series: u64) -> Vec<SequelArchive<'a>> {
+        let mut archives = Vec::new();
+        while archives.len() < FORKS_MAX && volume.continued_series() == Some(series) {
+            let Some(id) = volume.replaced_by else { break };
+            let Some(next) = self.volumes.get(id) else { break };
+            let Some(sequel) = &next.report.archive.sequel else { break };
+
+            // A restore gets the password of this repository, so a node may name only its own.
+            if RepositoryName::of(&sequel.repository).is_none_or(|name| name.volume != id) {
+                break;
+            }
+            archives.push(SequelArchive { id, volume: next, sequel });
+            volume = next;
+            series = sequel.series;
+        }
+        archives
+    }
+
+    /// The volume of the same name that a volume was restored, upgraded, moved or promoted from.
     fn parent_of(&self, child: &Volume) -> Option<(VolumeId, &Volume)> {
         let id = match &child.origin {
             Origin::Empty | Origin::Copy { .. } => return None,
-            Origin::Snapshot { volume, .. } | Origin::Upgrade { volume } | Origin::Move { volume } => *volume,
+            Origin::Snapshot { volume, .. }
+            | Origin::Upgrade { volume }
+            | Origin::Move { volume }
+            | Origin::Standby { volume } => *volume,
             Origin::Backup { repository, id, .. } => {
                 let mut volumes = self.volumes.of_env(child.env);
                 match volumes.find(|(_, volume)| volume.report.backups.iter().any(|backup| backup.id == *id))
@@ -276,6 +323,7 @@ impl State {
             backups: std::slice::from_ref(source),
             last_snapshot: 0,
             fork: None,
+            continued: None,
         };
 
         if let Some(start) = source.wal {
@@ -370,12 +418,20 @@ impl<'a> KnownDamage<'a> {
 
 impl<'a> Branch<'a> {
     fn whole(id: VolumeId, volume: &'a Volume) -> Self {
-        Self { id, volume, backups: &volume.report.backups, last_snapshot: u32::MAX, fork: None }
+        Self {
+            id,
+            volume,
+            backups: &volume.report.backups,
+            last_snapshot: u32::MAX,
+            fork: None,
+            continued: None,
+        }
     }
 
-    /// Returns the backups and snapshots of `parent` up to the fork, which is the point that `child` was restored from.
-    fn up_to_fork(id: VolumeId, parent: &'a Volume, child: &Volume, rooms: &Rooms) -> Self {
-        let mut branch = Self::whole(id, parent);
+    /// Returns its backups and snapshots up to the fork, which is the point that `child` was restored from.
+    fn up_to_fork(self, child: &Volume, rooms: &Rooms) -> Self {
+        let mut branch = self;
+        let parent = self.volume;
         let backups = branch.backups;
 
         let mut backups_before_fork = match &child.origin {
@@ -390,7 +446,11 @@ impl<'a> Branch<'a> {
                     None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
                 }
             }
-            Origin::Empty | Origin::Copy { .. } | Origin::Upgrade { .. } | Origin::Move { .. } => {
+            Origin::Empty
+            | Origin::Copy { .. }
+            | Origin::Upgrade { .. }
+            | Origin::Move { .. }
+            | Origin::Standby { .. } => {
                 return branch;
             }
         };
@@ -466,8 +526,17 @@ impl<'a> Branch<'a> {
         points.into_iter().map(|(_, point)| point).collect()
     }
 
-    const fn point(&self, copy: DataCopy<'a>, at: Timestamp, integrity: Integrity) -> RecoveryPoint<'a> {
-        RecoveryPoint { owner_id: self.id, owner: self.volume, copy, at, integrity }
+    fn point(&self, copy: DataCopy<'a>, at: Timestamp, integrity: Integrity) -> RecoveryPoint<'a> {
+        let last_sequel = match copy {
+            DataCopy::Wal { start, .. } => self.last_sequel(start.series),
+            DataCopy::Snapshot(_) | DataCopy::Backup(_) => None,
+        };
+        RecoveryPoint { owner_id: self.id, owner: self.volume, copy, at, integrity, last_sequel }
+    }
+
+    fn last_sequel(&self, series: u64) -> Option<SequelArchive<'a>> {
+        let (continued, last) = self.continued?;
+        if continued == series { Some(last) } else { None }
     }
 
     /// Returns the recovery point reached by restoring the backup at `index` and replaying the write-ahead log (WAL)
@@ -582,6 +651,10 @@ impl<'a> Branch<'a> {
 
     /// How far a series is known to reach, by the log or by the lease of the volume's node.
     fn series_end(&self, series: u64, rooms: &Rooms) -> Option<WalEnd> {
+        if let Some(last) = self.last_sequel(series) {
+            return Self::whole(last.id, last.volume).series_end(last.sequel.series, rooms);
+        }
+
         let recorded = self.volume.report.archive.ends.get(&series).copied();
         let usage = rooms.usage(self.volume.node, self.id);
         let live = match usage.and_then(|usage| usage.database?.archived) {
@@ -624,6 +697,11 @@ impl Volume {
     pub fn restored_to(&self) -> Option<Timestamp> {
         let replayed_until = self.replay_to_fork().and_then(end_time);
         replayed_until.max(self.as_of)
+    }
+
+    /// The series that it was writing when its standby was promoted.
+    fn continued_series(&self) -> Option<u64> {
+        self.pair.as_ref()?.succession?.series
     }
 
     /// Whether the store may have more of a series than the log knows.

@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, NodeId, Timestamp, VolumeId,
-    database::{DatabaseServer, Replay},
+    database::{DatabaseServer, Replay, WalSequel},
     volume::{Backup, Condition, DesiredVolume, Integrity, Origin, PREFERRED_BACKUP, RepositoryName},
 };
 
@@ -54,11 +54,18 @@ impl<'a> ResolvedSource<'a> {
                 resolved.node = Some(point.owner.node);
             }
             DataCopy::Backup(backup) => {
-                resolved.origin = origin_of(backup, None);
+                resolved.origin = origin_of(backup, None, Vec::new());
                 resolved.size = Some(backup.size);
             }
             // The volume may have grown since its backup, and the WAL needs that room.
-            DataCopy::Wal { base, replay, .. } => resolved.origin = origin_of(base, Some(replay)),
+            DataCopy::Wal { base, start, replay } => {
+                let mut sequels = Vec::new();
+                for archive in state.sequels(point.owner, start.series) {
+                    sequels.push(archive.sequel.clone());
+                    resolved.size = resolved.size.max(Some(archive.volume.size));
+                }
+                resolved.origin = origin_of(base, Some(replay), sequels);
+            }
         }
         resolved
     }
@@ -138,7 +145,7 @@ impl Restore {
     fn same_name_volumes<'a>(&self, state: &'a State) -> Vec<(VolumeId, &'a Volume)> {
         let mut volumes = Vec::new();
         for (id, volume) in state.volumes.of_env(self.env) {
-            if volume.name == self.name && volume.replica == self.replica {
+            if volume.name == self.name && volume.replica == self.replica && !volume.is_unpromoted_copy() {
                 volumes.push((id, &**volume));
             }
         }
@@ -201,12 +208,19 @@ impl Restore {
             id: id.unwrap_or(PREFERRED_BACKUP).to_owned(),
             cluster: cluster.map(str::to_owned),
             replay,
+            sequels: Vec::new(),
         }))
     }
 }
 
-fn origin_of(backup: &Backup, replay: Option<Replay>) -> Origin {
-    Origin::Backup { repository: backup.repository.clone(), id: backup.id.clone(), cluster: None, replay }
+fn origin_of(backup: &Backup, replay: Option<Replay>, sequels: Vec<WalSequel>) -> Origin {
+    Origin::Backup {
+        repository: backup.repository.clone(),
+        id: backup.id.clone(),
+        cluster: None,
+        replay,
+        sequels,
+    }
 }
 
 /// The volume that wrote the data of a point. The point that a copy has borrowed lists the copy as its owner.

@@ -5,10 +5,7 @@
 
 use super::{Volume, state::Repositories};
 use crate::state::State;
-use holdfast_types::{
-    EnvId, Name, NodeId, OrgId, Timestamp, VolumeId,
-    volume::{Origin, RepositoryName},
-};
+use holdfast_types::{EnvId, Name, NodeId, OrgId, Timestamp, VolumeId, volume::RepositoryName};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Spent records that are kept of each org on each node. Users see that a deletion has ended, and the revocation of a
@@ -66,13 +63,13 @@ impl State {
     /// If a volume was restored from the backup of another node, notes with the owner that its password was lent.
     fn keep_loan_of(&mut self, id: VolumeId) {
         let Some(reader) = self.volumes.get(id).cloned() else { return };
-        let Origin::Backup { repository, .. } = &reader.origin else { return };
-        let Some(name) = RepositoryName::of(repository) else { return };
-        if let Some(owner) = self.volumes.edit(name.volume)
-            && owner.org == reader.org
-            && owner.node != reader.node
-        {
-            owner.forgotten_loans += 1;
+        for name in reader.origin.repositories().into_iter().filter_map(RepositoryName::of) {
+            if let Some(owner) = self.volumes.edit(name.volume)
+                && owner.org == reader.org
+                && owner.node != reader.node
+            {
+                owner.forgotten_loans += 1;
+            }
         }
     }
 }

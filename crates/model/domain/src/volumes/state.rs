@@ -4,16 +4,18 @@ use super::{
     Restored, VolumeEvent,
     moves::{Move, MoveCheck, MoveId},
     replica_name,
+    standby::Pair,
 };
 use crate::{
     alert_kinds::{Alert, RaisedAlert},
+    confirmation::Confirmation,
     event::{Actor, Envelope, Event, Subject},
     nodes::NodeHealth,
     sealed::Sealed,
     state::{InstanceState, State},
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, RequestId, Timestamp, VolumeId,
+    ByteSize, EnvId, Generation, InstanceId, Name, NodeId, OrgId, RequestId, Timestamp, VolumeId,
     database::DatabaseServer,
     limits,
     manifest::{self, BackupPolicy, SnapshotPolicy},
@@ -64,7 +66,7 @@ pub struct Volume {
     pub desired: DesiredVolume,
     /// Present if its node keeps it after its deletion: the state that it had before.
     pub(super) kept_as: Option<DesiredVolume>,
-    /// The volume is being restored, and takes the name of `replaces` when it is ready.
+    /// The volume has no name yet. It is being restored, and takes the name of `replaces` when it is ready; or it is a standby.
     pub is_pending: bool,
     /// The time at which the volume was first reported ready.
     pub ready: Option<Timestamp>,
@@ -113,6 +115,8 @@ pub struct Volume {
     pub replaced_by: Option<VolumeId>,
     /// Present if a move has made that volume: whether all data has arrived there.
     pub move_check: Option<MoveCheck>,
+    /// Present if its database has or had a standby, or was promoted.
+    pub pair: Option<Box<Pair>>,
     pub created: Timestamp,
     /// The request that created it.
     pub request: Option<RequestId>,
@@ -160,6 +164,13 @@ pub(super) enum Repositories {
 }
 
 impl Volume {
+    /// The bytes that its snapshots count against a quota, if it has `size` bytes. Those that are taken before a release are free.
+    pub(crate) fn snapshot_space(&self, size: u64) -> u64 {
+        let taken = self.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
+        let waiting = self.tasks.values().filter(|task| **task == Task::Snapshot).count();
+        size.saturating_mul((taken + waiting) as u64)
+    }
+
     /// `data` for the first replica, `data.1` for the second.
     pub fn short_name(&self) -> String {
         replica_name(&self.name, self.replica)
@@ -220,6 +231,8 @@ pub struct Volumes {
     /// The cluster is a copy beside one that runs. It schedules no backups or tasks, sends no webhooks or notifications,
     /// and orders no certificates.
     pub is_rehearsal: bool,
+    /// The generation at which the log was last recovered without its other servers. Earlier proofs of standbys do not count.
+    pub(super) recovered_at: Generation,
     /// The moves that are under way, and the last ones of each environment.
     pub moves: OrdMap<MoveId, Arc<Move>>,
     pub(super) moves_by_env: OrdSet<(EnvId, MoveId)>,
@@ -355,8 +368,14 @@ impl State {
     }
 
     /// Whether an instance cannot be in the way of another, although it has not stopped: it waits for a move that is not
-    /// in its last round, or it is on an offline node, and a restore that declared that node off has fenced its volume.
+    /// in its last round, or it is on an offline node, and a restore that declared that node off has fenced its volume. Neither
+    /// a standby nor a former primary acknowledges a commit.
     pub fn is_fenced_off(&self, instance: InstanceId) -> bool {
+        if self.instances.get(&instance).is_some_and(|record| record.is_standby) || self.is_deposed(instance)
+        {
+            return true;
+        }
+
         // A move in its last round starts the instance with its next event, whatever has been placed in the meantime.
         if self.awaits_move(instance) {
             return !self.volumes.of_instance(instance).any(|(id, volume)| self.is_paused(id, volume));
@@ -431,9 +450,9 @@ impl State {
                 replaces: None,
                 database: None,
             },
-            VolumeEvent::CopyStarted { restore, .. } | VolumeEvent::MoveTargetCreated { restore, .. } => {
-                *restore
-            }
+            VolumeEvent::CopyStarted { restore, .. }
+            | VolumeEvent::MoveTargetCreated { restore, .. }
+            | VolumeEvent::StandbyCreated { restore, .. } => *restore,
             VolumeEvent::RestoreStarted { restore, confirmed, .. } => {
                 // The user may have confirmed that the old volume's node is switched off. Accept that only if the node
                 // really is offline.
@@ -492,6 +511,7 @@ impl State {
             }
             VolumeEvent::Fenced { by, .. } => self.fence_volume(envelope, id, by),
             VolumeEvent::Move { change, .. } => self.apply_move(envelope, id, change),
+            VolumeEvent::Pair { change, .. } => self.apply_pair(envelope, id, change),
             VolumeEvent::Deleted { .. } | VolumeEvent::MoveSourceDeleted { .. } => {
                 self.end_volume(envelope, id, DesiredVolume::Deleted)
             }
@@ -546,7 +566,8 @@ impl State {
             self.volumes.add_heir(source, id);
         }
         // A volume that replaces another gets the name later, when it is ready.
-        if replaces.is_none() {
+        let is_pending = replaces.is_some() || matches!(origin, Origin::Standby { .. });
+        if !is_pending {
             self.volumes.names.insert((env, name.clone(), replica), id);
         }
 
@@ -558,7 +579,7 @@ impl State {
             repositories: Repositories::Present,
             is_disposable,
             was_always_disposable: is_disposable && origin == Origin::Empty,
-            was_filled: !matches!(origin, Origin::Empty | Origin::Move { .. }),
+            was_filled: !matches!(origin, Origin::Empty | Origin::Move { .. } | Origin::Standby { .. }),
             has_database_files: database.is_some() && origin != Origin::Empty,
             database,
             label: format!("{}/{}", self.env_label(env), replica_name(&name, replica)),
@@ -574,7 +595,7 @@ impl State {
             forgotten_loans: 0,
             desired: DesiredVolume::Active,
             kept_as: None,
-            is_pending: replaces.is_some(),
+            is_pending,
             ready: None,
             report: VolumeReport::default(),
             snapshot_before: BTreeMap::new(),
@@ -598,6 +619,7 @@ impl State {
             is_declared_off,
             replaced_by: None,
             move_check: None,
+            pair: None,
             created: envelope.at,
             request: envelope.request,
             ended: None,
@@ -650,7 +672,7 @@ impl State {
         let Some(volume) = self.volumes.get(id) else { return false };
         let mut writer = None;
         let mut sharers = Vec::new();
-        if volume.is_current() {
+        if volume.is_current() || volume.is_standby() {
             writer = self.next_writer(volume);
             if writer.is_none() {
                 for &instance in &volume.instances {
@@ -733,6 +755,10 @@ impl State {
                     self.follow_node_health(envelope, id, *health);
                 }
             }
+            // Only a recovery removes a server offline.
+            Event::MemberRemoved { confirmed, .. } if confirmed.kind == Confirmation::Offline => {
+                self.volumes.recovered_at = self.generation_of(envelope.id);
+            }
             Event::NodeRemoved { node, .. } => {
                 for id in ids(self.volumes.on_node(*node)) {
                     self.end_volume(envelope, id, DesiredVolume::Deleted);
@@ -784,6 +810,7 @@ impl State {
             let has_new_writers = self.choose_writers(id);
             if has_new_writers && let Some(node) = self.volumes.get(id).map(|volume| volume.node) {
                 self.touch_node_plan(envelope, node);
+                self.touch_partner(envelope, id);
             }
         }
     }

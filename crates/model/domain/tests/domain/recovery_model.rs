@@ -477,6 +477,7 @@ fn shop() -> manifest::Manifest {
         copy_from: None,
         copy_to_previews: false,
         isolated: false,
+        standby: None,
     });
 
     let policy = BackupPolicy { every: DurationMs::from_secs(86_400), keep: 7, ..BackupPolicy::default() };

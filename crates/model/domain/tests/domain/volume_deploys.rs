@@ -127,7 +127,8 @@ impl Fixture {
             let room = mib(pool - receiving - sizes.values().sum::<u64>());
             usage.extend(sizes.keys().map(|id| (*id, Usage { used: mib(50), ..Usage::default() })));
             let agent = self.sim.agent_status(*node);
-            agent.volumes = Some(Arc::new(NodeVolumes { room, unsupported: None, usage }));
+            agent.volumes =
+                Some(Arc::new(NodeVolumes { room, unsupported: None, usage, pairs: Default::default() }));
             agent.pressure = self.pressed.contains(node).then_some(Reason::DiskFull);
         }
     }

@@ -129,6 +129,7 @@ impl Fixture {
                 room: mib(1024 - ready.values().sum::<u64>()),
                 unsupported: None,
                 usage: ready.into_iter().map(|(id, size)| (id, usage(size))).collect(),
+                pairs: Default::default(),
             };
             seen.agent.as_mut().expect("an agent").volumes = Some(Arc::new(volumes));
         }

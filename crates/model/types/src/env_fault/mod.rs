@@ -173,10 +173,17 @@ pub enum VolumeFault {
     OnLostNode,
     Damaged,
     Gone,
-    TooSmall { desired: ByteSize, actual: ByteSize },
+    TooSmall {
+        desired: ByteSize,
+        actual: ByteSize,
+    },
     NearlyFull,
     BackupFailed,
     Unproven,
+    /// Its database should have a standby, and has none that could take over now.
+    Unprotected,
+    /// Its database does not answer, and its standby waits for a user to promote it.
+    AwaitsPromotion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -256,7 +263,7 @@ pub enum HostFault {
 impl VolumeFault {
     /// Whether the fault is an alert about a volume that is ready for use.
     pub const fn is_alert(self) -> bool {
-        matches!(self, Self::NearlyFull | Self::BackupFailed | Self::Unproven)
+        matches!(self, Self::NearlyFull | Self::BackupFailed | Self::Unproven | Self::Unprotected)
     }
 }
 

@@ -126,7 +126,11 @@ impl EnvFault {
             Self::Answers { process, .. } => format!("{process} fails requests"),
             Self::Task { .. } => return None,
             Self::Volume { state, .. } => match state {
-                VolumeFault::NearlyFull | VolumeFault::BackupFailed | VolumeFault::Unproven => return None,
+                VolumeFault::NearlyFull
+                | VolumeFault::BackupFailed
+                | VolumeFault::Unproven
+                | VolumeFault::Unprotected => return None,
+                VolumeFault::AwaitsPromotion => format!("the database on {subject} does not answer"),
                 VolumeFault::NotCreated => format!("{subject} could not be created"),
                 VolumeFault::TooSmall { desired, actual } => {
                     format!("{subject} could not grow from {actual} to {desired}")
@@ -412,6 +416,8 @@ impl fmt::Display for VolumeFault {
             Self::NearlyFull => "nearly full",
             Self::BackupFailed => "backup failed",
             Self::Unproven => "unproven",
+            Self::Unprotected => "unprotected",
+            Self::AwaitsPromotion => "waiting for a promotion",
         })
     }
 }

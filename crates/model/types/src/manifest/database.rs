@@ -16,6 +16,9 @@ const VALUE_BYTES_MAX: usize = 1024;
 /// The beginnings of the settings on which connections, backups and restores depend.
 const FIXED_SETTINGS: &str = "archive_ recovery_target restore_command fsync full_page_writes listen_addresses port \
     unix_socket_ data_directory config_file hba_file include max_slot_wal_keep_size idle_replication_slot_timeout";
+/// The beginnings of the settings that Holdfast owns if a database has a standby.
+const REPLICATION_SETTINGS: &str = "synchronous_commit synchronous_standby_names max_wal_senders hot_standby primary_ \
+    wal_keep_size wal_receiver_ wal_sender_timeout recovery_min_apply_delay max_standby_";
 
 /// Makes a process the server of a database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -40,6 +43,19 @@ pub struct Database {
     /// Whether the database is kept from making connections and from running subscriptions.
     #[serde(default, skip_serializing_if = "is_default")]
     pub isolated: bool,
+    /// Keeps a synchronous copy on another host, which takes over if the database's host fails. Previews get none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub standby: Option<StandbyMode>,
+}
+
+/// Who promotes the standby of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum StandbyMode {
+    /// Holdfast does, when the primary has failed, and for planned work.
+    Automatic,
+    /// Only `holdfast db promote` does.
+    Manual,
 }
 
 /// The kinds of databases.
@@ -72,6 +88,17 @@ impl Database {
         }
     }
 
+    /// A setting with which a standby could lack acknowledged commits, or could not run.
+    pub fn replication_setting(&self) -> Option<&str> {
+        for name in self.settings.keys() {
+            let lowercase_name = name.to_ascii_lowercase();
+            if REPLICATION_SETTINGS.split_whitespace().any(|owned| lowercase_name.starts_with(owned)) {
+                return Some(name);
+            }
+        }
+        None
+    }
+
     fn check(&self, path: &str, errors: &mut Errors) {
         if !Self::VERSIONS.contains(&self.version) {
             let problem = format!("expected a major version from {} on, as in 18", Self::VERSIONS.start());
@@ -82,6 +109,17 @@ impl Database {
         if self.extensions.len() > EXTENSIONS_MAX || !are_names_valid {
             let problem = format!("expected at most {EXTENSIONS_MAX} names, as in [\"pg_trgm\", \"vector\"]");
             errors.add(format!("{path}.extensions"), problem);
+        }
+
+        if self.standby.is_some() && self.isolated {
+            let problem = "an isolated database makes no connections, so it cannot have a standby";
+            errors.add(format!("{path}.standby"), problem);
+        }
+        if self.standby.is_some()
+            && let Some(name) = self.replication_setting()
+        {
+            let problem = "Holdfast sets this for a database with a standby; remove it";
+            errors.add(format!("{path}.settings.{name}"), problem);
         }
 
         if self.settings.len() > SETTINGS_MAX {

@@ -24,6 +24,7 @@ use serde_json::json;
 
 const RESTORE_SNAPSHOT: &str = "restore-snapshot";
 const RESTORE_DATABASE: &str = "restore-database";
+const PROMOTE_STANDBY: &str = "promote-standby";
 
 pub(crate) static ACTIONS: &[Action] = &[
     Action::new("snapshot-volume", "Take a snapshot", &routes::VOLUME_TASK)
@@ -42,6 +43,10 @@ pub(crate) static ACTIONS: &[Action] = &[
         .command("volumes grow {volume} --size {size} --app {app} --env {env}")
         .note("A volume cannot be made smaller again.")
         .fields(&[Field::new("size", "New size", Kind::Text)]),
+    Action::new(PROMOTE_STANDBY, "Promote the standby", &routes::DATABASE_PROMOTE)
+        .command("db promote {name} --app {app} --env {env} --reason {reason}")
+        .note("The standby becomes the primary, with every acknowledged commit. Clients connect again.")
+        .fields(&[REASON]),
     Action::new(RESTORE_SNAPSHOT, "Restore a snapshot", &routes::VOLUME_RESTORE)
         .command("volumes restore {volume} --snapshot {snapshot} --app {app} --env {env} --reason {reason}")
         .note("What was written since the snapshot is lost to the app. The old copy is kept and fenced.")
@@ -181,7 +186,12 @@ async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
 
     // Only a database whose WAL is archived can be restored to a time.
     let has_archive = volume.database.as_ref().is_some_and(|database| !database.restorable.is_empty());
-    let actions = ACTIONS[2..].iter().filter(|action| action.key != RESTORE_DATABASE || has_archive);
+    let has_standby = volume.database.as_ref().is_some_and(|database| database.standby.is_some());
+    let actions = ACTIONS[2..].iter().filter(|action| match action.key {
+        RESTORE_DATABASE => has_archive,
+        PROMOTE_STANDBY => has_standby,
+        _ => true,
+    });
 
     Ok(html! {
         div .head {

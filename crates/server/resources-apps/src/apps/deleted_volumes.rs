@@ -67,6 +67,8 @@ fn describe_loss(id: VolumeId, volume: &Volume) -> String {
         size.to_string()
     } else if volume.is_unfinished_move() {
         format!("{size}, the copy {id} that a move is making")
+    } else if volume.is_standby() {
+        format!("{size}, the standby {id}")
     } else if volume.is_pending {
         format!("{size}, the copy {id} that is being restored")
     } else {
@@ -74,6 +76,8 @@ fn describe_loss(id: VolumeId, volume: &Volume) -> String {
     };
     let lost = if volume.is_unfinished_move() {
         "That move is abandoned.".to_owned()
+    } else if volume.is_standby() {
+        "It has nothing that its primary lacks.".to_owned()
     } else if volume.is_pending {
         "Its restore is abandoned.".to_owned()
     } else {

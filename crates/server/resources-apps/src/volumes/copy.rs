@@ -148,6 +148,16 @@ impl Copy {
             let detail = format!("volume {} is deleted; bring it back first", record.label);
             return Err(refused(Code::Conflict, detail).with_hint("holdfast undelete"));
         }
+
+        // Such files would not pass through the WAL, so the standby would differ from its primary and still count as eligible.
+        if direction == Direction::In && (record.is_standby() || record.standby().is_some()) {
+            let detail = format!(
+                "files cannot be copied into volume {}, because its database has a standby",
+                record.label
+            );
+            let hint = format!("take standby out of [databases.{}] and apply that first", record.name);
+            return Err(refused(Code::Conflict, detail).with_hint(hint));
+        }
         let node_name = match state.nodes.get(&record.node) {
             Some(node) if !record.is_gone() => node.name.to_string(),
             _ => return Err(missing(format_args!("volume {}", record.label))),

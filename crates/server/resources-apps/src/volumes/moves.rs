@@ -286,6 +286,16 @@ fn add_to_plan(
                     node_name(state, earlier.node)
                 ));
             }
+            if let Some(standby) = volume.standby().and_then(|standby| state.volumes.get(standby.volume)) {
+                if standby.node == request.to && one.volumes.len() == 1 {
+                    answer.notes.push(format!(
+                        "The standby of {name} is on that node. If it is automatic and nothing would be lost, it takes over instead of a copy."
+                    ));
+                }
+                answer.notes.push(format!(
+                    "Afterwards {name} would not survive the loss of its host, until a new standby has caught up."
+                ));
+            }
             if volume.is_disposable {
                 answer.notes.push(format!(
                     "The disposable volume {name} is copied whole while its process is stopped."
@@ -383,6 +393,11 @@ fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &
     };
 
     let pause = pause_of(record);
+    let is_promoted = record
+        .volumes
+        .iter()
+        .filter_map(|volume| state.volumes.get(volume.source))
+        .any(|old| old.is_former_primary());
     let progress = match (record.phase, wait, &record.abandonment) {
         (.., Some(why)) => why.to_string(),
         (_, Some(MoveWait::Copy), _) => copy_progress(observed, record),
@@ -392,6 +407,7 @@ fn row(state: &State, observed: &Observed, now: Timestamp, id: MoveId, record: &
             "the app stops, and the rest of its data is copied".to_owned()
         }
         (MovePhase::Starting, ..) => format!("the data has arrived, and the app starts on {}", what.to),
+        _ if is_promoted => "its standby has taken over, and its clients connect again".to_owned(),
         _ => match pause {
             Some(pause) => format!("the app was stopped for {}", pause_text(pause)),
             None => "no instance had to stop".to_owned(),

@@ -16,8 +16,8 @@ use holdfast_types::{
 impl Rows<'_> {
     /// The problems of a volume, the most serious first.
     pub(super) fn problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
-        // What holds up a move is told with that move.
-        if volume.desired != DesiredVolume::Active || volume.is_unfinished_move() {
+        // What holds up a move is told with that move, and what is wrong with a standby is told with its primary.
+        if volume.desired != DesiredVolume::Active || volume.is_unfinished_move() || volume.is_standby() {
             return Vec::new();
         }
 

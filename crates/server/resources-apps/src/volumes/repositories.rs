@@ -100,18 +100,18 @@ fn password_loan_counts(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
     let mut counts: BTreeMap<VolumeId, u32> =
         lenders.map(|(id, volume)| (*id, volume.forgotten_loans)).collect();
     for reader in state.volumes.all.values().filter(|volume| volume.org == org) {
-        let Origin::Backup { repository, .. } = &reader.origin else { continue };
-        let Some(name) = RepositoryName::of(repository) else { continue };
-        if state.volumes.get(name.volume).is_some_and(|owner| owner.node != reader.node) {
-            *counts.entry(name.volume).or_insert(0) += 1;
+        for name in reader.origin.repositories().into_iter().filter_map(RepositoryName::of) {
+            if state.volumes.get(name.volume).is_some_and(|owner| owner.node != reader.node) {
+                *counts.entry(name.volume).or_insert(0) += 1;
+            }
         }
     }
     counts
 }
 
-/// The passwords that the repository of a restore may have, until the volume is filled.
+/// The passwords that the repositories of a restore may have, until the volume is filled.
 async fn source_passwords(state: &State, store: &StoreSettings, volume: &Volume) -> Result<Vec<String>> {
-    let Origin::Backup { repository, id, .. } = &volume.origin else { return Ok(Vec::new()) };
+    let Origin::Backup { repository, id, sequels, .. } = &volume.origin else { return Ok(Vec::new()) };
     let Some(name) = RepositoryName::of(repository) else { return Ok(Vec::new()) };
 
     // Either an operator has named the repository, or a node has reported it. In the second case it must belong to the
@@ -120,10 +120,16 @@ async fn source_passwords(state: &State, store: &StoreSettings, volume: &Volume)
     let owner = state.volumes.get(name.volume);
     let owner_has_backup =
         owner.is_some_and(|owner| owner.report.backups.iter().any(|backup| backup.id == *id));
-    if volume.ready.is_none() && (is_named_by_operator || owner_has_backup) {
-        return passwords_of(store, name).await;
+    if volume.ready.is_some() || !(is_named_by_operator || owner_has_backup) {
+        return Ok(Vec::new());
     }
-    Ok(Vec::new())
+
+    // The log has checked that each sequel is in the repository of a promoted standby.
+    let mut passwords = passwords_of(store, name).await?;
+    for name in sequels.iter().filter_map(|sequel| RepositoryName::of(&sequel.repository)) {
+        passwords.extend(passwords_of(store, name).await?);
+    }
+    Ok(passwords)
 }
 
 /// The password of a repository: see [`RepositoryName`].

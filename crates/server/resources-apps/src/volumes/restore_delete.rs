@@ -20,7 +20,7 @@ use holdfast_domain::{
 use holdfast_server_http::{
     ActionPreview, GuardedAction, Result, Write, bound, lookup, proof, refused, submission::would_be_refused,
 };
-use holdfast_types::{RoleScope, Timestamp, VolumeId, microvm::MicroVm, volume::Origin};
+use holdfast_types::{RoleScope, Timestamp, VolumeId, advice::Advice, microvm::MicroVm, volume::Origin};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -102,9 +102,13 @@ fn describe_origin(planned: &Restoration) -> String {
     let backup_description = &planned.copy;
     match (&new.origin, backup_description) {
         (Origin::Empty, _) => "nothing".to_owned(),
-        (Origin::Copy { volume } | Origin::Upgrade { volume } | Origin::Move { volume }, _) => {
-            volume.to_string()
-        }
+        (
+            Origin::Copy { volume }
+            | Origin::Upgrade { volume }
+            | Origin::Move { volume }
+            | Origin::Standby { volume },
+            _,
+        ) => volume.to_string(),
         (Origin::Snapshot { volume, number }, _) => {
             let time = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
             format!("snapshot {number}{time} of {volume}")
@@ -116,7 +120,7 @@ fn describe_origin(planned: &Restoration) -> String {
             _ => "a backup and the archived WAL, up to its end".to_owned(),
         },
         (Origin::Backup { .. }, Some(description)) => description.clone(),
-        (Origin::Backup { id, repository, cluster, replay }, None) => {
+        (Origin::Backup { id, repository, cluster, replay, .. }, None) => {
             let by = if cluster.is_some() { "if this cluster made it" } else { "whichever cluster made it" };
             let wal = if replay.is_some() { " and the WAL that was archived after it" } else { "" };
             if id == holdfast_types::volume::PREFERRED_BACKUP {
@@ -314,6 +318,16 @@ fn describe_replacement(
         ));
     }
 
+    if state.standby_mode(old).is_some() {
+        shown.will.push("The standby is deleted too, and the restored database gets a new one.".to_owned());
+    }
+    if old.offline.is_some() && state.promotion_obstacle(old).is_none() {
+        let promote = Advice::Promote { database: name.clone() };
+        shown.remarks.push(format!(
+            "The standby has every acknowledged commit. To lose none, run this instead: {promote}"
+        ));
+    }
+
     shown.irreversible.push(replaced_writes(new, loss));
     shown.irreversible.push(format!(
         "No instance can use the old volume {id} again. It keeps its data and its disk space on {node} until you delete it."
@@ -395,7 +409,11 @@ fn preview_deletion(state: &State, id: VolumeId, volume: &Volume, loss: Loss) ->
         return shown;
     }
     let is_replaced = volume.replaced_by.is_some();
-    if volume.move_check.is_some() {
+    if volume.is_former_primary() {
+        will.push(format!(
+            "It is the former primary, whose standby was promoted. The database {name} stays as it is."
+        ));
+    } else if volume.move_check.is_some() {
         will.push(format!("It is the old copy from before a move, and is not known to have arrived. The moved {name} stays as it is."));
     } else if is_replaced {
         will.push(format!("It is the old copy that a restore replaced. The restored {name} stays as it is."));

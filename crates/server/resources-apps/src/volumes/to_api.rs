@@ -1,12 +1,12 @@
 //! Volumes as users see them: their state, how full they are, and what they can be restored to.
 
 use holdfast_api::{
-    RecoveryCopy, RecoveryPointRow, TimeRange, VolumeAttachment, VolumeDatabase, VolumeRow, VolumeState,
-    proven_copy,
+    DatabaseStandby, RecoveryCopy, RecoveryPointRow, TimeRange, VolumeAttachment, VolumeDatabase, VolumeRow,
+    VolumeState, proven_copy,
 };
 use holdfast_domain::{
     NodeHealth, State,
-    plan::Observed,
+    plan::{Observed, PairView},
     volumes::{DataCopy, History, RecoveryPoint, Rooms, Volume, moves::MoveCheck},
 };
 use holdfast_types::{
@@ -49,13 +49,24 @@ fn describe_proven_copy(volume: &Volume, now: Timestamp) -> String {
     copy.map_or_else(|| "no proven copy".to_owned(), |copy| format!("last proven copy: {copy}"))
 }
 
-/// What becomes of the old volume of a move, as sentences; none for any other volume.
+/// What becomes of the old volume of a move or a promotion, as sentences; none for any other volume.
 fn old_volume_note(state: &State, id: VolumeId, volume: &Volume) -> Option<String> {
-    let check = volume.move_check?;
     if volume.desired != DesiredVolume::Fenced {
         return None;
     }
+    if volume.is_former_primary() {
+        let kept = format!(
+            "The former primary of {} is kept on {}",
+            volume.short_name(),
+            node_name(state, volume.node)
+        );
+        return Some(match state.source_expiry(id, volume) {
+            Some(expiry) => format!("{kept} until {expiry}."),
+            None => format!("{kept}, because it may be needed for a restore."),
+        });
+    }
 
+    let check = volume.move_check?;
     let old = format!(
         "The old copy of {} from before its move is kept on {}",
         volume.short_name(),
@@ -82,6 +93,7 @@ pub fn state_of(state: &State, volume: &Volume) -> VolumeState {
         (DesiredVolume::Deleted, _) => VolumeState::Deleting,
         (DesiredVolume::Fenced, _) => VolumeState::Fenced,
         _ if volume.is_unfinished_move() => VolumeState::Receiving,
+        _ if volume.is_standby() => VolumeState::Standby,
         (_, Condition::Damaged(_) | Condition::Deleted) => VolumeState::Damaged,
         _ if volume.offline.is_some() => VolumeState::NodeLost,
         (_, Condition::Failed(_)) => VolumeState::Failed,
@@ -236,6 +248,24 @@ impl<'a> Rows<'a> {
             restorable: history.time_ranges().into_iter().map(|(from, to)| TimeRange { from, to }).collect(),
             restored_to: volume.restored_to(),
             restore_points: points.into_iter().map(|(release, at)| (release.to_string(), at)).collect(),
+            standby: self.standby(id, volume),
+        })
+    }
+
+    /// The standby of a volume's database, if that has one or is to have one.
+    pub fn standby(&self, id: VolumeId, volume: &Volume) -> Option<DatabaseStandby> {
+        let view = PairView::of(self.state, self.observed, id, self.now)?;
+        let pair = volume.pair.as_deref();
+        Some(DatabaseStandby {
+            mode: view.mode,
+            epoch: pair.map_or(1, |pair| pair.epoch),
+            node: view.standby_volume().map(|standby| node_name(self.state, standby.node)),
+            lag: view.lag(),
+            obstacle: view.failover_obstacle(),
+            is_being_promoted: volume.standby().is_some_and(|standby| standby.phase.attempt().is_some()),
+            last_abandonment: pair
+                .and_then(|pair| pair.abandoned.as_ref())
+                .map(|abandoned| abandoned.why.clone()),
         })
     }
 }

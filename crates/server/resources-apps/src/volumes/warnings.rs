@@ -173,9 +173,16 @@ fn downtime_warnings(state: &State, current: &Release, manifest: &Manifest, imag
     let mut unique_warnings = Vec::new();
     for (name, process) in &manifest.processes {
         if stops_first(state, current, manifest, images, name) {
-            warnings.push(format!(
-                "{name} is down for a moment: with a volume, the old instance stops before the new one starts"
-            ));
+            let has_standby = state
+                .volumes
+                .named(current.env, name, 0)
+                .is_some_and(|(_, volume)| volume.standby().is_some());
+            let why = if has_standby {
+                "it restarts, or its standby takes over"
+            } else {
+                "with a volume, the old instance stops before the new one starts"
+            };
+            warnings.push(format!("{name} is down for a moment: {why}"));
             continue;
         }
 
@@ -339,7 +346,13 @@ pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     for (id, volume) in current.take(LISTED_NAMES_MAX) {
         let stays =
             format!("The volume {} stays on {name}, and its process cannot start elsewhere", volume.label);
-        texts.push(if volume.offline.is_some() {
+        texts.push(if state.promotion_obstacle(volume).is_none() {
+            let promote = Advice::Promote { database: volume.short_name() };
+            format!(
+                "The database {} has a standby on another node. To let that take over, run: {promote}",
+                volume.label
+            )
+        } else if volume.offline.is_some() {
             format!("{stays} until you run: holdfast volumes restore {} --to NODE", name_or_id(id, volume))
         } else {
             format!("{stays}. To take it along, first run: {}", Advice::MoveDataOff { node: name.clone() })

@@ -316,6 +316,10 @@ fn classify_volume(state: &State, env: EnvId, name: &str, id: Option<VolumeId>, 
         }
         VolumeFault::BeingCreated => Class::of_env(env, EnvPart::Waiting, AlertKind::AppWaiting),
         VolumeFault::Unproven => Class::of_env(env, backups, AlertKind::VolumeUnproven),
+        VolumeFault::Unprotected => {
+            Class::of_env(env, EnvPart::Standby(name.to_owned()), AlertKind::VolumeUnprotected)
+        }
+        VolumeFault::AwaitsPromotion => Class::of_env(env, storage, AlertKind::AppDown),
         // The verdict has one word for a failed backup and for a gap in the WAL.
         VolumeFault::BackupFailed => {
             let mut class = Class::of_env(env, backups, AlertKind::VolumeBackupFailed);
@@ -336,7 +340,13 @@ fn classify_volume(state: &State, env: EnvId, name: &str, id: Option<VolumeId>, 
 fn is_critical(row: &ProblemRow) -> bool {
     match &row.fault {
         Fault::Environment { fault: EnvFault::Volume { state, .. }, .. } => {
-            matches!(state, VolumeFault::Damaged | VolumeFault::Gone | VolumeFault::OnLostNode)
+            matches!(
+                state,
+                VolumeFault::Damaged
+                    | VolumeFault::Gone
+                    | VolumeFault::OnLostNode
+                    | VolumeFault::AwaitsPromotion
+            )
         }
         Fault::Environment { health, .. } => *health == EnvHealth::Down,
         _ => row.severity == Severity::Critical,

@@ -13,7 +13,7 @@ pub(super) const METRICS_NODES: usize = 1024;
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     use VolumeState::{
         Attached, Creating, Damaged, Deleting, Detached, Failed, Fenced, InUse, NodeLost, Receiving,
-        Restoring,
+        Restoring, Standby,
     };
     if !http.core.leads() {
         return;
@@ -23,8 +23,8 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let volume_states: Vec<_> = state.volumes.all.values().map(|volume| state_of(&state, volume)).collect();
     let variants = [
-        Creating, Restoring, Receiving, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced,
-        Deleting,
+        Creating, Restoring, Receiving, Standby, Failed, Attached, InUse, Detached, Damaged, NodeLost,
+        Fenced, Deleting,
     ];
     let counts = variants.map(|variant| {
         let count = volume_states.iter().filter(|volume_state| **volume_state == variant).count();
@@ -67,6 +67,16 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     });
     let help = "The age of the last proven backup of a volume; +Inf if it has none.";
     page.by("volume_proven_age_seconds", "gauge", help, "volume", ages);
+
+    let standbys: Vec<_> =
+        current.iter().filter_map(|(id, volume)| Some((id, rows.standby(**id, volume)?))).collect();
+    let safe = standbys.iter().map(|(id, standby)| (id, u8::from(standby.obstacle.is_none())));
+    let help =
+        "Whether the standby of a database could take over now without a loss. The volume is the primary's.";
+    page.by("volume_failover_safe", "gauge", help, "volume", safe);
+    let lags = standbys.iter().map(|(id, standby)| (id, or_infinity(standby.lag.map(|lag| lag.bytes()))));
+    let help = "The WAL that the standby of a database has not replayed; +Inf if it is not connected.";
+    page.by("volume_standby_lag_bytes", "gauge", help, "volume", lags);
 
     let rooms = observed.nodes.iter().filter_map(|(id, report)| {
         let volumes = report.agent.as_ref()?.volumes.as_ref()?;

@@ -21,12 +21,13 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId,
-    NoteKind, PortRange, Timestamp, answers, limits,
+    NoteKind, PortRange, Timestamp, VolumeId, answers, limits,
     memory_caps::is_near,
     microvm::Support,
     network::IpPrefix,
     plan::{HttpListeners, Lease, Listening, NoUserNamespaces, NodeRole, StoredImages},
     plan_lineage::PlanVersion,
+    standby::PairStatus,
     volume::{NodeVolumes, Usage},
 };
 use parking_lot::Mutex;
@@ -612,6 +613,14 @@ fn differs_for_planners(old: &RoleStatus, new: &RoleStatus) -> bool {
         || old.builds != new.builds
         || !probes(old).eq(probes(new))
         || !on_wrong_ports(old).eq(on_wrong_ports(new))
+        || !pairs(old).eq(pairs(new))
+        // Whether a failover begins also depends on how long the primary's agent has been silent.
+        || pairs(new).any(|(_, status)| status.has_silent_primary())
+}
+
+/// What an agent says of its primaries and standbys.
+fn pairs(status: &RoleStatus) -> impl Iterator<Item = (VolumeId, PairStatus)> {
+    status.volumes.iter().flat_map(|volumes| &volumes.pairs).map(|(id, pair)| (*id, pair.without_lag()))
 }
 
 /// The instances that an agent has found to listen in the wrong place.
@@ -685,7 +694,9 @@ fn limit_volumes(reported: &NodeVolumes, node: NodeId, state: &State) -> NodeVol
     }
 
     let unsupported = reported.unsupported.as_deref().map(limit_text);
-    NodeVolumes { room: reported.room, unsupported, usage: usage_by_volume }
+    let mut pairs = reported.pairs.clone();
+    pairs.retain(|id, _| state.volumes.get(*id).is_some_and(|volume| volume.node == node));
+    NodeVolumes { room: reported.room, unsupported, usage: usage_by_volume, pairs }
 }
 
 fn limit_ports(ports: &Listening) -> Listening {

@@ -341,6 +341,7 @@ fn timer(period: Duration) -> Interval {
 fn is_in_progress(state: &State, env_id: EnvId) -> bool {
     state.envs.get(&env_id).is_some_and(|env| env.rolling.is_some())
         || state.is_moving(env_id)
+        || state.has_pairs(env_id)
         || state.runs.of(env_id).any(|(_, run)| run.is_pending())
         || state.routes_of(env_id).any(|(_, route)| route.state != RouteState::Active)
         || state.instances_of(env_id).any(|(_, instance)| !instance.is_live())

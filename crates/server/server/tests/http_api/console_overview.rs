@@ -73,8 +73,12 @@ impl Fixture {
         self.api.renew(NODE_ONE, NodeRole::Edge, state.edge_generation).await;
         for (node, secret) in [(ONE, NODE_ONE), (TWO, NODE_TWO)] {
             let mut agent = lease(NodeRole::Agent, state.plan_generation(node).expect("a node"));
-            agent.volumes =
-                Some(NodeVolumes { room: ByteSize::from_mib(1000), unsupported: None, usage: [].into() });
+            agent.volumes = Some(NodeVolumes {
+                room: ByteSize::from_mib(1000),
+                unsupported: None,
+                usage: [].into(),
+                pairs: Default::default(),
+            });
             for (id, instance) in state.instances_on(node) {
                 let memory_bytes = if instance.env == self.last { 12 << 20 } else { 11 << 20 };
                 let usage =

@@ -78,8 +78,12 @@ impl Tenant {
         post(api, &format!("{env}/secrets"), json!({ "secrets": { "MARKER": "marker" } })).await;
         post(api, &format!("{org}/certificates"), json!(certificate("marker.test", 2027))).await;
         pushed_images::push(api, "image-mark", "image-mark").await;
-        let volumes =
-            Some(NodeVolumes { room: ByteSize::from_mib(1000), unsupported: None, usage: [].into() });
+        let volumes = Some(NodeVolumes {
+            room: ByteSize::from_mib(1000),
+            unsupported: None,
+            usage: [].into(),
+            pairs: Default::default(),
+        });
         let lease = Lease { volumes, ..lease(NodeRole::Agent, Generation::ZERO) };
         api.node(NODE_ONE).renew(&lease).await.expect("renewed");
         let volume = json!({ "name": "marker", "size": "100Mi", "node": "one" });

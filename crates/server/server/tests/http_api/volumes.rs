@@ -71,7 +71,7 @@ impl VolumeFixture {
 
     async fn lease(&self, node: &str, room: ByteSize, usage: Option<Usage>) {
         let usage = usage.map(|usage| (self.data, usage)).into_iter().collect();
-        let volumes = Some(NodeVolumes { room, unsupported: None, usage });
+        let volumes = Some(NodeVolumes { room, unsupported: None, usage, pairs: Default::default() });
         let lease = Lease { volumes, ..lease(NodeRole::Agent, Generation::ZERO) };
         self.api.node(node).renew(&lease).await.expect("renewed");
     }

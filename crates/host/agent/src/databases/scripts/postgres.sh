@@ -3,6 +3,9 @@
 # It runs programs in order. The agent chooses the settings (database/settings.rs) and judges the results (database/findings.rs).
 #
 #   start                      the instance's program
+#   start-copy                 the same for a standby: it first copies its primary, and follows it until it is promoted
+#   name-primary HOST SLOT     tells start-copy which server to copy
+#   reindex, analyze           follow a promotion
 #   set-password ROLE          sets the password on standard input; an empty line locks the role
 #   prepare-database NAME      gives a database the declared extensions and the login trigger
 #
@@ -10,7 +13,8 @@
 # copy of the volume:
 #
 #   preflight                  tries the image, the settings and the extensions on an empty database
-#   restore LSN, prove LSN     replay the WAL on standard input, which must reach LSN
+#   restore LSN, prove LSN     replay the WAL on standard input, which must reach LSN. Further arguments name the timelines
+#                              that it passes: TIMELINE END ... TIMELINE
 #   scrub                      removes credentials and subscriptions, for a preview
 #   pack STAGE, upgrade STAGE  the old and the new image's part of a major upgrade; STAGE is rehearsal or final
 set -eu
@@ -105,10 +109,26 @@ stop_privately() {
     sync -f $top
 }
 
+# remove_lines PATTERN FILE. The file is written only if it has such a line.
+remove_lines() {
+    grep -qE "$1" "$2" || return 0
+    sed -E "/$1/d" "$2" >"$2.new"
+    sync "$2.new"
+    mv "$2.new" "$2"
+}
+
+# forget_pair DIRECTORY: the files come from a primary or a standby, and must neither wait for its partner nor admit it.
+forget_pair() {
+    remove_lines '^(synchronous_standby_names|primary_conninfo|primary_slot_name) ' "$1/postgresql.auto.conf"
+    remove_lines '# holdfast$' "$1/pg_hba.conf"
+    rm -rf "$1/standby.signal" "$1"/pg_replslot/standby_????????????????????????????????
+}
+
 # Starts the server of a copy. A crash discards the copy, so it is synced only at the end.
 open_copy() {
     check_image
     check_data
+    forget_pair "$PGDATA"
     configure
     start_privately -c fsync=off -c wal_recycle=off -c checkpoint_completion_target=0 "$@"
 }
@@ -206,6 +226,9 @@ prepare() {
         forget_volume
         rm -f $top/prepared
         drop_slots
+        forget_pair "$PGDATA"
+    elif [ -n "${HOLDFAST_VOLUME_MOVED_FROM:-}" ] && [ "$(readlink $top/volume)" != "$HOLDFAST_VOLUME" ]; then
+        forget_pair "$PGDATA"
     fi
     start_privately
 
@@ -236,19 +259,83 @@ start() {
     check_data
     configure
     postgres -C port -c log_line_prefix= >/dev/null || fail "Correct that in the settings of the database."
-    # After its WAL has filled the disk, PostgreSQL needs room for more before it can remove any.
+    keep_spare_room
+    if [ "$(readlink $top/prepared) $(readlink $top/volume)" != "$HOLDFAST_INSTANCE $HOLDFAST_VOLUME" ]; then
+        prepare
+    fi
+    serve
+}
+
+# After its WAL has filled the disk, PostgreSQL needs room for more before it can remove any.
+keep_spare_room() {
     if [ "$(mebibytes a $top/wal)" -lt 64 ]; then
         rm -f $top/wal/spare
     elif [ ! -s $top/wal/spare ]; then
         head -c $((2 * segment_bytes)) /dev/zero >$top/wal/spare
     fi
-    if [ "$(readlink $top/prepared) $(readlink $top/volume)" != "$HOLDFAST_INSTANCE $HOLDFAST_VOLUME" ]; then
-        prepare
-    fi
+}
+
+# Becomes the server that clients use. The arguments are further options.
+serve() {
     # Foreign servers and subscriptions would connect with these.
     unset PGOPTIONS PGHOST PGUSER PGDATABASE APP_PASSWORD
     # shellcheck disable=SC2086
-    exec postgres $fixed $HOLDFAST_PG_SERVING_OPTIONS -c listen_addresses='*' -c unix_socket_directories=/tmp 4>&-
+    exec postgres $fixed $HOLDFAST_PG_SERVING_OPTIONS "$@" -c listen_addresses='*' -c unix_socket_directories=/tmp 4>&-
+}
+
+# Tries until it has a whole copy. The primary admits it a moment after it has started.
+copy_primary() {
+    trap 'exit 0' INT TERM
+    mkdir -p $top/wal
+    until [ -s /tmp/primary ]; do sleep 0.1; done
+    while :; do
+        read -r host slot </tmp/primary
+        rm -rf $top/new $top/wal/*
+        PGOPTIONS='' pg_basebackup --dbname="host=$host user=holdfast sslmode=disable tcp_user_timeout=30000 keepalives_idle=10" \
+            --pgdata=$top/new --waldir=$top/wal --slot="$slot" --checkpoint=fast --no-manifest --no-password --no-sync &
+        ! wait $! || break
+        sleep 1
+    done
+
+    # Until the agent has promoted it, it admits only the agent, which cannot set a password here.
+    forget_pair $top/new
+    printf '%s # holdfast\n' 'host all holdfast 127.0.0.1/32 trust' 'host all all all reject' |
+        cat - $top/new/pg_hba.conf >$top/new/pg_hba.new
+    mv $top/new/pg_hba.new $top/new/pg_hba.conf
+    echo "primary_slot_name = '$slot'" >>$top/new/postgresql.auto.conf
+    : >$top/new/standby.signal
+    sync -f $top/wal && sync -f $top
+    mv $top/new "$PGDATA"
+    sync -f $top
+    trap - INT TERM
+}
+
+# A standby does not start with lower limits than its primary had when it wrote the WAL.
+limits_of_primary() {
+    for pair in max_connections:max_connections max_worker_processes:max_worker_processes max_wal_senders:max_wal_senders \
+        max_prepared_transactions:max_prepared_xacts max_locks_per_transaction:max_locks_per_xact; do
+        needed=$(LC_ALL=C pg_controldata | sed -n "s/^${pair#*:} setting: *//p")
+        [ "$(postgres -C "${pair%:*}")" -ge "$needed" ] || echo "-c ${pair%:*}=$needed"
+    done
+}
+
+start_copy() {
+    check_image
+    [ -e "$PGDATA" ] || [ -L $top/volume ] || copy_primary
+    [ -e "$PGDATA/standby.signal" ] || start
+    check_data
+    configure
+    keep_spare_room
+
+    # The primary has prepared the data. After a promotion this instance goes on with it as it is.
+    ln -sfn "$HOLDFAST_INSTANCE" $top/prepared
+    ln -sfn "$HOLDFAST_VOLUME" $top/volume
+    sync $top
+
+    # It keeps as much WAL as the primary may owe the store, and stores that itself if it is promoted.
+    # shellcheck disable=SC2046
+    serve $(limits_of_primary) -c hot_standby=on -c wal_keep_size=$((wal_mb / 2))MB -c wal_receiver_status_interval=1s \
+        -c wal_receiver_timeout=10s -c wal_retrieve_retry_interval=1s
 }
 
 preflight() {
@@ -304,22 +391,37 @@ no_such_segment() {
     exit 1
 }
 
+# write_history TIMELINE END ... TIMELINE: tells PostgreSQL of the promotions since the base backup, and sets `timeline`.
+write_history() {
+    cat "$PGDATA/pg_wal/$(printf %08X "$1").history" >/tmp/history 2>/dev/null || :
+    while [ $# -gt 1 ]; do
+        printf '%s\t%s\tpromotion\n' "$1" "$2" >>/tmp/history
+        shift 2
+    done
+    timeline=$1
+    cp /tmp/history "$PGDATA/pg_wal/$(printf %08X "$1").history"
+}
+
 # The agent ends the WAL after the last commit that is wanted. PostgreSQL takes any end for a good one, so it is checked.
 replay() {
     check_data
     drop_slots
+    wanted=$1
+    shift
+    timeline=current
+    [ $# -eq 0 ] || write_history "$@"
     : >"$PGDATA/recovery.signal"
     # The WAL has an image of each page that it changes, so prefetching only reads what is then overwritten
     # (findings/postgres-prefetches-overwritten-pages.sh).
-    open_copy -c hot_standby=off -c recovery_prefetch=off -c recovery_target_timeline=current \
+    open_copy -c hot_standby=off -c recovery_prefetch=off -c recovery_target_timeline="$timeline" \
         -c restore_command="/bin/sh $0 fetch-wal %f %p" 3<&0
     end=$(sql -c 'select pg_last_wal_replay_lsn()')
-    has_reached=$(sql -c "select '$end'::pg_lsn >= '$1'")
-    [ "$has_reached" = t ] || fail_at replay "The replay of the WAL ended at $end, and not at $1."
+    has_reached=$(sql -c "select '$end'::pg_lsn >= '$wanted'")
+    [ "$has_reached" = t ] || fail_at replay "The replay of the WAL ended at $end, and not at $wanted."
 }
 
 restore() {
-    replay "$1"
+    replay "$@"
     has_database app || fail "The database was already dropped at that time. Choose an earlier time."
     forget_volume
     stop_privately
@@ -429,6 +531,10 @@ upgrade() {
 
 case ${1:-} in
 start) start ;;
+start-copy) start_copy ;;
+name-primary) echo "$2 $3" >/tmp/primary.new && mv /tmp/primary.new /tmp/primary ;;
+reindex) reindex false ;;
+analyze) each_database -f $files/analyze.sql ;;
 import) fail "This cluster needs the command line of Holdfast 1.1 or later for an import. The database is as it was." ;;
 preflight | scrub | restore | prove | pack | upgrade)
     exec 4>&1 >&2

@@ -14,7 +14,7 @@ with sessions as materialized (
     union all
     select 2, 0, 0 where not exists (select from logins)
     union all
-    select 3, count(*) filter (where client_addr is not null and pid <> pg_backend_pid()), current_setting('max_connections')::int
+    select 3, count(*) filter (where client_addr is not null and usesysid <> to_regrole('holdfast')), current_setting('max_connections')::int
     from sessions
     having count(*) + current_setting('superuser_reserved_connections')::int + current_setting('reserved_connections')::int
         >= current_setting('max_connections')::int

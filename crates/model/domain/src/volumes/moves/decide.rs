@@ -319,6 +319,12 @@ impl State {
             }
         }
 
+        for volume in record.volumes.iter().filter_map(|volume| self.volumes.get(volume.source)) {
+            if volume.standby().is_some_and(|standby| standby.phase.attempt().is_some()) {
+                return Some(format!("the standby of {} is being promoted", volume.short_name()));
+            }
+        }
+
         // The fence would drop a task that a user waits for.
         let mut sources = record.volumes.iter().filter_map(|volume| self.volumes.get(volume.source));
         let with_task = sources.find(|volume| !volume.tasks.is_empty())?;

@@ -72,6 +72,10 @@ impl MoveRequest {
 
         let mut by_node = BTreeMap::<NodeId, BTreeSet<VolumeId>>::new();
         for (id, volume) in self.selected_volumes(state)? {
+            // A drain leaves such a database to its standby.
+            if self.is_of_drain && state.can_switch_over(id, volume, rooms) {
+                continue;
+            }
             if volume.node != self.to && self.from.is_none_or(|from| from == volume.node) {
                 by_node.entry(volume.node).or_default().insert(id);
             }

@@ -44,7 +44,7 @@ impl Volume {
 }
 
 impl State {
-    /// Whether a volume exists only because of a move, and goes by itself. Such a volume counts against no quota.
+    /// Whether a volume exists only because of a move or a promotion, and goes by itself. Such a volume counts against no quota.
     ///
     /// An old volume whose successor was deleted takes that one's place in the quota. Otherwise a tenant could fill a disk
     /// by moving and deleting.
@@ -54,7 +54,8 @@ impl State {
         }
         let successor = volume.replaced_by.and_then(|id| self.volumes.get(id));
         let has_successor = successor.is_some_and(|successor| successor.desired != DesiredVolume::Deleted);
-        has_successor && matches!(volume.move_check, Some(MoveCheck::Pending | MoveCheck::Matched))
+        let is_moved = matches!(volume.move_check, Some(MoveCheck::Pending | MoveCheck::Matched));
+        has_successor && (is_moved || volume.is_former_primary())
     }
 
     /// Gives up a comparison that can never end, because its new volume is being deleted.
@@ -103,9 +104,12 @@ impl State {
         })
     }
 
-    /// When the old volume of a move is deleted. It is `None` for any other volume, and while something may still need it.
+    /// When the old volume of a move or a promotion is deleted. It is `None` for any other volume, and while something may still
+    /// need it.
     pub fn source_expiry(&self, id: VolumeId, volume: &Volume) -> Option<Timestamp> {
-        if !volume.has_moved_intact() || volume.desired != DesiredVolume::Fenced {
+        if !(volume.has_moved_intact() || volume.is_former_primary())
+            || volume.desired != DesiredVolume::Fenced
+        {
             return None;
         }
 
@@ -123,8 +127,8 @@ impl State {
 
         // After the next move, the old volume of that one has the same role. So an app that moves often takes no more room.
         let moved = volume.ended?;
-        let has_moved_on =
-            self.volumes.get(volume.replaced_by?).is_some_and(|next| next.move_check.is_some());
+        let next = self.volumes.get(volume.replaced_by?);
+        let has_moved_on = next.is_some_and(|next| next.move_check.is_some() || next.is_former_primary());
         Some(if has_moved_on { moved } else { moved.plus(MOVE_SOURCE_KEPT) })
     }
 

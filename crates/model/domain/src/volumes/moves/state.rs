@@ -8,7 +8,7 @@ use crate::{
     volumes::{Volume, decide::busy},
 };
 use holdfast_types::{
-    EnvId, InstanceId, Timestamp, VolumeId,
+    EnvId, InstanceId, NodeId, Timestamp, VolumeId,
     volume::{DesiredVolume, Origin},
     volume_move::{MoveStage, Pace, Receiving, Sending},
 };
@@ -70,7 +70,7 @@ impl State {
     }
 
     /// The undecided move that has a volume as one of its old or new ones, and that pair of volumes.
-    fn move_with(&self, id: VolumeId, volume: &Volume) -> Option<(&Move, MovedVolume)> {
+    pub(crate) fn move_with(&self, id: VolumeId, volume: &Volume) -> Option<(&Move, MovedVolume)> {
         for (_, record) in self.moves_of(volume.env).filter(|(_, record)| record.phase.is_undecided()) {
             if let Some(pair) = record.volumes.iter().find(|pair| pair.source == id || pair.target == id) {
                 return Some((record, *pair));
@@ -300,6 +300,29 @@ impl State {
         new.has_database_files = old.has_database_files;
         new.guest_since = old.guest_since.and(Some(Timestamp::ZERO));
         new.is_trusted = old.is_trusted;
+    }
+
+    /// Ends the move of a former primary as done, if the promotion has brought the database where the move was to take it.
+    pub(in crate::volumes) fn finish_move_by_promotion(
+        &mut self,
+        envelope: &Envelope,
+        old: VolumeId,
+        node: NodeId,
+    ) {
+        let Some((record, pair)) = self.volumes.get(old).and_then(|volume| self.move_with(old, volume))
+        else {
+            return;
+        };
+        let has_arrived = record.to == node || record.is_of_drain;
+        if !has_arrived || record.volumes.len() > 1 || record.phase == MovePhase::Paused {
+            return;
+        }
+
+        let planned_node = record.to;
+        let done = Move { to: node, phase: MovePhase::Done, since: envelope.at, ..record.clone() };
+        self.volumes.moves.insert(pair.target, Arc::new(done));
+        self.end_volume(envelope, pair.target, DesiredVolume::Deleted);
+        self.touch_node_plan(envelope, planned_node);
     }
 
     /// Lets the instances that have arrived by a move start, when those that they need have become ready.

@@ -23,6 +23,7 @@ fn routed() -> Manifest {
             copy_from: None,
             copy_to_previews: false,
             isolated: false,
+            standby: None,
         });
     }
     manifest

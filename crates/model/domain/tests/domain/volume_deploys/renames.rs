@@ -28,6 +28,7 @@ fn database(tag: &str, called: &str, renamed_from: Option<&str>) -> Manifest {
         copy_from: None,
         copy_to_previews: false,
         isolated: false,
+        standby: None,
     });
 
     let own = Volume::new(name(called), name(called), "/var/lib/postgresql".into(), mib(1024));

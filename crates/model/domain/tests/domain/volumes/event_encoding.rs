@@ -71,6 +71,7 @@ pub fn events() -> Vec<Event> {
             id: "ab".into(),
             cluster: None,
             replay: None,
+            sequels: Vec::new(),
         },
         as_of: Some(AT),
         source: Some(proven(1, AT)),

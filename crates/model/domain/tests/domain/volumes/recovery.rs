@@ -68,7 +68,13 @@ fn recovery_restores_a_backup_that_is_newer_than_the_log() {
     let plan = fixture.plan(fixture.other);
     let (id, volume) = plan.volumes.first_key_value().expect("the new volume");
     assert_ne!(*id, fixture.data, "it has a repository of its own");
-    let origin = Origin::Backup { repository: newer.repository, id: newer.id, cluster: None, replay: None };
+    let origin = Origin::Backup {
+        repository: newer.repository,
+        id: newer.id,
+        cluster: None,
+        replay: None,
+        sequels: Vec::new(),
+    };
     assert_eq!(volume.origin, Some(origin));
     assert!(volume.writer.is_some(), "the app is placed with it");
     assert_eq!(fixture.sim.state.volumes.all.len(), 2, "no empty volume was created");

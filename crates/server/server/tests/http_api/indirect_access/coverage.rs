@@ -22,6 +22,9 @@ static LEFT_OUT: &[Declared] = declared! {
     // It starts on another node only the instances that ran already, as they were. `volumes/moves.rs` tests who may.
     MOVE_START, MOVE_ALLOW_PAUSE, MOVE_CANCEL, NODE_MOVE_START, NODE_MOVE_ALLOW_PAUSE, NODE_MOVE_CANCEL,
 
+    // It gives clients to an instance that runs already, as it is.
+    DATABASE_PROMOTE,
+
     // It only starts a poll, whose result the histories record directly.
     GIT_NOTIFY,
 
