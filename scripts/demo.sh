@@ -29,6 +29,7 @@ for argument in "$@"; do
     case $argument in
     --up) purpose=(up) ;;
     --app=stack) purpose+=(full stack) ;;
+    --hosts=3) purpose+=(full standby) ;;
     --runtime=microvm) purpose+=(full microvm) ;;
     *) purpose+=(full) ;;
     esac

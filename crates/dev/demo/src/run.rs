@@ -17,6 +17,7 @@ mod no_containers;
 mod scenario;
 mod secret;
 mod stack;
+mod standby;
 mod summary;
 mod volumes;
 
@@ -167,8 +168,12 @@ fn run_on_hosts() -> Outcome<Vec<String>> {
     clear(&dir)?;
     let mut scenario = many_hosts::Scenario::prepare(&binary, &dir)?;
     let result = scenario.run();
-    scenario.summary.finish(&dir, start.elapsed())?;
-    result.map(|()| scenario.summary.violations())
+    let mut summary = std::mem::take(&mut scenario.summary);
+    drop(scenario);
+
+    let result = result.and_then(|()| standby::run(&binary, &dir.join("standby"), &mut summary));
+    summary.finish(&dir, start.elapsed())?;
+    result.map(|()| summary.violations())
 }
 
 fn run_stack(hosts: usize) -> Outcome<Vec<String>> {
