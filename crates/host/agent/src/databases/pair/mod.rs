@@ -67,7 +67,7 @@ enum Next {
 #[derive(Clone, Copy)]
 struct Seen {
     status: Option<PairStatus>,
-    /// When the database last showed that it works, or got a new instance. It is `None` while nobody looks.
+    /// When the database last showed that it works, or got a new instance. It is `None` while it is not monitored.
     well_at: Option<Instant>,
 }
 
