@@ -1,11 +1,14 @@
-//! A node whose server is permanently lost gets updates from another member.
+//! Nodes go on getting updates when their server is lost or replaced.
 
-use crate::cluster::{ALL, confirmation_token};
+use crate::cluster::{ALL, confirmation_token, others};
 use crate::support::line_with;
 use holdfast_golden::assert_wording;
 use holdfast_testkit::Process;
-use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, TIMEOUT, wait_some};
+use holdfast_testkit::cluster::http_client::{self, Call};
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{Cluster, REQUEST_TIMEOUT, STABLE_LEADER, TIMEOUT, wait_some};
 use holdfast_types::env_fault::NO_LEASES;
+use serde_json::json;
 
 /// The node's machine; the members run on the others.
 const OUTPOST: usize = 3;
@@ -83,4 +86,34 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     // Default reads succeed until the data is too stale.
     let plain = cluster.response(follower, "/v1/nodes");
     assert!(plain.body["rows"][0]["unknown"].is_string() || plain.code() == "no_quorum", "{plain:?}");
+}
+
+#[test]
+fn leader_without_a_majority_does_not_take_a_newer_plan_for_a_foreign_one() {
+    let mut cluster = Cluster::machines(ALL.len());
+    cluster.form(ALL.len(), STABLE_LEADER);
+    let leader = cluster.wait_leader(&ALL);
+    let host = cluster.host(leader);
+
+    let created = cluster.run_json(leader, &["nodes", "join-token", "--json"]);
+    let secret = created["result"]["secret"].as_str().expect("a secret").split('.').next();
+    let capacity = json!({ "memory": "1Gi", "cpu": 1.0 });
+    let node = json!({ "join_token": secret, "name": "outpost", "roles": ["agent"], "capacity": capacity });
+    let id = new_request_id().to_string();
+    let headers = [("idempotency-key", id.as_str())];
+    let enrolled = http_client::call(host, &Call::post("/v1/enrol", &headers, &node), REQUEST_TIMEOUT);
+    let enrolled = enrolled.expect("an answer").body;
+    let credential = enrolled["credential"].as_str().expect("a credential");
+
+    // For all that this server knows, the others have elected a new leader, which has made this plan.
+    let generation = cluster.head(leader).expect("it has events") + 100;
+    let lease = json!({ "role": "agent", "generation": generation, "pressure": null, "running": [] });
+    let followers = others(leader);
+    followers.iter().for_each(|index| cluster.signal(*index, libc::SIGSTOP));
+    let answer =
+        http_client::call_as(host, credential, &Call::post("/v1/node/lease", &[], &lease), REQUEST_TIMEOUT);
+    followers.iter().for_each(|index| cluster.signal(*index, libc::SIGCONT));
+
+    let answer = answer.expect("an answer");
+    assert_eq!(answer.status, 503, "{answer:?}");
 }

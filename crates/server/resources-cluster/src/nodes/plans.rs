@@ -9,11 +9,15 @@ use axum::{
 };
 use bytes::Bytes;
 use holdfast_api::{Code, NodeStreamQuery};
-use holdfast_domain::{State, node_plans, plan, state::PlanOrigin};
+use holdfast_domain::{
+    State, node_plans, plan,
+    state::{ForeignReason, PlanOrigin},
+};
 use holdfast_server_core::heartbeats::LogRef;
 use holdfast_server_http::{
     Caller, Http, Producer, Query, Result, Stopping, Versioned,
     agent_relay::{AgentRequest, LogRequests},
+    layers::forwarding,
     node_roles::check_role,
     refused, streams,
 };
@@ -22,7 +26,7 @@ use holdfast_types::{
     plan::{EdgePlan, NodePlan, NodeRole},
     plan_lineage::PlanVersion,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// How long agents keep instances that an adoption stops, while edges still route to them.
@@ -50,6 +54,26 @@ pub(crate) async fn edge(
     answer(http, caller, stopping, query, NodeRole::Edge).await
 }
 
+/// The state that the plan of a node is compared with.
+///
+/// A leader remembers a plan that is ahead of its log until an operator adopts it. But it may have been replaced, or its disk
+/// may hang, so that only its own copy of the log is behind. So it first has a majority confirm that it knows all events.
+pub(super) async fn state_for_plan(http: &Http, held: &PlanVersion) -> Result<Arc<State>> {
+    let state = http.core.state();
+    let is_ahead =
+        state.plan_origin(&http.core.cluster_id(), held) == PlanOrigin::Foreign(ForeignReason::Ahead);
+    let Some(cluster) = http.cluster.as_ref().filter(|_| is_ahead && http.core.leads()) else {
+        return Ok(state);
+    };
+
+    if forwarding::wait_until_linearizable(http, cluster).await.is_err() {
+        let detail =
+            format!("this server is at event {}, and cannot confirm that it still leads", state.head);
+        return Err(refused(Code::Unavailable, detail));
+    }
+    Ok(http.core.state())
+}
+
 /// Serves the plans for one role of a node. The response is a stream of plans, or a single plan if the node polls.
 async fn answer(
     http: Http,
@@ -64,6 +88,7 @@ async fn answer(
     check_master_key(&http, &state, role).await?;
 
     let held_plan = validate_plan_id(query.held())?;
+    let state = state_for_plan(&http, &held_plan).await?;
     let identity = http.core.cluster_id();
     let origin = state.plan_origin(&identity, &held_plan);
 

@@ -30,9 +30,9 @@ pub(crate) async fn lease(
 
     // A lease without `held` identifies the node's plan only by its generation.
     let held_plan = lease.held.clone().unwrap_or(lease.generation.into());
-    plans::validate_plan_id(held_plan)?;
-    let state = http.core.state();
-    node_roles::check_role(&state, node, lease.role)?;
+    let held_plan = plans::validate_plan_id(held_plan)?;
+    node_roles::check_role(&http.core.state(), node, lease.role)?;
+    let state = plans::state_for_plan(&http, &held_plan).await?;
 
     let now = http.core.heartbeat_time();
     if lease.held.as_ref().is_some_and(|held| http.core.is_state_behind(&state, held)) {

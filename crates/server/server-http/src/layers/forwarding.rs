@@ -255,7 +255,10 @@ async fn read(
 }
 
 /// Waits until a majority has confirmed that this server leads, and readers see all events up to that moment.
-async fn wait_until_linearizable(http: &Http, cluster: &Cluster) -> Result<()> {
+///
+/// # Errors
+/// No majority confirms that in time.
+pub async fn wait_until_linearizable(http: &Http, cluster: &Cluster) -> Result<()> {
     let barrier = cluster.log().linearizable();
     let event = match tokio::time::timeout(LINEARIZABLE_WAIT.into(), barrier).await {
         Ok(Ok(event)) => event,
