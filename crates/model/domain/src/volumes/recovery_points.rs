@@ -153,7 +153,7 @@ impl<'a> RecoveryPoint<'a> {
             Some(last) => (last.volume, last.sequel.series),
             None => (self.owner, start.series),
         };
-        let silent_since = archiver.offline.or(archiver.ended);
+        let silent_since = archiver.deposed_at().or(archiver.offline).or(archiver.ended);
         let may_reach =
             replay.is_open_ended() && archiver.is_series_open(series) && silent_since >= Some(time);
 
@@ -663,7 +663,13 @@ impl<'a> Branch<'a> {
             }
             _ => None,
         };
-        recorded.into_iter().chain(live).max_by_key(|end| (end.lsn, end.at))
+        let mut end = recorded.into_iter().chain(live).max_by_key(|end| (end.lsn, end.at))?;
+
+        // A former primary that is cut off goes on archiving, but the commits of that time are those of its successor.
+        if let Some(deposed_at) = self.volume.deposed_at() {
+            end.at = end.at.min(deposed_at);
+        }
+        Some(end)
     }
 }
 

@@ -4,6 +4,7 @@
 //! each recovery that follows Holdfast's advice is compared with that. `HOLDFAST_HISTORIES` is the number of histories.
 
 mod agent;
+mod promotions;
 
 use crate::sim_cluster::{SimCluster, image, manifest, name};
 use agent::{DatabaseModel, Row};

@@ -31,12 +31,24 @@ impl Volume {
 
     /// Whether it was a primary until its standby was promoted.
     pub fn is_former_primary(&self) -> bool {
-        self.pair.as_ref().is_some_and(|pair| pair.succession.is_some())
+        self.deposed_at().is_some()
+    }
+
+    /// When its standby was promoted; `None` unless it is a former primary.
+    pub(crate) fn deposed_at(&self) -> Option<Timestamp> {
+        let pair = self.pair.as_ref()?;
+        // A promotion is the last step of a pair.
+        pair.succession.map(|_| pair.since)
     }
 
     /// The standby of its database, if that has one.
     pub fn standby(&self) -> Option<Standby> {
         self.pair.as_ref()?.standby
+    }
+
+    fn is_switching_over(&self) -> bool {
+        let attempt = self.standby().and_then(|standby| standby.phase.attempt());
+        attempt.is_some_and(|attempt| attempt.kind == PromotionKind::Switchover)
     }
 }
 
@@ -157,6 +169,25 @@ impl State {
             && self.standby_mode(volume) == Some(StandbyMode::Automatic)
     }
 
+    /// `the database db has failed over from eu-1 to eu-2 at TIME`; `None` unless a failover has made this volume a primary.
+    pub fn failover_text(&self, volume: &Volume) -> Option<String> {
+        let takeover = volume.pair.as_ref()?.takeover?;
+        if takeover.kind != PromotionKind::Failover {
+            return None;
+        }
+
+        let name = volume.short_name();
+        let from = self.node_name(self.volumes.get(volume.replaces?)?.node);
+        let to = self.node_name(volume.node);
+        Some(format!("the database {name} has failed over from {from} to {to} at {}", takeover.at))
+    }
+
+    /// Whether an instance is a primary that hands over to its standby. Service addresses then lead nowhere, so that
+    /// clients get the refusal of a database that restarts, which their drivers know to be passing.
+    pub(crate) fn is_handing_over(&self, instance: InstanceId) -> bool {
+        self.volumes.of_instance(instance).any(|(_, volume)| volume.is_switching_over())
+    }
+
     /// Whether an instance ran a primary whose standby was promoted.
     pub(crate) fn is_deposed(&self, instance: InstanceId) -> bool {
         self.volumes.of_instance(instance).any(|(_, volume)| volume.is_former_primary())
@@ -237,6 +268,7 @@ impl State {
         let Some(primary) = self.volumes.get(id) else { return };
         let mut pair = primary.pair.as_deref().cloned().unwrap_or(Pair::new(1, step, now));
         let standby = pair.standby;
+        let was_switching_over = primary.is_switching_over();
 
         match change {
             PairChange::Added { standby: volume } => {
@@ -273,8 +305,12 @@ impl State {
 
         pair.step = step;
         pair.since = now;
-        if let Some(primary) = self.volumes.edit(id) {
-            primary.pair = Some(Box::new(pair));
+        let Some(primary) = self.volumes.edit(id) else { return };
+        primary.pair = Some(Box::new(pair));
+
+        if primary.is_switching_over() != was_switching_over {
+            let Volume { env, node, .. } = *primary;
+            self.touch_remote_plans(envelope, env, node);
         }
         self.touch_partner(envelope, id);
     }
