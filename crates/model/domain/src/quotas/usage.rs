@@ -125,13 +125,14 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
 
 /// What the standbys of an environment hold beyond the memory that their databases declare.
 ///
-/// A standby gets a smaller cap only after the deploy, and not at all while its primary is unwell.
+/// A standby gets a smaller cap, or is removed, only after the deploy, and not at all while its primary is unwell.
 fn above_declared_standbys(state: &State, env: EnvId, resource: Resource) -> u64 {
     let mut above = 0;
     for (_, volume) in state.volumes.of_env(env).filter(|(_, volume)| volume.is_standby()) {
         let mut declared = 0;
         for demand in state.demands(env) {
-            if let Some(process) = demand.manifest.processes.get(&volume.name) {
+            let has_standby = state.declared_standby(env, demand.manifest, &volume.name).is_some();
+            if has_standby && let Some(process) = demand.manifest.processes.get(&volume.name) {
                 declared = declared.max(cost_of(resource, state.replica_memory(env, &volume.name, process)));
             }
         }
@@ -230,7 +231,11 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
     let mut snapshot_bytes = 0;
     for (_, volume) in state.volumes.of_env(env) {
-        if volume.desired == DesiredVolume::Deleted || volume.is_standby() {
+        if volume.desired == DesiredVolume::Deleted {
+            continue;
+        }
+        if volume.is_standby() {
+            with_standby.insert(&volume.name);
             continue;
         }
         if state.is_passing_copy(volume) {
@@ -258,7 +263,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     }
     let mut counted = copies.values().flatten().copied().fold(snapshot_bytes, u64::saturating_add);
 
-    // A standby is as large as its primary, and counts from the moment a deploy declares it.
+    // A standby is as large as its primary, and counts from the moment a deploy declares it until it is deleted.
     for name in with_standby {
         let size = copies.get(&(name, 0)).and_then(|sizes| sizes.iter().max());
         counted = counted.saturating_add(size.copied().unwrap_or(0));
