@@ -18,7 +18,8 @@ const FIXED_SETTINGS: &str = "archive_ recovery_target restore_command fsync ful
     unix_socket_ data_directory config_file hba_file include max_slot_wal_keep_size idle_replication_slot_timeout";
 /// The beginnings of the settings that Holdfast owns if a database has a standby.
 const REPLICATION_SETTINGS: &str = "synchronous_commit synchronous_standby_names max_wal_senders hot_standby primary_ \
-    wal_keep_size wal_receiver_ wal_sender_timeout recovery_min_apply_delay max_standby_";
+    wal_keep_size wal_receiver_ wal_sender_timeout recovery_min_apply_delay max_standby_ allow_alter_system \
+    synchronized_standby_slots";
 
 /// Makes a process the server of a database.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
