@@ -264,7 +264,7 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
             (false, false) => has_ipv4,
             _ => false,
         };
-        let takes_clients = is_connected && !instance.is_standby;
+        let takes_clients = is_connected && !instance.is_standby && !state.is_handing_over(instance_id);
         let ipv4 = match state.nodes.get(&instance.node) {
             Some(node) if has_ipv4 => node.ipv4_of(instance),
             _ => None,

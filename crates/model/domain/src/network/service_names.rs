@@ -50,8 +50,14 @@ pub(crate) fn services(
             }
         }
     }
-    let draining = state.instances_on(node).filter(|(_, instance)| !instance.is_live());
-    Services { envs, draining: draining.map(|(id, _)| id).collect() }
+
+    let mut draining = BTreeSet::new();
+    for (id, instance) in state.instances_on(node) {
+        if !instance.is_live() || state.is_handing_over(id) {
+            draining.insert(id);
+        }
+    }
+    Services { envs, draining }
 }
 
 fn declared(state: &State, id: EnvId) -> Option<EnvServices> {

@@ -9,6 +9,7 @@ use std::net::Ipv6Addr;
 const MARK: &str = "# holdfast";
 /// The role with which agents and standbys log in.
 const AGENT_ROLE: &str = "holdfast";
+const END_LOGINS_SCRIPT: &str = include_str!("../scripts/end_logins.sh");
 
 /// The clients that a server admits over the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,4 +51,13 @@ impl Admission {
         }
         client.row("select pg_reload_conf()").await.map(drop)
     }
+}
+
+/// Ends the connections that have not logged in yet. They keep the `pg_hba.conf` of the moment at which they were accepted.
+///
+/// PostgreSQL 17 lists them nowhere, so this signals each child of the server that is neither a session nor a worker.
+pub(super) async fn end_logins(client: &mut Client) -> Result<(), Failed> {
+    let known =
+        "select pid from pg_stat_activity where usename is not null or backend_type <> 'client backend'";
+    client.row(&format!("copy ({known}) to program $script${END_LOGINS_SCRIPT}$script$")).await.map(drop)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     MAINTENANCE_TIMEOUT, Next, Round, Session,
-    admission::Admission,
+    admission::{Admission, end_logins},
     execute,
     link::{Confirmed, LinkHistory, Positions},
     psql, standby_name,
@@ -49,6 +49,8 @@ struct StepProgress {
     is_overridden: bool,
     /// In a switchover: whether unlogged tables keep the primary from yielding. It is `None` before the first check.
     keeps_unlogged_rows: Option<bool>,
+    /// In a switchover: whether the connections that were still logging in have been ended.
+    has_ended_logins: bool,
 }
 
 /// The state of a primary at one moment.
@@ -288,6 +290,11 @@ async fn hand_over(
 ) -> Result<Link, Failed> {
     if session.primary.step.keeps_unlogged_rows == Some(true) {
         return Ok(Link::KeepsUnloggedRows);
+    }
+
+    if !session.primary.step.has_ended_logins {
+        end_logins(&mut session.client).await?;
+        session.primary.step.has_ended_logins = true;
     }
 
     let end_sessions = "select count(pg_terminate_backend(pid)) from pg_stat_activity
