@@ -22,7 +22,7 @@ use holdfast_types::{
 };
 
 /// The identity of the log.
-const LOG: &str = "sim";
+pub(super) const LOG: &str = "sim";
 
 pub(super) struct SimHosts {
     pub control: Control,

@@ -63,6 +63,7 @@ tally! {
     failovers,
     switchovers,
     promotions_abandoned,
+    logs_restored,
     /// Servers that ran and did not answer.
     hangs,
     /// Rounds whose primary died for good while no standby was eligible.
@@ -156,6 +157,22 @@ impl PairRound {
         for copy in self.copies.values_mut() {
             copy.hangs_until = Timestamp::ZERO;
         }
+        self.converge(dead)?;
+        self.restore_log(dead)
+    }
+
+    /// Checks that the proof of a standby does not outlive a restore of the log, and that the primary gives a new one.
+    fn restore_log(&mut self, dead: Option<usize>) -> Result<(), Violation> {
+        let may_promote = |round: &Self| round.view().is_some_and(|view| view.plan_promotion().is_ok());
+        if !may_promote(self) {
+            return Ok(());
+        }
+
+        self.adopt();
+        if may_promote(self) {
+            return Err(Violation::new(no_commit_is_lost::NAME, "a proof has outlived a restore of the log"));
+        }
+        self.tally.logs_restored += 1;
         self.converge(dead)
     }
 

@@ -1,10 +1,14 @@
 //! What operators do with a database that has a standby.
 
 use super::{Mistake, PairRound};
-use crate::{hosts::workload::name, workload::begin};
+use crate::{
+    hosts::{sim_hosts::LOG, workload::name},
+    workload::begin,
+};
 use holdfast_domain::{
-    Command, DeployCommand, Ports,
+    ClusterCommand, Command, DeployCommand, Ports,
     plan::PairView,
+    state::AdoptedLog,
     volumes::{
         VolumeCommand,
         standby::{PairAction, PairCommand, StandbyPhase},
@@ -12,7 +16,7 @@ use holdfast_domain::{
 };
 use holdfast_os::SimRandom;
 use holdfast_types::{
-    ByteSize, Digest, DurationMs, VolumeId,
+    ByteSize, Digest, DurationMs, Generation, VolumeId,
     database::VOLUME_PATH,
     manifest::{Database, DeployPolicy, Engine, Image, Manifest, Process, SCHEMA, StandbyMode, Volume},
     plan::{NodeRole, PinnedImage},
@@ -85,6 +89,23 @@ impl PairRound {
             &format!("db promote, as a {:?}", planned.kind),
             &Command::Volume(VolumeCommand::Pair(command)),
         );
+    }
+
+    /// Runs `cluster adopt`, as after a restore of the log that has lost ten events.
+    pub(super) fn adopt(&mut self) {
+        let state = &self.hosts.control.state;
+        let generation = Generation::new(state.generation_of(state.head).get() + 10);
+        let adopt = ClusterCommand::Adopt {
+            cluster: LOG.to_owned(),
+            taken: vec![AdoptedLog {
+                cluster: LOG.to_owned(),
+                generation,
+                epoch: state.epoch_of(state.head),
+            }],
+            absent: Vec::new(),
+            confirmed: self.hosts.control.confirmation(),
+        };
+        self.hosts.ask("cluster adopt", &Command::Cluster(adopt));
     }
 
     /// The deliberate mistake of the control plane: a standby that was once eligible counts as such again.
