@@ -69,7 +69,7 @@ check_prerequisites() {
         fail "these tests need micromamba, which fetches Buildah and Gitea; see https://mamba.readthedocs.io"
     fi
     if is_for long && ! has_program micromamba; then
-        fail "the long runs need micromamba, which fetches Valkey; see https://mamba.readthedocs.io"
+        fail "the long runs need micromamba, which fetches Valkey and PostgreSQL; see https://mamba.readthedocs.io"
     fi
     if is_for package && [[ ${PACKAGES:-builder} = *builder* ]] && ! has_program micromamba; then
         fail "the package holdfast-builder needs micromamba, which fetches Buildah; see https://mamba.readthedocs.io
@@ -309,6 +309,12 @@ if is_for tests stack standby; then
 fi
 if is_for tests; then
     fetch_tools_of_system_tests
+fi
+# The peer of the benchmark of standbys, with the same version of PostgreSQL as Holdfast's side.
+if is_for long && [ ! -x target/tools/patroni/bin/patroni ]; then
+    micromamba create --quiet --yes --prefix "$PWD/target/tools/postgresql" --channel conda-forge postgresql=18.6 >/dev/null
+    /usr/bin/python3 -m venv target/tools/patroni
+    target/tools/patroni/bin/pip install --quiet 'patroni[etcd3,psycopg3]==4.1.6'
 fi
 # Debian 12 has no Valkey.
 if is_for long && [ ! -x target/tools/valkey/bin/valkey-server ]; then

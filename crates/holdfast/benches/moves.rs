@@ -188,10 +188,7 @@ impl Fixture {
     /// The URL of the daemon's directory in the tunnel, if the target reaches it.
     fn rsync_url(&self) -> Option<String> {
         let hosts = &self.site.hosts;
-        let links = hosts.host(SOURCE).shell("ip -6 -brief address show scope global").ok()?;
-        let tunnel = links.lines().find(|line| line.starts_with("hfw"))?;
-        let (address, _) = tunnel.split_whitespace().nth(2)?.split_once('/')?;
-
+        let address = hosts.tunnel_address(SOURCE)?;
         let url = format!("rsync://[{address}]:{MOVE_PORT}/data/");
         run(hosts.program(TARGET, "rsync").args(["--contimeout=5", "--list-only", &url])).ok()?;
         Some(url)

@@ -32,6 +32,7 @@ use serde_json::Value;
 use std::{
     ffi::OsStr,
     fs,
+    net::Ipv6Addr,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
@@ -180,6 +181,14 @@ impl Hosts {
     pub fn kill_all(&mut self) -> Outcome {
         (0..self.count()).for_each(|index| self.host(index).cut(Direction::Both));
         (0..self.count()).try_for_each(|index| self.kill(index))
+    }
+
+    /// The address of a host in the tunnel between hosts, once that is up.
+    pub fn tunnel_address(&self, index: usize) -> Option<Ipv6Addr> {
+        let links = self.host(index).shell("ip -6 -brief address show scope global").ok()?;
+        let tunnel = links.lines().find(|line| line.starts_with("hfw"))?;
+        let (address, _) = tunnel.split_whitespace().nth(2)?.split_once('/')?;
+        address.parse().ok()
     }
 
     /// The number of hosts.

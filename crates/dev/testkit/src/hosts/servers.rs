@@ -14,17 +14,23 @@ impl Hosts {
     /// hold elections on a busy machine.
     pub fn three_servers(binary: &Path, dir: &Path, election_ms: &str) -> Outcome<Self> {
         let mut hosts = Self::new(binary, dir, 3)?;
+        hosts.add_flags(0, &["--node-lease", &format!("{}ms", Self::LEASE_MS)]);
+        hosts.with_servers(&["--election-ms", election_ms])
+    }
+
+    /// Gives each of these new hosts a disk, and starts it with a server. `init_flags` go to `cluster init`.
+    pub fn with_servers(self, init_flags: &[&str]) -> Outcome<Self> {
+        let mut hosts = self;
         for host in 0..hosts.count() {
             hosts.add_disk(host, VolumeSite::DISK)?;
         }
 
         let address = hosts.host(0).address();
-        let init = format!(
-            "cluster init --data-dir h0 --name h0 --election-ms {election_ms} --peer {address}:7071 --api {}",
-            hosts.url()
-        );
-        hosts.run(&Vec::from_iter(init.split(' ')))?;
-        hosts.add_flags(0, &["--node-lease", &format!("{}ms", Self::LEASE_MS)]);
+        let init =
+            format!("cluster init --data-dir h0 --name h0 --peer {address}:7071 --api {}", hosts.url());
+        let mut arguments: Vec<&str> = init.split(' ').collect();
+        arguments.extend(init_flags);
+        hosts.run(&arguments)?;
         hosts.start(0)?;
         hosts.wait_ready(0)?;
 
@@ -59,10 +65,15 @@ impl Hosts {
         (0..self.count()).find(|host| leader["name"] == Self::name(*host).as_str())
     }
 
+    /// Waits for the process of a role on a host.
+    pub fn role_process(&self, host: usize, role: &str) -> Outcome<Stamp> {
+        let find = || self.host(host).processes().into_iter().find(|process| has_role(*process, role));
+        self.wait(&format!("the {role} of h{host}"), find)
+    }
+
     /// Sends SIGKILL to the process of a role, which its host then starts again.
     pub fn kill_role(&self, host: usize, role: &str) -> Outcome {
-        let find = || self.host(host).processes().into_iter().find(|process| has_role(*process, role));
-        let process = self.wait(&format!("the {role} of h{host}"), find)?;
+        let process = self.role_process(host, role)?;
         process.kill(libc::SIGKILL);
         wait_for("the killed process to end", Self::TIMEOUT, || (!process.runs()).then_some(()))
     }
