@@ -56,7 +56,7 @@ pub struct Problem {
     pub status: String,
     /// What was seen, as sentences that begin with the subject. The first is the summary. None quotes the app's output.
     pub lines: Vec<String>,
-    /// What to do about the first line.
+    /// What to do about it. This follows the problem for as long as its incident is open.
     pub next: Option<String>,
     /// The environments that suffer from a problem which is not their own.
     pub affects: BTreeSet<EnvId>,

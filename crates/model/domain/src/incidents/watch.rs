@@ -27,8 +27,8 @@ const JOIN_WINDOW: DurationMs = DurationMs::from_secs(120);
 const MACHINE_LAG: DurationMs = DurationMs::from_secs(15);
 /// A longer gap between two surveys counts only as this, because the problem was not watched meanwhile.
 const GAP_MAX: DurationMs = DurationMs::from_secs(10);
-/// The least time between two events that only bring figures. It grows to a tenth of the incident's age.
-const FIGURES_INTERVAL_MIN: DurationMs = DurationMs::from_secs(30);
+/// The least time between two events that only bring figures or advice. It grows to a tenth of the incident's age.
+const REFRESH_INTERVAL_MIN: DurationMs = DurationMs::from_secs(30);
 /// How long the failed requests of an environment are remembered for an incident that has yet to open.
 const FAILURES_KEPT: DurationMs = DurationMs::from_secs(300);
 /// The sentences of one problem.
@@ -282,9 +282,13 @@ impl Watch {
         self.report_newcomers(pass, incident, covered, &mut report);
 
         let age = pass.now.since(incident.began);
-        let figures_interval = FIGURES_INTERVAL_MIN.max(DurationMs::from_ms(age.as_ms() / 10));
-        let are_figures_due =
-            self.unrecorded.contains_key(&number) && pass.now.since(incident.reported) >= figures_interval;
+        let refresh_interval = REFRESH_INTERVAL_MIN.max(DurationMs::from_ms(age.as_ms() / 10));
+        let may_refresh = pass.now.since(incident.reported) >= refresh_interval;
+        if may_refresh {
+            self.report_advice(pass, incident, &mut report);
+        }
+
+        let are_figures_due = may_refresh && self.unrecorded.contains_key(&number);
         if report == Report::default() && !are_figures_due {
             return None;
         }
@@ -349,6 +353,26 @@ impl Watch {
             }
         }
         has_worsened
+    }
+
+    /// Reports the problems whose next step has changed. One that has not been seen for a while has none.
+    fn report_advice(&self, pass: Pass<'_>, incident: &Incident, report: &mut Report) {
+        for recorded in incident.active_problems() {
+            let cause = &recorded.cause;
+            let is_reported =
+                report.gone.contains(cause) || report.problems.iter().any(|problem| problem.cause == *cause);
+            if is_reported || report.problems.len() == REPORTED_PROBLEMS_MAX {
+                continue;
+            }
+
+            if let Some(Finding { problem, .. }) = pass.survey.findings.get(cause) {
+                if problem.next != recorded.next {
+                    report.problems.push(with_advice_of(recorded.clone(), problem));
+                }
+            } else if recorded.next.is_some() && pass.steady.since(self.last_seen(cause)) >= LASTING {
+                report.problems.push(Problem { next: None, ..recorded.clone() });
+            }
+        }
     }
 
     /// Adds the lasting problems that an open incident explains to its report.
@@ -500,6 +524,19 @@ fn merged(mut first: Problem, second: &Problem) -> Problem {
     first.alerts.extend(&second.alerts);
     first.affects.extend(&second.affects);
     first
+}
+
+/// A recorded problem with the next step of the `present` one, and with the sentence that explains that step.
+fn with_advice_of(mut recorded: Problem, present: &Problem) -> Problem {
+    const LATER: &str = "Later: ";
+
+    recorded.lines.retain(|line| !line.starts_with(LATER));
+    if let Some(line) = present.lines.first()
+        && !recorded.lines.contains(line)
+    {
+        recorded.lines.push(format!("{LATER}{line}"));
+    }
+    Problem { next: present.next.clone(), ..recorded }
 }
 
 /// The first failure without an incident that explains a finding, or else the finding itself.

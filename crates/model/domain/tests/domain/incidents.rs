@@ -415,6 +415,47 @@ fn figures_count_each_request_and_exit_once() {
 }
 
 #[test]
+fn advice_follows_the_problem_without_a_message() {
+    let mut fixture = Fixture::new();
+    let advising = |line: &str, next: &str| {
+        let mut finding = fixture.down(fixture.shop);
+        finding.problem.lines = vec![line.to_owned()];
+        finding.problem.next = Some(next.to_owned());
+        finding
+    };
+    let restore = advising("both hosts are lost", "restore it");
+    let promote = advising("the standby is back", "promote it");
+
+    fixture.run(30, &[&restore]);
+    fixture.run(30, &[&promote]);
+    let problem = fixture.incident(1).root();
+    assert_eq!(problem.next.as_deref(), Some("promote it"));
+    assert_eq!(problem.lines, ["both hosts are lost", "Later: the standby is back"]);
+
+    let events_before = fixture.sim.log.len();
+    for _ in 0..900 {
+        fixture.run(2, &[&restore]);
+        fixture.run(2, &[&promote]);
+    }
+    assert!(fixture.sim.log.len() - events_before < 50, "{}", fixture.sim.log.len() - events_before);
+    assert!(fixture.incident(1).root().lines.len() <= 2);
+    assert_eq!(fixture.messages(fixture.ops), ["opened 1"]);
+}
+
+#[test]
+fn problem_that_is_no_longer_seen_advises_nothing() {
+    let mut fixture = Fixture::new();
+    let mut down = fixture.down(fixture.shop);
+    down.problem.next = Some("restore it".to_owned());
+
+    fixture.run(60, &[&down]);
+    fixture.run(10, &[]);
+    assert!(fixture.incident(1).root().next.is_some(), "a crash loop has such gaps");
+    fixture.run(20, &[]);
+    assert_eq!((fixture.incident(1).ended, fixture.incident(1).root().next.as_deref()), (None, None));
+}
+
+#[test]
 fn long_incident_writes_few_events() {
     let mut fixture = Fixture::new();
     fixture.failing_requests = 1;
