@@ -17,7 +17,10 @@ use crate::{
     nodes::NodeHealth,
     runs::RunEvent,
     state::State,
-    volumes::VolumeEvent,
+    volumes::{
+        VolumeEvent,
+        standby::{PairChange, PromotionKind},
+    },
     webhooks::Webhook,
 };
 use holdfast_types::{
@@ -205,6 +208,14 @@ impl State {
             }
             Event::Scheduler(SchedulerEvent::AlertRaised { alert: Alert::Restarted, .. }) => {
                 Some(EventAlert { kind: AlertKind::SchedulerRestarted, org: None, env: None })
+            }
+            // A failover is over before any problem has lasted long enough for an incident.
+            Event::Volume(VolumeEvent::Pair { volume, change: PairChange::Promoted { .. } }) => {
+                let primary = self.volumes.get(*volume)?;
+                match primary.standby()?.phase.attempt()?.kind {
+                    PromotionKind::Failover => self.alert_about_env(AlertKind::VolumeFailedOver, primary.env),
+                    PromotionKind::Switchover => None,
+                }
             }
             // A volume that no release declares is in no verdict, and so in no incident.
             Event::Volume(VolumeEvent::AlertRaised { volume, .. }) => {

@@ -68,6 +68,8 @@ crate::named_enum! {
         SchedulerRestarted = "scheduler.restarted",
         /// A database that should have a standby has none that could take over.
         VolumeUnprotected = "volume.unprotected",
+        /// The standby of a database has taken the place of a primary that had failed.
+        VolumeFailedOver = "volume.failed_over",
     }
 }
 
@@ -110,6 +112,7 @@ impl AlertKind {
                 | Self::AppWaiting
                 | Self::VolumeAtRisk
                 | Self::VolumeUnprotected
+                | Self::VolumeFailedOver
                 | Self::ChannelSuspended
                 | Self::NodeUnhealthy
                 | Self::ServerUnhealthy

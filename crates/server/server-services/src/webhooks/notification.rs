@@ -14,7 +14,7 @@ use holdfast_domain::{
     volumes::VolumeEvent,
 };
 use holdfast_server_core::Core;
-use holdfast_types::{AlertKind, DeployId, EnvId, RoleScope, Timestamp, manifest::EnvLabel};
+use holdfast_types::{AlertKind, DeployId, EnvId, RoleScope, Timestamp, VolumeId, manifest::EnvLabel};
 use std::collections::BTreeSet;
 
 /// The further lines of one message. The incident's page has all of them.
@@ -92,6 +92,7 @@ impl Writer<'_> {
             | Event::Volume(VolumeEvent::AlertRaised { alert, text, .. }) => {
                 self.about_env(envelope, alert.kind(), text, "")
             }
+            Event::Volume(VolumeEvent::Pair { volume, .. }) => self.of_failover(envelope, *volume),
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, text }) => {
                 Notification::warning(alert.kind(), format!("Cluster {cluster}: {text}"))
             }
@@ -137,6 +138,20 @@ impl Writer<'_> {
         let deploy = self.core.with_views(|views| views.deploys().deploys.get(&id).cloned());
         let reason = format!("the deploy has failed: {}", without_output(failure, deploy.as_deref()));
         self.about_env(envelope, AlertKind::DeployFailed, &reason, &format!("/deploys/{id}"))
+    }
+
+    fn of_failover(&self, envelope: &Envelope, former_primary: VolumeId) -> Notification {
+        let state = self.state;
+        let successor = state.volumes.get(former_primary).and_then(|old| state.volumes.get(old.replaced_by?));
+        let reason = successor.and_then(|new| state.failover_text(new));
+        let reason = reason.unwrap_or_else(|| "a database has failed over to its standby".to_owned());
+
+        let mut notification = self.about_env(envelope, AlertKind::VolumeFailedOver, &reason, "");
+        notification.details = vec![
+            "The standby had every acknowledged commit. Unlogged tables are empty.".to_owned(),
+            "The database is not protected until it has a new standby.".to_owned(),
+        ];
+        notification
     }
 
     fn of_incident(&self, event: &IncidentEvent, at: Timestamp) -> Notification {
@@ -233,7 +248,7 @@ impl Writer<'_> {
         // The ending is that of the root. An app that only suffered from it was neither stopped nor deleted.
         let is_root = incident.root().subject == *subject;
         let duration = rounded_duration(ended.since(incident.began));
-        let title = match ending {
+        let mut title = match ending {
             Ending::Stopped if is_root => format!("{subject} was stopped, after {duration} with a problem"),
             Ending::Deleted if is_root => format!("{subject} was removed, after {duration} with a problem"),
             Ending::Asleep if is_root => format!(
@@ -241,6 +256,10 @@ impl Writer<'_> {
             ),
             _ => format!("{subject}: the problem is over, after {duration}"),
         };
+
+        if let Some(number) = self.open_incident_of(&first.scope).filter(|number| *number != event.number) {
+            title += &format!(". Its incident {number} is still open");
+        }
 
         let mut details = Vec::from_iter(first.lines.first().map(|line| format!("It was: {line}")));
         let envs: BTreeSet<EnvId> =
@@ -251,6 +270,18 @@ impl Writer<'_> {
             details.push(format!("In that time: {figures}"));
         }
         Notification { details, ..self.about(first, title) }
+    }
+
+    /// The newest open incident with a critical problem of an environment.
+    fn open_incident_of(&self, scope: &RoleScope) -> Option<u64> {
+        EnvLabel::of_scope(scope)?;
+        let mut newest = None;
+        for (number, incident) in self.state.incidents.open_incidents() {
+            if incident.active_problems().any(|problem| problem.is_critical && problem.scope == *scope) {
+                newest = Some(number);
+            }
+        }
+        newest
     }
 
     /// A notification with the environment of a problem, and the first of its kinds that the channel hears.
