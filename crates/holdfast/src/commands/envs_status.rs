@@ -260,9 +260,10 @@ fn is_in_verdict(status: &EnvStatus, text: &str) -> bool {
 fn fenced_note(volume: &VolumeRow) -> String {
     let force = if volume.last_proven().is_none() { " --force" } else { "" };
     format!(
-        "The fenced volume {} is the old copy that a restore or an upgrade has replaced. To free its space, \
-         run: holdfast volumes delete {}{force}",
+        "The fenced volume {} on {} is the old copy that a restore or an upgrade has replaced. It may be the only \
+         copy of its last writes. If you do not need those, free its space with: holdfast volumes delete {}{force}",
         volume.name,
+        volume.node,
         output::handle(volume.id)
     )
 }

@@ -37,7 +37,7 @@ pub struct DatabaseStandby {
     pub epoch: u64,
     /// The name of its node; absent while the database has no standby.
     pub node: Option<String>,
-    /// The WAL that it has not replayed; absent while it is not connected.
+    /// The WAL that it has not replayed; absent while it is not connected, or its primary does not answer.
     pub lag: Option<ByteSize>,
     /// Why a failover would not be safe now; absent if it would be.
     pub obstacle: Option<String>,
@@ -54,7 +54,7 @@ impl DatabaseStandby {
             (None, _) => "none".to_owned(),
             (Some(node), _) if self.is_being_promoted => format!("on {node}, being promoted"),
             (Some(node), Some(lag)) => format!("on {node}, {} behind", crate::rounded_size(lag)),
-            (Some(node), None) => format!("on {node}, not connected"),
+            (Some(node), None) => format!("on {node}; the primary does not report its lag"),
         }
     }
 

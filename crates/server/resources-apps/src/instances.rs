@@ -2,7 +2,11 @@
 
 use crate::instance_state::state_to_api;
 use holdfast_api::{ImagePull, InstanceRow, NodeInstances, Page, PlacedInstance, operation::Permission};
-use holdfast_domain::{NodeHealth, State, plan::Observed, state::Instance};
+use holdfast_domain::{
+    NodeHealth, State,
+    plan::{Observed, PairView},
+    state::Instance,
+};
 use holdfast_server_http::{Read, Result, confirmation::ACTION_LISTED_INSTANCES_MAX, lookup::EnvironmentRef};
 use holdfast_types::{InstanceId, InstanceNote, NoteKind};
 use serde_json::{Value, json};
@@ -70,6 +74,9 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         None if instance.is_standby && reason.is_none() => {
             Some("a standby, which takes no clients".to_owned())
         }
+        None if reason.is_none() && is_failed_primary(read, observed, id) => {
+            Some("the primary has failed, and this is its last known state".to_owned())
+        }
         None => detail.filter(|detail| !detail.is_empty()).map(str::to_owned),
     };
 
@@ -102,6 +109,14 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         pull,
         usage,
     })
+}
+
+/// Whether an instance is the primary of a pair, and is known to have failed. Its state in the log follows only later.
+fn is_failed_primary(read: &Read, observed: &Observed, id: InstanceId) -> bool {
+    let state = &read.state;
+    let Some((volume, _)) = state.volumes.of_instance(id).next() else { return false };
+    let pair = PairView::of(state, observed, volume, read.http.core.heartbeat_time());
+    pair.is_some_and(|pair| pair.has_primary_failed())
 }
 
 /// The state of an instance as users see it, which also covers runs and sleep.

@@ -88,7 +88,11 @@ pub(crate) async fn promote(write: Write<ActRequest>, volume: VolumeRef) -> Resu
     let (observed, now) = write.http.core.observed();
     let Some(pair) = PairView::of(state, &observed, id, now) else {
         let name = record.short_name();
-        let hint = format!("add standby = \"automatic\" to [databases.{name}], and apply the manifest");
+        let hint = if state.is_preview(record.env) {
+            "previews get no standby, so try this in another environment".to_owned()
+        } else {
+            format!("add standby = \"automatic\" to [databases.{name}], and apply the manifest")
+        };
         return Err(refused(Code::Conflict, format!("{name} has no standby")).with_hint(hint));
     };
 
@@ -106,9 +110,10 @@ fn preview_promotion(state: &State, primary: &Volume, planned: &PlannedPromotion
     let mut preview = ActionPreview {
         will: vec![format!("This makes the standby on {to} the primary of {name}.")],
         touches: vec![format!("Only the database {} is affected.", primary.label)],
-        irreversible: vec![format!(
-            "The data on {from} is fenced, and never used again. A new standby is copied afresh."
-        )],
+        irreversible: vec![
+            format!("The data on {from} is fenced, and never used again."),
+            "Unlogged sequences begin again at their first value.".to_owned(),
+        ],
         invariants: vec![
             proof(
                 NO_COMMIT_IS_LOST,
@@ -124,6 +129,9 @@ fn preview_promotion(state: &State, primary: &Volume, planned: &PlannedPromotion
         ..ActionPreview::default()
     };
 
+    if state.standby_mode(primary).is_some() {
+        preview.will.push("A new standby is copied afresh.".to_owned());
+    }
     match planned.kind {
         PromotionKind::Switchover => {
             preview.will.push(format!(

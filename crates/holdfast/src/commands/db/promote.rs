@@ -35,8 +35,11 @@ pub(super) async fn run(context: &Context, args: PromoteArgs) -> Result<(), Fail
 
     let node = database.wait_promoted(event, primary.id).await?;
     database.wait_answering(event).await?;
-    context.form.note(&format!(
-        "✓ The database {name} serves on {node}. A new standby is being made: see holdfast db"
-    ));
+    context.form.note(&format!("✓ The database {name} serves on {node}."));
+
+    let standby = primary.database.and_then(|database| database.standby);
+    if standby.is_some_and(|standby| standby.mode.is_some()) {
+        context.form.note("It is not protected until it has a new standby: see holdfast db");
+    }
     Ok(())
 }

@@ -5,15 +5,34 @@ use crate::{
     databases::fixture::{Shop as _, without_backups},
     volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused},
 };
-use holdfast_testkit::{Outcome, Traffic, net::Direction, now_ms, pause};
-use std::time::Duration;
+use holdfast_testkit::{Cli, Hosts, Outcome, Receiver, Traffic, net::Direction, now_ms, pause, program};
+use std::{net::TcpListener, time::Duration};
 
 const AUTOMATIC: &str = "standby = 'automatic'";
 const STARTED: &str = "select pg_postmaster_start_time()";
 
+/// Creates a channel for failovers, whose receiver is on the client's machine.
+fn listen_for_failovers(hosts: &Hosts) -> Outcome<Receiver> {
+    let client = hosts.client();
+    let listener = client.inside(|| TcpListener::bind((client.address(), 0))).expect("a port");
+    let receiver = Receiver::start(listener)?;
+
+    let mut create = hosts.program(0, program());
+    create.args(["channels", "create", "ops", "--kind", "webhook", "--alert", "volume.failed_over"]);
+    Cli::run(&mut create, &receiver.url())?.executed()?;
+    Ok(receiver)
+}
+
+fn allow_receiver(hosts: &mut Hosts) {
+    for host in 0..hosts.count() {
+        hosts.add_flags(host, &["--egress-allow", "10.77.0.0/24"]);
+    }
+}
+
 #[test]
 fn fm_f3_database_survives_its_host_and_loses_no_commit() -> Outcome {
-    let mut cluster = PairCluster::start("")?;
+    let mut cluster = PairCluster::with_hosts(&manifest(18, ""), allow_receiver)?;
+    let receiver = listen_for_failovers(&cluster.hosts)?;
     let started = cluster.sql("prod", STARTED)?;
     cluster.hosts.deploy(&manifest(18, AUTOMATIC))?;
     let first = cluster.wait_safe()?;
@@ -47,7 +66,27 @@ fn fm_f3_database_survives_its_host_and_loses_no_commit() -> Outcome {
     assert_contains(&cluster.guarded(&["db", "promote"])?.executed()?.stderr, &["serves on"]);
     cluster.wait_writing(&[0, 1])?;
     println!("no commit for {} ms in the switchover", cluster.writer.longest_pause(switched_at));
+
+    let messages = receiver.messages();
+    assert_eq!(messages.len(), 1, "a switchover is no alert: {messages:?}");
+    assert_contains(&messages[0].to_string(), &["shop/prod: the database db has failed over from h2 to h"]);
     cluster.check_rows()
+}
+
+#[test]
+#[ignore = "a long run"]
+fn database_in_a_microvm_survives_its_host() -> Outcome {
+    let manifest = manifest(18, &format!("{AUTOMATIC}\nruntime = 'microvm'"));
+    let mut cluster = PairCluster::with_hosts(&manifest, |hosts| {
+        (0..hosts.count()).for_each(|host| hosts.allow_microvms(host));
+    })?;
+    let roles = cluster.wait_safe()?;
+
+    cluster.hosts.kill(roles.primary)?;
+    cluster.wait_writing(&[roles.standby, roles.third()])?;
+    cluster.check_rows()?;
+    assert_eq!(cluster.wait_safe()?.primary, roles.standby);
+    Ok(())
 }
 
 #[test]
@@ -149,11 +188,30 @@ fn standby_that_is_removed_while_the_primary_is_lost_can_still_take_over() -> Ou
     cluster.hosts.kill(roles.primary)?;
     cluster.wait_state("shop", "db", "node_lost")?;
 
-    cluster.hosts.apply(&manifest(18, ""), &["--no-wait"])?.executed()?;
+    let deletion = cluster.hosts.cli(&["apps", "delete", "shop", "--explain"])?.stdout;
+    assert_contains(&deletion, &["it may be the only copy of the last commits", "lose vol_"]);
+
+    let applied = cluster.hosts.apply(&manifest(18, ""), &["--no-wait"])?.executed()?;
+    assert_contains(&(applied.stdout + &applied.stderr), &["no longer survives the loss of its host"]);
     cluster.wait("the advice", || {
         cluster.hosts.cli(&["status"]).ok().filter(|it| it.stdout.contains("holdfast db promote db"))
     })?;
     cluster.guarded(&["db", "promote", "db"])?.executed()?;
+    cluster.wait_writing(&[roles.standby, roles.third()])?;
+    cluster.check_rows()
+}
+
+#[test]
+fn stopped_database_that_loses_its_primary_is_advised_to_start() -> Outcome {
+    let mut cluster = PairCluster::start(AUTOMATIC)?;
+    let roles = cluster.wait_safe()?;
+    cluster.run(&["stop"])?;
+    cluster.wait_unsafe("is not running")?;
+    cluster.hosts.kill(roles.primary)?;
+
+    let advises_start = |text: &String| text.contains("can take over when it runs: holdfast start");
+    cluster.wait("the advice", || cluster.run(&["db"]).ok().filter(advises_start))?;
+    cluster.run(&["start", "--no-wait"])?;
     cluster.wait_writing(&[roles.standby, roles.third()])?;
     cluster.check_rows()
 }

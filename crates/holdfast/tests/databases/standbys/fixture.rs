@@ -68,8 +68,17 @@ impl PairCluster {
     }
 
     pub fn with_manifest(manifest: &str) -> Outcome<Self> {
+        Self::with_hosts(manifest, |_| ())
+    }
+
+    /// The same, after `prepare` has added flags to the hosts.
+    pub fn with_hosts(manifest: &str, prepare: fn(&mut Hosts)) -> Outcome<Self> {
         let dir = large_tempdir();
-        let site = VolumeSite { hosts: Hosts::three_servers(&program(), dir.path(), "3000-6000")? };
+        let mut hosts = Hosts::new(&program(), dir.path(), HOSTS)?;
+        hosts.add_flags(0, &["--node-lease", &format!("{}ms", Hosts::LEASE_MS)]);
+        prepare(&mut hosts);
+
+        let site = VolumeSite { hosts: hosts.with_servers(&["--election-ms", "3000-6000"])? };
         site.run(&["nodes", "label", "h2", "db=yes"])?;
         site.set_store(VolumeSite::PASSWORD)?;
         site.hosts.deploy(manifest)?;

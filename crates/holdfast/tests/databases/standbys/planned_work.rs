@@ -55,6 +55,30 @@ fn new_cap_and_drain_switch_over_unless_unlogged_tables_have_rows() -> Outcome {
 }
 
 #[test]
+fn move_switches_over_and_unlogged_rows_hold_up_a_drain() -> Outcome {
+    let cluster = PairCluster::start(AUTOMATIC)?;
+    let first = cluster.wait_safe()?;
+    cluster.run(&["move", "--volume", "db", "--to", &Hosts::name(first.standby), "--yes"])?;
+    let second = cluster.wait_safe()?;
+    assert_eq!((second.primary, second.epoch), (first.standby, 2));
+
+    let deletion = cluster.hosts.cli(&["envs", "delete", "prod", "--explain"])?.stdout;
+    assert_contains(
+        &deletion,
+        &["the standby of db", "a former primary of db", "successor has every commit"],
+    );
+
+    cluster.sql("prod", "create unlogged table carts as select 1 as id")?;
+    cluster.run(&["nodes", "drain", &Hosts::name(second.primary), "--no-wait"])?;
+    let says_why = |nodes: &String| nodes.contains("a switchover would empty the unlogged tables of db");
+    cluster.wait("the reason", || cluster.run(&["nodes"]).ok().filter(says_why))?;
+    cluster.wait_writing(&[second.standby, second.third()])?;
+    assert_eq!(cluster.wait_safe()?, second);
+    assert_eq!(cluster.sql("prod", "select count(*) from carts")?, "1");
+    cluster.check_rows()
+}
+
+#[test]
 fn upgrade_and_restore_make_a_new_standby_and_removal_leaves_nothing() -> Outcome {
     let cluster = PairCluster::with_manifest(&manifest(17, AUTOMATIC))?;
     cluster.wait_safe()?;

@@ -1,9 +1,12 @@
 //! The ways in which PostgreSQL acknowledges a commit that its standby lacks, or fails to take over.
 
 use super::fixture::{PairCluster, manifest};
-use crate::{databases::fixture::Shop as _, volumes::volume_cluster::assert_contains};
+use crate::{
+    databases::{fixture::Shop as _, writer::inside},
+    volumes::volume_cluster::assert_contains,
+};
 use holdfast_testkit::{Outcome, Stamp, pause};
-use std::{fs, time::Duration};
+use std::{fs, io::Read as _, net::TcpStream, thread, time::Duration};
 
 const AUTOMATIC: &str = "standby = 'automatic'\n";
 
@@ -98,5 +101,42 @@ fn quota_counts_an_outdated_standby_and_the_snapshots_of_a_former_primary() -> O
     cluster.run(&["db", "shell", "--superuser", "-c", rename, "--", "--dbname=postgres"])?;
     cluster.hosts.deploy(&manifest(18, "standby = 'manual'\nmemory = '256Mi'\nsettings.work_mem = '2MB'"))?;
     assert_contains(&cluster.run(&["quotas", "--app", "shop"])?, &["864Mi of 2000Mi"]);
+
+    // It is not removed either, and so it goes on counting.
+    cluster.wait("the primary to count as failed", || {
+        cluster.run(&["ps"]).ok().filter(|it| it.contains("has failed"))
+    })?;
+    cluster.hosts.deploy(&manifest(18, "memory = '256Mi'\nsettings.work_mem = '2MB'"))?;
+    assert!(cluster.roles().is_some());
+    assert_contains(&cluster.run(&["quotas", "--app", "shop"])?, &["864Mi of 2000Mi", "3Gi of 10Gi"]);
     Ok(())
+}
+
+#[test]
+fn switchover_ends_logins_under_way_and_a_standby_promoted_by_hand_is_replaced() -> Outcome {
+    let cluster = PairCluster::start(AUTOMATIC)?;
+    let roles = cluster.wait_safe()?;
+
+    // This connection has the rules of admission from before the switchover, and could log in during it.
+    let primary = cluster.instance(roles.primary, "db").expect("it runs").main();
+    let connect = async { TcpStream::connect("127.0.0.1:5432").ok() };
+    let mut login =
+        thread::spawn(move || inside(primary, connect)).join().expect("no panic").expect("a connection");
+
+    // The promotion waits for the standby's agent, so the primary stays in its hand-over.
+    let agent = cluster.hosts.role_process(roles.standby, "agent")?;
+    agent.kill(libc::SIGSTOP);
+    let promotion = cluster.guarded(&["db", "promote", "--no-wait"]);
+    login.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    let read = login.read(&mut [0]);
+    agent.kill(libc::SIGCONT);
+    promotion?.executed()?;
+    assert_eq!(read.ok(), Some(0), "the server has closed the connection");
+
+    let roles = cluster.wait("the promotion", || cluster.safe_roles().filter(|roles| roles.epoch == 2))?;
+    cluster.superuser_on(roles.standby, "select pg_promote(false)")?;
+    let is_replaced = |events: &String| events.contains("a superuser has promoted it");
+    cluster.wait("its replacement", || cluster.run(&["events"]).ok().filter(is_replaced))?;
+    assert_eq!(cluster.wait_safe()?.primary, roles.primary);
+    cluster.check_rows()
 }

@@ -36,6 +36,12 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
     let command = Advice::MoveDataOff { node: state.node_name(node) };
     if volume.standby().is_some() && state.promotion_obstacle(volume).is_none() {
         let promote = Advice::Promote { database: name.clone() };
+        if inventory.has_unlogged_rows(&volume.name) {
+            return Some(format!(
+                "it stays, because a switchover would empty the unlogged tables of {name}; to move it with their rows, \
+                 run {command}; to lose them, run {promote}"
+            ));
+        }
         return Some(format!(
             "it stays, because volume {name} is on this node; to let its standby take over, run {promote}; to move it, run {command}"
         ));

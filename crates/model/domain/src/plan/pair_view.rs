@@ -85,14 +85,8 @@ impl<'a> PairView<'a> {
             return Some(why);
         }
 
-        // A host with a plan that this log never made shows that the log lacks events.
-        for node in [self.primary.node, self.standby_volume()?.node] {
-            if self.observed.nodes.get(&node).is_some_and(|status| status.apart.is_some()) {
-                return Some(format!(
-                    "{} holds a plan that this log has not made",
-                    self.state.node_name(node)
-                ));
-            }
+        if let Some(node) = self.node_apart() {
+            return Some(format!("{} holds a plan that this log has not made", self.state.node_name(node)));
         }
 
         let node = self.state.node_name(self.standby_volume()?.node);
@@ -132,7 +126,7 @@ impl<'a> PairView<'a> {
 
         let serves = self.is_primary_well() && self.serving_instance().is_some();
         let kind = if serves { PromotionKind::Switchover } else { PromotionKind::Failover };
-        let has_unlogged_rows = self.primary_status().is_some_and(|status| status.has_unlogged_rows);
+        let has_unlogged_rows = self.has_unlogged_rows();
 
         let mut content = Content::default();
         content.add("primary", self.id.to_string());
@@ -140,6 +134,31 @@ impl<'a> PairView<'a> {
         content.add("the primary's state", if serves { "serving" } else { "not serving" });
         content.add("unlogged tables", if has_unlogged_rows { "with rows" } else { "empty" });
         Ok(PlannedPromotion { kind, to, has_unlogged_rows, content, primary: self.id, step: self.step() })
+    }
+
+    /// Whether the primary has failed or is lost, and the standby has every acknowledged commit.
+    pub fn is_standby_last_copy(&self) -> bool {
+        let is_primary_gone = self.has_primary_failed() || self.state.needs_recovery(self.primary);
+        is_primary_gone && self.state.has_complete_standby(self.primary)
+    }
+
+    /// Whether the standby may have been promoted by events that the log has lost. It then has newer data than its primary.
+    pub(super) fn may_have_lost_promotion(&self) -> bool {
+        let proven = self.primary.standby().and_then(|standby| standby.proven).unwrap_or_default();
+        let may_lack_events = self.node_apart().is_some() || proven < self.state.last_restore();
+        may_lack_events && self.reported_standby_state() == Some(StandbyState::Promoted)
+    }
+
+    /// A node of the pair with a plan that this log never made, which shows that the log lacks events.
+    fn node_apart(&self) -> Option<NodeId> {
+        let nodes = [self.primary.node, self.standby_volume()?.node];
+        nodes
+            .into_iter()
+            .find(|node| self.observed.nodes.get(node).is_some_and(|status| status.apart.is_some()))
+    }
+
+    pub(super) fn has_unlogged_rows(&self) -> bool {
+        self.primary_status().is_some_and(|status| status.has_unlogged_rows)
     }
 
     pub(super) fn step(&self) -> Generation {

@@ -231,7 +231,8 @@ impl<'a> Inventory<'a> {
         let record = pair.primary.pair.as_deref();
         let mut why = obstacle;
         let mut is_expected = record.is_none_or(|record| {
-            record.takeover.is_none() && record.departure.as_ref().is_none_or(|departure| !departure.is_fault)
+            record.takeover.is_none_or(|takeover| takeover.kind == PromotionKind::Switchover)
+                && record.departure.as_ref().is_none_or(|departure| !departure.is_fault)
         });
 
         if pair.standby_volume().is_none()
@@ -246,12 +247,24 @@ impl<'a> Inventory<'a> {
             why = format!("{why}. The one before was given up, because {}", departure.why);
         }
 
-        // The first standby of a database, and one that restarts for a deploy, are no faults unless they take long.
+        // The first standby of a database, and one that follows planned work, are no faults unless they take long.
         let is_joining =
             pair.phase().is_none_or(|phase| matches!(phase, StandbyPhase::Following | StandbyPhase::Joining));
         let is_routine = is_expected && is_joining && !pair.has_waited(STUCK_STANDBY_KEPT);
         let health = if is_routine { EnvHealth::Healthy } else { EnvHealth::Degraded };
-        (health, format!("the database {name} would not survive the loss of its host: {why}"))
+
+        let follows_promotion = record.is_some_and(|record| record.departure.is_none())
+            && pair.primary.standby().is_none_or(|standby| standby.proven.is_none());
+        let subject = match self.state.failover_text(pair.primary) {
+            Some(failover) if follows_promotion => format!("{failover}, and"),
+            _ => format!("the database {name}"),
+        };
+        (health, format!("{subject} would not survive the loss of its host: {why}"))
+    }
+
+    /// Whether the primary of a database has reported rows that a switchover would lose.
+    pub(super) fn has_unlogged_rows(&self, name: &Name) -> bool {
+        self.pair_named(name).is_some_and(|pair| pair.has_unlogged_rows())
     }
 
     /// Why a standby does not leave a draining node.
@@ -259,6 +272,9 @@ impl<'a> Inventory<'a> {
         let pair = self.pair_named(name)?;
         if pair.standby_volume()?.node != node {
             return None;
+        }
+        if !pair.is_standby_dispensable() {
+            return Some("its standby stays while its primary is not well; see holdfast db".to_owned());
         }
         let lack = self.why_no_standby_node(pair)?;
         Some(format!(
@@ -270,6 +286,12 @@ impl<'a> Inventory<'a> {
 impl PairView<'_> {
     fn can_switch_over(&self) -> bool {
         self.is_primary_well() && self.state.can_switch_over(self.id, self.primary, &Rooms::of(self.observed))
+    }
+
+    /// Whether the primary is known to have all that the standby has. Otherwise the standby may be all that is left.
+    fn is_standby_dispensable(&self) -> bool {
+        let is_stopped = !self.is_wanted() && self.is_heard(self.primary.node);
+        (self.is_primary_well() || is_stopped) && !self.may_have_lost_promotion()
     }
 
     /// Whether the last abandoned promotion is at least this old.
@@ -368,6 +390,9 @@ impl PairView<'_> {
         }
         if self.primary_answer().is_some_and(|status| status.link == Link::Broken) {
             return Some(fault("it fell so far behind that the primary has given up the WAL it needs"));
+        }
+        if self.reported_standby_state() == Some(StandbyState::Promoted) {
+            return Some(fault("a superuser has promoted it"));
         }
         if state.is_disabled(volume.node)
             || state.is_revoked(volume.node)
@@ -479,9 +504,7 @@ impl Pass<'_, '_> {
             return pair.continue_attempt(standby.phase);
         }
 
-        // While the primary is in doubt, the standby may be all that is left. One that is promoted has newer data.
-        let is_dispensable = pair.reported_standby_state() != Some(StandbyState::Promoted)
-            && (pair.is_primary_well() || (!pair.is_wanted() && pair.is_heard(pair.primary.node)));
+        let is_dispensable = pair.is_standby_dispensable();
         let is_last_copy = !is_dispensable
             && standby.phase == StandbyPhase::Eligible
             && pair.state.can_keep_standby(pair.primary);

@@ -189,6 +189,11 @@ impl Volume {
         // Only a volume with a backup policy has an archive.
         self.backup.as_ref()?;
 
+        // Its successor stores the rest of its WAL.
+        if self.is_former_primary() {
+            return None;
+        }
+
         let archive = &self.report.archive;
         let mut problems = Vec::new();
         if let Some(why) = &archive.gap {

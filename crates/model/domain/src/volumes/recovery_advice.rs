@@ -213,12 +213,14 @@ impl State {
     /// How to bring back a lost or damaged volume.
     pub fn recovery_advice(&self, id: VolumeId, volume: &Volume, rooms: &Rooms) -> RecoveryAdvice {
         let name = volume.short_name();
-        let standby = volume.standby().and_then(|standby| self.volumes.get(standby.volume));
-        if standby.is_some_and(|standby| self.is_reachable(standby.node))
-            && self.promotion_obstacle(volume).is_none()
-        {
-            let finding = "its standby has every acknowledged commit".to_owned();
-            return RecoveryAdvice { finding, command: Some(Advice::Promote { database: name }) };
+        if let Some(command) = self.takeover_advice(volume) {
+            let finding = match command {
+                Advice::Start { .. } => {
+                    "its standby has every acknowledged commit, and can take over when it runs"
+                }
+                _ => "its standby has every acknowledged commit",
+            };
+            return RecoveryAdvice { finding: finding.to_owned(), command: Some(command) };
         }
 
         let history = self.history(id, rooms);

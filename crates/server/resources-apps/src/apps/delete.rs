@@ -34,7 +34,7 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     let allowed = check_volumes(state, &write.caller, &envs)
         .and_then(|()| check_size(state, &name, &envs))
         .and_then(|()| keeping.check(&write.http, state, &write.caller));
-    let mut preview = preview_deletion(state, &envs, &shown, &keeping);
+    let mut preview = preview_deletion(&write, &envs, &shown, &keeping);
     preview.will.push(format!("The name {name} can be used again."));
     keeping.explain(state, name.as_str(), &mut preview);
     let explained = allowed.map(|()| preview);
@@ -96,7 +96,7 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
 
     let checks = check_volumes(state, &write.caller, &envs)
         .and_then(|()| keeping.check(&write.http, state, &write.caller));
-    let mut preview = preview_deletion(state, &envs, &shown, &keeping);
+    let mut preview = preview_deletion(&write, &envs, &shown, &keeping);
     preview.will.push(what_stays);
     keeping.explain(state, &label, &mut preview);
     let preview_or_refusal = checks.map(|()| preview);
@@ -112,11 +112,12 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
 
 /// Describes the deletion of these environments for the user who has to confirm it.
 fn preview_deletion(
-    state: &State,
+    write: &Write<ActRequest>,
     envs: &Environments,
     content: &Content,
     keeping: &Keeping,
 ) -> ActionPreview {
+    let state = &write.state;
     let mut will = Vec::new();
     let mut irreversible = Vec::new();
     for (id, env) in envs {
@@ -162,7 +163,8 @@ fn preview_deletion(
     };
 
     let volumes: Vec<_> = envs.iter().flat_map(|(id, _)| state.guarded_volumes(*id)).collect();
-    deleted_volumes::explain(&volumes, keeping, &mut preview);
+    let last_copies = deleted_volumes::standbys_of_failed_primaries(&write.http, state, &volumes);
+    deleted_volumes::explain(&volumes, &last_copies, keeping, &mut preview);
 
     // A purge also removes the volumes that were deleted earlier and are kept for an undelete.
     if keeping.purges() {
@@ -188,7 +190,16 @@ fn describe_effects(state: &State, id: EnvId, env: &Environment, will: &mut Vec<
     });
 
     // A restore or a move leaves volumes beside the current ones: the one that it is filling, or the one that it has replaced.
-    let extra_count = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
+    let mut extra_count = 0;
+    for (_, volume) in state.guarded_volumes(id) {
+        if volume.is_standby() {
+            will.push(format!("It also deletes the standby of {}.", volume.short_name()));
+        } else if volume.is_former_primary() {
+            will.push(format!("It also deletes a former primary of {}.", volume.short_name()));
+        } else if !volume.is_current() {
+            extra_count += 1;
+        }
+    }
     if extra_count > 0 {
         will.push(format!(
             "It also deletes {} from a restore or a move.",

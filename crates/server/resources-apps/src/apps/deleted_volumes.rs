@@ -6,27 +6,52 @@ use crate::{
 };
 use holdfast_api::Override;
 use holdfast_domain::{
+    State,
+    plan::PairView,
     undelete::KeptId,
     volumes::{HAS_PROVEN_COPY, Volume},
 };
-use holdfast_server_http::{ActionPreview, proof};
+use holdfast_server_http::{ActionPreview, Http, proof};
 use holdfast_types::{VolumeId, limits};
 
 /// The volumes that one explanation describes singly. The others are counted.
 const DESCRIBED_VOLUMES_MAX: usize = 32;
 
-/// Adds to a preview the data that is lost with each volume. The user must acknowledge the loss of each volume that has
-/// no proven backup, which is one that was restored and checked.
-pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown: &mut ActionPreview) {
+/// The standbys that may be the only copies of the last commits of these volumes.
+pub(super) fn standbys_of_failed_primaries(
+    http: &Http,
+    state: &State,
+    volumes: &[(VolumeId, &Volume)],
+) -> Vec<VolumeId> {
+    let (observed, now) = http.core.observed();
+    let mut standbys = Vec::new();
+    for (id, volume) in volumes {
+        if PairView::of(state, &observed, *id, now).is_some_and(|pair| pair.is_standby_last_copy()) {
+            standbys.extend(volume.standby().map(|standby| standby.volume));
+        }
+    }
+    standbys
+}
+
+/// Adds to a preview the data that is lost with each volume. The user must acknowledge the loss of each of the
+/// `last_copies`, and of each volume that has no proven backup, which is one that was restored and checked.
+pub(super) fn explain(
+    volumes: &[(VolumeId, &Volume)],
+    last_copies: &[VolumeId],
+    keeping: &Keeping,
+    shown: &mut ActionPreview,
+) {
     if volumes.is_empty() {
         return;
     }
 
     // The volumes without a proven backup come first, so that the limit does not hide them.
-    let (unproven, proven): (Vec<(VolumeId, &Volume)>, Vec<_>) =
-        volumes.iter().copied().partition(|(_, volume)| volume.lacks_proven_copy());
+    let (unproven, proven): (Vec<(VolumeId, &Volume)>, Vec<_>) = volumes
+        .iter()
+        .copied()
+        .partition(|(id, volume)| volume.lacks_proven_copy() || last_copies.contains(id));
     for (id, volume) in unproven.iter().chain(&proven).take(DESCRIBED_VOLUMES_MAX) {
-        let loss = describe_loss(*id, volume);
+        let loss = describe_loss(*id, volume, last_copies.contains(id));
         let is_kept = keeping.keeps(KeptId::Env(volume.env)) && volume.is_worth_keeping();
         shown.irreversible.push(if is_kept { after_retention(&loss) } else { loss });
     }
@@ -59,7 +84,7 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown:
 }
 
 /// Says which volume is deleted, and which of its writes are lost.
-fn describe_loss(id: VolumeId, volume: &Volume) -> String {
+fn describe_loss(id: VolumeId, volume: &Volume, is_last_copy: bool) -> String {
     let Volume { label, size, .. } = volume;
 
     // A fenced volume has the same name as the one that replaced it.
@@ -69,6 +94,8 @@ fn describe_loss(id: VolumeId, volume: &Volume) -> String {
         format!("{size}, the copy {id} that a move is making")
     } else if volume.is_standby() {
         format!("{size}, the standby {id}")
+    } else if volume.is_former_primary() {
+        format!("{size}, the former primary {id}")
     } else if volume.is_pending {
         format!("{size}, the copy {id} that is being restored")
     } else {
@@ -76,8 +103,14 @@ fn describe_loss(id: VolumeId, volume: &Volume) -> String {
     };
     let lost = if volume.is_unfinished_move() {
         "That move is abandoned.".to_owned()
+    } else if is_last_copy {
+        "Its primary has failed, so it may be the only copy of the last commits, and an undelete does not bring it back. \
+         To keep those commits, first let it take over: see holdfast db."
+            .to_owned()
     } else if volume.is_standby() {
         "It has nothing that its primary lacks.".to_owned()
+    } else if volume.is_former_primary() {
+        "Its successor has every commit that it had acknowledged.".to_owned()
     } else if volume.is_pending {
         "Its restore is abandoned.".to_owned()
     } else {

@@ -20,7 +20,7 @@ use holdfast_domain::{
 use holdfast_server_http::{
     ActionPreview, GuardedAction, Result, Write, bound, lookup, proof, refused, submission::would_be_refused,
 };
-use holdfast_types::{RoleScope, Timestamp, VolumeId, advice::Advice, microvm::MicroVm, volume::Origin};
+use holdfast_types::{RoleScope, Timestamp, VolumeId, microvm::MicroVm, volume::Origin};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -321,10 +321,11 @@ fn describe_replacement(
     if state.standby_mode(old).is_some() {
         shown.will.push("The standby is deleted too, and the restored database gets a new one.".to_owned());
     }
-    if old.offline.is_some() && state.promotion_obstacle(old).is_none() {
-        let promote = Advice::Promote { database: name.clone() };
+    if old.offline.is_some()
+        && let Some(command) = state.takeover_advice(old)
+    {
         shown.remarks.push(format!(
-            "The standby has every acknowledged commit. To lose none, run this instead: {promote}"
+            "The standby has every acknowledged commit. To lose none, run this instead: {command}"
         ));
     }
 
@@ -432,8 +433,17 @@ fn preview_deletion(state: &State, id: VolumeId, volume: &Volume, loss: Loss) ->
     }
 
     // Without a proven backup, the user has to acknowledge the loss.
-    shown.irreversible =
-        vec![deleted_writes(loss.from, loss.to), "Its snapshots are deleted too.".to_owned()];
+    let present = state.volumes.named(volume.env, &volume.name, volume.replica);
+    let has_sound_successor =
+        present.is_some_and(|(_, present)| present.replaces == Some(id) && !state.needs_recovery(present));
+    let lost = if volume.is_former_primary() && has_sound_successor {
+        format!(
+            "The rows of its unlogged tables are lost. Every commit that it had acknowledged is in {name}."
+        )
+    } else {
+        deleted_writes(loss.from, loss.to)
+    };
+    shown.irreversible = vec![lost, "Its snapshots are deleted too.".to_owned()];
     if let Some(backup) = proven {
         let why = format!("a backup in {} was restored and checked", backup.repository);
         shown.invariants.push(proof(HAS_PROVEN_COPY, why));

@@ -55,15 +55,7 @@ fn old_volume_note(state: &State, id: VolumeId, volume: &Volume) -> Option<Strin
         return None;
     }
     if volume.is_former_primary() {
-        let kept = format!(
-            "The former primary of {} is kept on {}",
-            volume.short_name(),
-            node_name(state, volume.node)
-        );
-        return Some(match state.source_expiry(id, volume) {
-            Some(expiry) => format!("{kept} until {expiry}."),
-            None => format!("{kept}, because it may be needed for a restore."),
-        });
+        return Some(former_primary_note(state, id, volume));
     }
 
     let check = volume.move_check?;
@@ -86,12 +78,28 @@ fn old_volume_note(state: &State, id: VolumeId, volume: &Volume) -> Option<Strin
     })
 }
 
+fn former_primary_note(state: &State, id: VolumeId, volume: &Volume) -> String {
+    let node = node_name(state, volume.node);
+    let kept = format!("The former primary of {} is kept on {node}", volume.short_name());
+    let note = match state.source_expiry(id, volume) {
+        Some(expiry) => format!("{kept} until {expiry}"),
+        None => format!("{kept}, because it may be needed for a restore"),
+    };
+
+    let successor = volume.replaced_by.and_then(|id| state.volumes.get(id));
+    match successor.and_then(|successor| state.failover_text(successor)) {
+        Some(failover) => format!("{note}; {failover}."),
+        None => format!("{note}."),
+    }
+}
+
 /// The lifecycle state of a volume.
 pub fn state_of(state: &State, volume: &Volume) -> VolumeState {
     match (volume.desired, &volume.report.condition) {
         (DesiredVolume::Deleted, _) if volume.is_gone_or_kept() => VolumeState::Deleted,
         (DesiredVolume::Deleted, _) => VolumeState::Deleting,
         (DesiredVolume::Fenced, _) => VolumeState::Fenced,
+        _ if !volume.instances.is_empty() && state.is_deleted(volume.env) => VolumeState::Deleting,
         _ if volume.is_unfinished_move() => VolumeState::Receiving,
         _ if volume.is_standby() => VolumeState::Standby,
         (_, Condition::Damaged(_) | Condition::Deleted) => VolumeState::Damaged,

@@ -104,6 +104,7 @@ fn warnings_after_renames(
     }
     if let Some(release) = current {
         warnings.extend(detach_warnings(release, manifest));
+        warnings.extend(standby_warnings(state, release, manifest));
         warnings.extend(downtime_warnings(state, release, manifest, images));
     }
     warnings
@@ -161,6 +162,20 @@ fn detach_warnings(current: &Release, manifest: &Manifest) -> Vec<String> {
         if declared(manifest, name).is_none() {
             warnings.push(format!(
                 "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
+            ));
+        }
+    }
+    warnings
+}
+
+/// One warning for each database that loses its standby.
+fn standby_warnings(state: &State, current: &Release, manifest: &Manifest) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, database) in manifest.databases() {
+        let volume = state.volumes.named(current.env, name, 0);
+        if database.standby.is_none() && volume.is_some_and(|(_, volume)| volume.standby().is_some()) {
+            warnings.push(format!(
+                "the standby of {name} is deleted, so that database no longer survives the loss of its host"
             ));
         }
     }

@@ -14,6 +14,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, DeployId, Generation, InstanceId, NodeId, VolumeId,
+    advice::Advice,
     database::Lsn,
     manifest::StandbyMode,
     volume::{Condition, Origin},
@@ -241,6 +242,38 @@ fn stop_events(state: &State, instances: &[InstanceId]) -> Vec<Event> {
 impl State {
     /// Why the log cannot vouch that the standby of a primary has every acknowledged commit and can serve, as a clause.
     pub fn promotion_obstacle(&self, primary: &Volume) -> Option<String> {
+        if let Some(why) = self.standby_data_obstacle(primary) {
+            return Some(why);
+        }
+        let standby = self.volumes.get(primary.standby()?.volume)?;
+        if standby.writer.is_none() {
+            return Some(format!("its standby on {} is not running", self.node_name(standby.node)));
+        }
+        None
+    }
+
+    /// Whether the log vouches that the standby of a primary has every acknowledged commit, whether or not it runs.
+    pub fn has_complete_standby(&self, primary: &Volume) -> bool {
+        self.standby_data_obstacle(primary).is_none()
+    }
+
+    /// The command that lets the standby of a lost primary take over; `None` if it cannot. A database that is stopped
+    /// has to be started first.
+    pub fn takeover_advice(&self, primary: &Volume) -> Option<Advice> {
+        let standby = self.volumes.get(primary.standby()?.volume)?;
+        if !self.has_complete_standby(primary) || !self.is_reachable(standby.node) {
+            return None;
+        }
+        if standby.writer.is_some() {
+            return Some(Advice::Promote { database: primary.short_name() });
+        }
+
+        let is_stopped =
+            self.wanted(self.envs.get(&primary.env)?).get(&primary.name).is_none_or(|count| *count == 0);
+        if is_stopped { Some(Advice::Start { process: None }) } else { None }
+    }
+
+    fn standby_data_obstacle(&self, primary: &Volume) -> Option<String> {
         let pair = primary.pair.as_deref();
         let standby = pair.and_then(|pair| pair.standby);
         let volume =
@@ -276,15 +309,17 @@ impl State {
         {
             return Some(format!("{node}, which has its standby, is out of service"));
         }
-        if volume.writer.is_none() {
-            return Some(format!("its standby on {node} is not running"));
-        }
         None
     }
 
     /// Whether the proof of a standby is from before the log was restored or recovered. The part of the log that was lost may
     /// have let the primary go on alone.
     pub(crate) fn is_proof_doubted(&self, standby: Standby) -> bool {
-        standby.proven.is_some_and(|proven| proven < self.adopted_since().max(self.volumes.recovered_at))
+        standby.proven.is_some_and(|proven| proven < self.last_restore())
+    }
+
+    /// When the log was last restored or recovered; zero if it never was.
+    pub(crate) fn last_restore(&self) -> Generation {
+        self.adopted_since().max(self.volumes.recovered_at)
     }
 }
