@@ -74,20 +74,22 @@ fn only_the_standby_with_every_commit_takes_over_after_both_were_lost() -> Outco
 #[test]
 fn primary_that_wakes_up_after_the_promotion_acknowledges_nothing() -> Outcome {
     let (cluster, roles) = start()?;
+    let agent = cluster.hosts.role_process(roles.primary, "agent")?;
     let processes = cluster.processes(roles.primary);
     processes.iter().for_each(|process| process.kill(libc::SIGSTOP));
     let stopped_at = now_ms();
     let has_failed_over = cluster.wait_writing(&[roles.standby, roles.third()]);
 
-    // Its agent does not learn of the promotion, so nothing stops PostgreSQL.
-    cluster.hosts.cut(roles.primary, Traffic::Control, Direction::Both);
-    processes.iter().for_each(|process| process.kill(libc::SIGCONT));
+    // Its agent wakes up last, so nothing stops PostgreSQL.
+    for process in processes.iter().filter(|process| process.pid != agent.pid) {
+        process.kill(libc::SIGCONT);
+    }
     has_failed_over?;
     pause("a commit that must not come", WRONG_PROMOTION_WAIT)?;
     assert!(cluster.instance(roles.primary, "db").is_some(), "it runs again, beside a client");
     assert_eq!(cluster.writer.first_written(roles.primary, stopped_at), None);
 
-    cluster.hosts.heal();
+    agent.kill(libc::SIGCONT);
     cluster.wait_writing(&[0, 1, 2])?;
     cluster.check_rows()
 }

@@ -70,8 +70,8 @@ fn move_switches_over_and_unlogged_rows_hold_up_a_drain() -> Outcome {
 
     cluster.sql("prod", "create unlogged table carts as select 1 as id")?;
     cluster.run(&["nodes", "drain", &Hosts::name(second.primary), "--no-wait"])?;
-    let says_why = |nodes: &String| nodes.contains("a switchover would empty the unlogged tables of db");
-    cluster.wait("the reason", || cluster.run(&["nodes"]).ok().filter(says_why))?;
+    let says_why = |notes: &String| notes.contains("a switchover would empty the unlogged tables of db");
+    cluster.wait("the reason", || Some(cluster.hosts.run(&["nodes"]).ok()?.stderr).filter(says_why))?;
     cluster.wait_writing(&[second.standby, second.third()])?;
     assert_eq!(cluster.wait_safe()?, second);
     assert_eq!(cluster.sql("prod", "select count(*) from carts")?, "1");
