@@ -19,7 +19,7 @@ esac
 [ "$steps" != microvm ] || { scripts/microvm.sh && mkdir "$root/usr/lib/holdfast" && cp -R target/microvm "$_"; }
 if [ "$steps" = kernel ]; then
     pool_tests=$(scripts/cargo.sh build --quiet --workspace --test pool --message-format json |
-        sed -n 's|.*"executable":"\([^"]*/deps/pool-[^"]*\)".*|\1|p')
+        sed -n 's|.*"executable":"\([^"]*/pool-[^"]*\)".*|\1|p')
     install -s "$pool_tests" "$root/root/pool-tests"
 fi
 layout=$root/root/image

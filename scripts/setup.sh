@@ -65,6 +65,9 @@ check_prerequisites() {
     if is_for tests long pictures package stack microvm && ! has_apt; then
         fail "this makes packages or images from those of Debian, so it needs a system with apt"
     fi
+    if is_for tests long pictures && ! node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' &>/dev/null; then
+        fail "these tests need Node.js 26 or newer, with npm; see https://nodejs.org/en/download"
+    fi
     if is_for tests && ! has_program micromamba; then
         fail "these tests need micromamba, which fetches Buildah and Gitea; see https://mamba.readthedocs.io"
     fi
@@ -130,8 +133,8 @@ choose_packages() {
     if is_for package; then
         packages+=(binutils jq openssh-client)
     fi
-    # Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
-    if is_for tests long pictures package && ! has_program npm; then
+    # Fetches the console's libraries; any npm will do.
+    if is_for package && ! has_program npm; then
         packages+=(npm)
     fi
 }
@@ -229,7 +232,7 @@ fetch_tools_of_system_tests() {
 
     # What the browser tests judge pages with. Not in the repository: 550 kB that others keep.
     scripts/npm-files.sh target/tools \
-        <<<"axe.min.js axe-core@4.14.1 axe.min.js 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
+        <<<"axe.min.js axe-core@4.14.2 axe.min.js 4f9b0b180ddb9182920e95d5ae9cf1c4d55b71b9ceacf1d1cf42b06b13de7e34"
 
     # What the tests drive, an OpenID provider, a server that speaks S3 and readers of YAML and .env files: each file by
     # the hash in its lock file, no script run.

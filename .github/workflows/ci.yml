@@ -44,6 +44,9 @@ jobs:
       - run: rustup component add clippy rustfmt
         if: startsWith(matrix.target, 'test')
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: make ${{ matrix.target }}
       - uses: actions/upload-artifact@v4
         if: matrix.target == 'package'

@@ -53,6 +53,9 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - if: matrix.area == 'postgres-log'
         run: |
           micromamba create --yes --prefix /opt/postgres --channel conda-forge postgresql

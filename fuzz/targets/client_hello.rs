@@ -47,7 +47,7 @@ fn by_rustls(bytes: &[u8]) -> Option<String> {
 
 fuzz_target!(|input: (u8, &[u8])| {
     static PROVIDER: Once = Once::new();
-    PROVIDER.call_once(|| drop(rustls::crypto::ring::default_provider().install_default()));
+    PROVIDER.call_once(|| holdfast_tls::install_provider());
     let (piece, bytes) = input;
     let whole = read(bytes, CLIENT_HELLO_BYTES);
     let in_pieces = read(bytes, usize::from(piece) + 1);

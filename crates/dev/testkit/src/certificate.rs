@@ -21,7 +21,7 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).map_err(fail)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "Holdfast demo authority");
-        let key = KeyPair::generate().map_err(fail)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(fail)?;
         let certificate = params.self_signed(&key).map_err(fail)?;
         Ok(Self { der: certificate.der().to_vec(), pem: certificate.pem(), issuer: Issuer::new(params, key) })
     }
@@ -44,7 +44,7 @@ impl Authority {
         let fail = |error: rcgen::Error| Failure::new("make a certificate", error);
         let names: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let params = CertificateParams::new(names).map_err(fail)?;
-        let key = KeyPair::generate().map_err(fail)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(fail)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(fail)?;
         for (name, text) in [("cert.pem", certificate.pem()), ("key.pem", key.serialize_pem())] {
             let path = folder.join(name);

@@ -47,7 +47,7 @@ impl Target {
         let fail = |error: String| Failure::new("prepare a TLS client", error);
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(authority.to_vec())).map_err(|error| fail(error.to_string()))?;
-        let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+        let provider = Arc::new(holdfast_tls::provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| fail(error.to_string()))?

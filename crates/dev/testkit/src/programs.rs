@@ -23,9 +23,9 @@ pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Programs are in `target/PROFILE`; tests and benchmarks are in `deps` below it.
+/// Programs are in `target/PROFILE`; tests and benchmarks are in `build/PACKAGE/HASH/out` below it.
 fn built(name: &str) -> PathBuf {
     let own = env::current_exe().expect("the path of this program");
-    let path = own.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    let path = own.ancestors().skip(1).take(5).map(|dir| dir.join(name)).find(|path| path.is_file());
     path.unwrap_or_else(|| panic!("{name} is not built; run: make build"))
 }

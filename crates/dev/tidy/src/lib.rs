@@ -17,6 +17,9 @@ mod links;
 mod shapes;
 mod tree;
 
+// The manifest says why it has these. Cargo would report them as unused.
+use {futures_util as _, md5 as _, simdutf8 as _, subtle as _, time as _};
+
 pub use documents::{Claim, claims, shown_rust};
 pub use functions::{Function, blank_text, functions};
 pub use imports::{Imports, circles, imports};

@@ -15,6 +15,8 @@ use std::{
 /// only follow plans, and cannot use policy code by mistake.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("types", &[]),
+    // Each crate that uses rustls may use it.
+    ("tls", &[]),
     // Small, because every microVM has it in memory.
     ("guest", &["archive"]),
     ("archive", &[]),
@@ -283,7 +285,7 @@ fn crate_dependencies_match_declared_edges() {
 #[test]
 fn edges_obey_the_layers() {
     let allowed = |table: &[(&str, &[&str])], name: &str, other: &str| {
-        table.iter().any(|(user, used)| *user == name && used.contains(&other))
+        other == "tls" || table.iter().any(|(user, used)| *user == name && used.contains(&other))
     };
     for (name, used) in edges("dependencies") {
         assert!(MAY_USE.iter().any(|(known, _)| *known == name), "crate {name} has no layer");

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, process::Command};
 const MACOS: &str = "aarch64-apple-darwin";
 /// The crates of ours that compile on macOS.
 const PORTABLE: &str =
-    "acme api archive client compose dockerfile domain dump egress formats manifest oci os types";
+    "acme api archive client compose dockerfile domain dump egress formats manifest oci os tls types";
 /// Words in the names of crates for interfaces of Linux.
 const LINUX_WORDS: &str = "linux netlink rtnetlink procfs cgroups systemd seccomp libseccomp inotify epoll uring landlock btrfs nftables";
 

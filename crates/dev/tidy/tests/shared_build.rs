@@ -30,9 +30,11 @@ fn cargo_build_and_cargo_test_share_artifacts() {
     let programs = libraries("normal,build");
     let tests = libraries("normal,build,dev");
     assert!(programs.len() > 100, "{programs:?}");
+
+    // The build script of a library for tests may have a copy of its own, with other features.
     let twice: Vec<String> = programs
         .iter()
-        .filter(|(name, features)| tests.get(*name) != Some(features))
+        .filter(|(name, features)| !tests.get(*name).is_some_and(|of_tests| features.is_subset(of_tests)))
         .map(|(name, features)| format!("{name}: {features:?}, for tests {:?}", tests.get(name)))
         .collect();
     assert!(

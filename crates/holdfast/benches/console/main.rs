@@ -173,7 +173,7 @@ fn measure(program: &Path, sizes: &[usize]) -> Value {
 }
 
 fn main() {
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
+    holdfast_tls::install_provider();
     holdfast_os::open_files(holdfast_server::SERVER_CONNECTIONS);
     let mut results = json!({ "holdfast": measure(&holdfast_testkit::program(), &[APPS]) });
     if let Some(program) = std::env::var_os("HOLDFAST_BEFORE") {

@@ -4,6 +4,7 @@
 //! All further messages are the builder's.
 
 use crate::manifest::Build;
+use digest_io::IoWrapper;
 use holdfast_types::Digest;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -61,9 +62,9 @@ pub(super) enum Update {
 }
 
 pub(super) fn digest_of_file(path: &Path) -> io::Result<Digest> {
-    let mut hash = Sha256::new();
+    let mut hash = IoWrapper(Sha256::new());
     io::copy(&mut File::open(path)?, &mut hash)?;
-    Ok(Digest::from_sha256(hash.finalize().into()))
+    Ok(Digest::from_sha256(hash.0.finalize().into()))
 }
 
 /// Lists all files, links and folders below the directory `context`. The returned paths are relative to `context`.

@@ -9,6 +9,7 @@ use super::{
     push::{Blob, Target},
 };
 use crate::failure::Failure;
+use digest_io::IoWrapper;
 use holdfast_api::built_release::LABEL_PREFIX;
 use holdfast_oci::{Descriptor, ImageManifest, References, digest_of};
 use holdfast_types::Digest;
@@ -264,9 +265,9 @@ pub(super) fn compress(from: &Path, to: &Path) -> io::Result<Blob> {
         }
     };
 
-    let mut hash = Sha256::new();
+    let mut hash = IoWrapper(Sha256::new());
     let size = io::copy(&mut File::open(path)?, &mut hash)?;
-    let digest = Digest::from_sha256(hash.finalize().into());
+    let digest = Digest::from_sha256(hash.0.finalize().into());
     Ok(Blob {
         descriptor: Descriptor::new(&format!("{LAYER}+{suffix}"), digest, size),
         path: path.to_owned(),

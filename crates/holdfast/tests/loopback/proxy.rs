@@ -128,7 +128,7 @@ fn certificate() -> (TlsAcceptor, Fingerprint) {
     let certificate = made.cert.der().clone();
     let key = made.signing_key.serialize_der();
     let pin = Fingerprint::of(&certificate);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions that the provider has")

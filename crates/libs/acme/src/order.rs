@@ -120,7 +120,9 @@ impl<'a, H: Host> Attempt<'a, H> {
 
         // Store the order before working on it, so that a later attempt can resume it.
         let stored = StoredOrder {
-            key: KeyPair::generate().map_err(local_crypto_error)?.serialize_pem(),
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .map_err(local_crypto_error)?
+                .serialize_pem(),
             url: order.url().to_owned(),
             account: account.id().to_owned(),
             made_at: shared.host.now(),

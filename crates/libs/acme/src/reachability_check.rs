@@ -18,9 +18,8 @@ use holdfast_types::{
 };
 use reqwest::redirect::Policy;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, SignatureScheme,
+    DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use sha2::{Digest, Sha256};
@@ -261,7 +260,8 @@ async fn by_tls(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
         digest: Sha256::digest(&challenge.key_authorization).into(),
         found: OnceLock::new(),
     });
-    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier.clone());
+    let config =
+        holdfast_tls::client_builder().dangerous().with_custom_certificate_verifier(verifier.clone());
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
 
@@ -315,7 +315,7 @@ impl ServerCertVerifier for ChallengeVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        holdfast_tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

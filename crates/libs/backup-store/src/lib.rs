@@ -124,7 +124,7 @@ impl Location {
     /// The URL is not `s3://BUCKET/PREFIX`, or a setting is missing or invalid.
     pub fn bucket(settings: AmazonS3Builder, url: &str) -> Result<Self, OpenStoreError> {
         // Rustls needs a default crypto provider. Installing one fails only if that was done before.
-        let _installed_before = rustls::crypto::ring::default_provider().install_default();
+        holdfast_tls::install_provider();
 
         let path = url.strip_prefix("s3://").unwrap_or_default();
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));

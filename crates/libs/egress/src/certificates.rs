@@ -4,7 +4,6 @@
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring,
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
 };
 use std::sync::Arc;
@@ -54,7 +53,7 @@ pub(crate) struct Verifier(rustls_platform_verifier::Verifier);
 impl Verifier {
     /// Reads the authorities of the machine, which takes some time.
     pub(crate) fn new(more: &[CertificateDer<'static>]) -> Result<Self, Error> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(holdfast_tls::provider());
         rustls_platform_verifier::Verifier::new_with_extra_roots(more.to_vec(), provider).map(Self)
     }
 }

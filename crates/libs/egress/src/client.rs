@@ -107,7 +107,7 @@ impl Client {
     /// Creates a client without proxies. `settings`: its timeouts.
     pub fn new(policy: Policy, settings: fn(ClientBuilder) -> ClientBuilder) -> Self {
         // This fails if one is installed already.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        holdfast_tls::install_provider();
         let checker = Arc::new(Checker { policy, neighbours: Mutex::default() });
         let clients = Default::default();
         Self { checker, settings, proxies: None, authorities: Vec::new(), clients }
@@ -224,7 +224,8 @@ impl Client {
 /// new one.
 fn tls(authorities: &[CertificateDer<'static>]) -> Result<ClientConfig, String> {
     let verifier = Verifier::new(authorities).map_err(|error| error.to_string())?;
-    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let config =
+        holdfast_tls::client_builder().dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = config.with_no_client_auth();
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -422,7 +423,7 @@ mod tests {
     #[tokio::test]
     async fn proxied_requests_are_checked_by_name_and_literal_address() {
         let behind = |policy| Client {
-            proxies: Some(Matcher::builder().all("http://proxy.example:3128").build()),
+            proxies: Some(Matcher::builder().all("http://proxy.example:3128").build_lossy()),
             ..Client::new(policy, |builder| builder)
         };
         let target = || url("https://some.example/");

@@ -138,12 +138,11 @@ fn certificates(addresses: &[&str]) -> (String, Arc<rustls::ServerConfig>) {
     let key = KeyPair::generate().expect("a key");
     let params = CertificateParams::new(addresses.iter().map(|each| (*each).to_owned()).collect::<Vec<_>>());
     let made = params.expect("names").self_signed(&key).expect("a certificate");
-    let config =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("versions")
-            .with_no_client_auth()
-            .with_single_cert(vec![made.der().clone()], key.serialize_der().try_into().expect("a key"));
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(holdfast_tls::provider()))
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_no_client_auth()
+        .with_single_cert(vec![made.der().clone()], key.serialize_der().try_into().expect("a key"));
     (made.pem(), Arc::new(config.expect("sound")))
 }
 

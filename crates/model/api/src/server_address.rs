@@ -170,7 +170,7 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 
 /// How to connect to a server that is known by a fingerprint.
 pub(crate) fn pinned(pin: Fingerprint) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let verifier = Arc::new(PinVerifier { pin, provider: Arc::clone(&provider) });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?

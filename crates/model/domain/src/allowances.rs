@@ -269,8 +269,7 @@ const fn is_tenant(actor: Actor) -> bool {
 
 /// The bytes that an event takes in the log, without its envelope.
 pub fn stored_bytes(event: &Event) -> u64 {
-    let bytes: usize = postcard::serialize_with_flavor(event, postcard::ser_flavors::Size::default())
-        .expect("an event has no type that postcard refuses");
+    let bytes = postcard::serialized_size(event).expect("an event has no type that postcard refuses");
     bytes as u64
 }
 

@@ -20,9 +20,12 @@ pub enum Error {
     Malformed {
         id: EventId,
         #[source]
-        source: postcard::Error,
+        source: PostcardError,
     },
 }
+
+/// Why postcard cannot decode a slice of bytes.
+pub type PostcardError = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
 
 #[derive(serde::Serialize)]
 struct Stored<'a>(
@@ -41,34 +44,11 @@ pub fn encode(envelope: &Envelope) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(ENCODE_BUFFER_BYTES);
     bytes.push(event.feature().map_or(FIRST_FORMAT, |feature| feature.since_format));
     let stored = Stored(*at, *actor, *request, *cause, *sequence, event, scope.as_ref());
-    postcard::serialize_with_flavor(&stored, VecFlavor(bytes))
-        .expect("an event has no type that postcard refuses")
+    postcard::serialize_with_flavor(&stored, bytes).expect("an event has no type that postcard refuses")
 }
 
 /// Room for most events; the others grow.
 const ENCODE_BUFFER_BYTES: usize = 384;
-
-/// Writes into a vector with what is in it before. Postcard's own way to do that goes through an iterator for each
-/// byte, of which ids have many: half of the time that an event took.
-struct VecFlavor(Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for VecFlavor {
-    type Output = Vec<u8>;
-
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(data);
-        Ok(())
-    }
-
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
-        self.0.push(data);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
-    }
-}
 
 /// Reads what [`encode`] wrote.
 ///

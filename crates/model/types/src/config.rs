@@ -56,12 +56,16 @@ fn key(text: &str) -> Result<(), TextError> {
 
 checked_text!(
     /** Where configuration lives: `shop/prod/eu`, names joined by slashes. */
-    NamespacePath, "namespace", path
+    NamespacePath,
+    "namespace",
+    path
 );
 
 checked_text!(
     /** What a value is called in its namespace: `db.pool/size`. */
-    ConfigKey, "configuration key", key
+    ConfigKey,
+    "configuration key",
+    key
 );
 
 fn client(text: &str) -> Result<(), TextError> {
@@ -77,7 +81,9 @@ fn client(text: &str) -> Result<(), TextError> {
 
 checked_text!(
     /** The unique name that a configuration client gives itself: `web-7f3a`. */
-    ClientId, "client id", client
+    ClientId,
+    "client id",
+    client
 );
 
 impl NamespacePath {

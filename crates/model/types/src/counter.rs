@@ -45,11 +45,26 @@ macro_rules! counter {
     };
 }
 
-counter!(/** The sequence number of an event: 1, 2, 3, … without gaps. 0 is before the first. */ EventId);
-counter!(/** The number of a leadership period: opened by one committed entry, never lowered. */ Epoch);
-counter!(/** The version of a plan: the id of the last event that changed it. */ Generation);
-counter!(/** A consensus term. A log on one disk keeps it at 1. */ Term);
-counter!(/** The place of an entry in the log. Entries carry zero or more events. */ Index);
+counter!(
+    /** The sequence number of an event: 1, 2, 3, … without gaps. 0 is before the first. */
+    EventId
+);
+counter!(
+    /** The number of a leadership period: opened by one committed entry, never lowered. */
+    Epoch
+);
+counter!(
+    /** The version of a plan: the id of the last event that changed it. */
+    Generation
+);
+counter!(
+    /** A consensus term. A log on one disk keeps it at 1. */
+    Term
+);
+counter!(
+    /** The place of an entry in the log. Entries carry zero or more events. */
+    Index
+);
 
 impl Generation {
     /// The generation of a plan last changed by this event.

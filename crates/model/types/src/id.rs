@@ -99,27 +99,88 @@ macro_rules! id {
     };
 }
 
-id!(/** An organisation: the owner of apps. */ OrgId, "org_");
-id!(/** An app. */ AppId, "app_");
-id!(/** An environment of an app: the boundary of secrets, configuration and routes. */ EnvId, "env_");
-id!(/** A release: one canonical manifest with a pinned image. */ ReleaseId, "rel_");
-id!(/** One attempt to bring an environment to a release. */ DeployId, "dep_");
-id!(/** One isolated copy of a process. */ InstanceId, "ins_");
-id!(/** A route from a listener to a process. */ RouteId, "rte_");
-id!(/** A volume on one node. A restore makes a new one. */ VolumeId, "vol_");
-id!(/** A machine that runs an agent, an edge or both. */ NodeId, "nod_");
-id!(/** A bearer token; never the secret itself. */ TokenId, "tok_");
-id!(/** A user of an org. */ PersonId, "per_");
-id!(/** A namespace of configuration. */ NamespaceId, "ns_");
-id!(/** A change of configuration that is reviewed before it is published. */ ChangeId, "chg_");
-id!(/** A webhook: an external receiver of configuration events. */ WebhookId, "whk_");
-id!(/** What ties log lines of one piece of work together; has no meaning in the domain. */ Correlation, "cor_");
+id!(
+    /** An organisation: the owner of apps. */
+    OrgId,
+    "org_"
+);
+id!(
+    /** An app. */
+    AppId,
+    "app_"
+);
+id!(
+    /** An environment of an app: the boundary of secrets, configuration and routes. */
+    EnvId,
+    "env_"
+);
+id!(
+    /** A release: one canonical manifest with a pinned image. */
+    ReleaseId,
+    "rel_"
+);
+id!(
+    /** One attempt to bring an environment to a release. */
+    DeployId,
+    "dep_"
+);
+id!(
+    /** One isolated copy of a process. */
+    InstanceId,
+    "ins_"
+);
+id!(
+    /** A route from a listener to a process. */
+    RouteId,
+    "rte_"
+);
+id!(
+    /** A volume on one node. A restore makes a new one. */
+    VolumeId,
+    "vol_"
+);
+id!(
+    /** A machine that runs an agent, an edge or both. */
+    NodeId,
+    "nod_"
+);
+id!(
+    /** A bearer token; never the secret itself. */
+    TokenId,
+    "tok_"
+);
+id!(
+    /** A user of an org. */
+    PersonId,
+    "per_"
+);
+id!(
+    /** A namespace of configuration. */
+    NamespaceId,
+    "ns_"
+);
+id!(
+    /** A change of configuration that is reviewed before it is published. */
+    ChangeId,
+    "chg_"
+);
+id!(
+    /** A webhook: an external receiver of configuration events. */
+    WebhookId,
+    "whk_"
+);
+id!(
+    /** What ties log lines of one piece of work together; has no meaning in the domain. */
+    Correlation,
+    "cor_"
+);
 
 id!(
     /** A request: created by the client for each write, and the key to its outcome.
 
     Text form is a bare ULID. A UUIDv7 is taken too: both begin with 48 bits of milliseconds. */
-    RawRequestId, ""
+    RawRequestId,
+    ""
 );
 
 /// The id of a request. Parses a ULID or a UUIDv7; always prints the ULID form of the same bits.

@@ -21,7 +21,9 @@ fn value(text: &str) -> Result<(), &'static str> {
 
 checked_text!(
     /** The value of a label. */
-    LabelValue, "label value", value
+    LabelValue,
+    "label value",
+    value
 );
 
 /// Parses `NAME=VALUE`.

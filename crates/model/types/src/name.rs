@@ -120,12 +120,16 @@ fn label(text: &str) -> Result<(), &'static str> {
 
 checked_text!(
     /** The name of an org, app, environment, process, port, volume or node: one DNS label. */
-    Name, "name", label
+    Name,
+    "name",
+    label
 );
 
 checked_text!(
     /** A host name as an edge matches it: lower case, no final dot, at most 253 characters. */
-    HostName, "host name", host_name
+    HostName,
+    "host name",
+    host_name
 );
 
 /// Bytes of an international name that are converted. No longer one has a valid ASCII form.
@@ -152,7 +156,9 @@ pub(crate) fn host_name(text: &str) -> Result<(), &'static str> {
 
 checked_text!(
     /** What content hashes to: `sha256:` and 64 lower-case hexadecimal digits. */
-    Digest, "digest", digest
+    Digest,
+    "digest",
+    digest
 );
 
 fn digest(text: &str) -> Result<(), &'static str> {
@@ -166,7 +172,9 @@ fn digest(text: &str) -> Result<(), &'static str> {
 
 checked_text!(
     /** The name of one secret value, as a program reads it from its environment file. */
-    SecretKey, "secret name", secret_key
+    SecretKey,
+    "secret name",
+    secret_key
 );
 
 fn secret_key(text: &str) -> Result<(), &'static str> {

@@ -5,7 +5,10 @@ use crate::{HostName, name::checked_text};
 checked_text!(
     /** A host name, or `*.` and a host name. The wildcard stands for one label, as in certificates (RFC 9525, 6.3). */
     /** An international name is kept in its ASCII form. */
-    HostPattern, "host", host_pattern, crate::name::to_ascii
+    HostPattern,
+    "host",
+    host_pattern,
+    crate::name::to_ascii
 );
 
 fn host_pattern(text: &str) -> Result<(), &'static str> {
@@ -62,7 +65,9 @@ impl From<HostName> for HostPattern {
 
 checked_text!(
     /** The beginning of paths, in whole segments: `/api` matches `/api` and `/api/users`, but not `/apis`. */
-    PathPrefix, "path prefix", path_prefix
+    PathPrefix,
+    "path prefix",
+    path_prefix
 );
 
 fn path_prefix(text: &str) -> Result<(), &'static str> {

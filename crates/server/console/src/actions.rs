@@ -7,7 +7,7 @@ use holdfast_api::{
     operation::{Declared, Operation},
     routes, shell,
 };
-use maud::Markup;
+use maud::Html;
 use serde_json::{Value, json};
 
 pub(crate) struct Action {
@@ -184,7 +184,7 @@ pub(crate) fn repeated(option: &str, words: &str) -> Vec<String> {
 #[derive(Clone)]
 pub(crate) enum FormResult {
     /// The notice that it was executed.
-    Done(Markup),
+    Done(Html),
     Rejected(Box<RejectedForm>),
 }
 

@@ -12,7 +12,7 @@ use base64::{
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
 use bytes::Bytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use sha2::{Digest, Sha256};
 use std::sync::OnceLock;
 
@@ -74,18 +74,23 @@ impl Asset {
 
 fn read_library(name: &str) -> Option<Bytes> {
     let pin = include_str!("../libraries.txt").lines().find(|line| line.split(' ').next() == Some(name))?;
-    // The program is in `bin` or `debug`, a test one directory deeper.
+    // The program is in `bin` or `debug`, and a test in `debug/build/PACKAGE/HASH/out`.
     let program = std::env::current_exe().unwrap_or_default();
-    let prefixes = program.ancestors().skip(2).take(2).chain([std::path::Path::new("/usr")]);
+    let prefixes = [2, 6].into_iter().filter_map(|depth| program.ancestors().nth(depth));
+    let prefixes = prefixes.chain([std::path::Path::new("/usr")]);
     let mut files = prefixes.filter_map(|prefix| std::fs::read(prefix.join(LIBRARY_DIR).join(name)).ok());
-    files.find(|content| pin.ends_with(&format!(" {:x}", Sha256::digest(content)))).map(Bytes::from)
+    let is_pinned = |content: &Vec<u8>| {
+        let digest = holdfast_types::Digest::from_sha256(Sha256::digest(content).into());
+        pin.split(' ').next_back() == Some(digest.hex())
+    };
+    files.find(is_pinned).map(Bytes::from)
 }
 
 /// The elements that load these files.
 ///
 /// # Errors
 /// A notice for the page, if a library is missing.
-pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
+pub(crate) fn tags(assets: &[Asset]) -> Result<Html, Html> {
     let mut tags = Vec::new();
     for asset in assets {
         let file = asset.load().ok_or_else(|| missing_library_notice(asset))?;
@@ -94,7 +99,7 @@ pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
     Ok(html! { @for tag in tags { (tag) } })
 }
 
-fn tag(asset: &Asset, file: &AssetFile) -> Markup {
+fn tag(asset: &Asset, file: &AssetFile) -> Html {
     let AssetFile { url, integrity, .. } = file;
     match asset.name.rsplit('.').next() {
         Some("css") => html! { link rel="stylesheet" href=(url) integrity=(integrity); },
@@ -103,7 +108,7 @@ fn tag(asset: &Asset, file: &AssetFile) -> Markup {
     }
 }
 
-fn missing_library_notice(asset: &Asset) -> Markup {
+fn missing_library_notice(asset: &Asset) -> Html {
     html! {
         p .notice.warn {
             "This needs the library " code { (asset.name) } ", which is not on this server in the pinned version. The "

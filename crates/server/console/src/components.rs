@@ -7,19 +7,19 @@ use holdfast_api::{
     routes::fill,
 };
 use holdfast_types::{ByteSize, EnvHealth, EventId, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 /// Characters of a short id. The search needs at least as many.
 const SHORT_ID_CHARS: usize = 6;
 
 /// The age of a time, which the script updates. Pointing at it shows the time.
-pub(crate) fn time(at: Timestamp, now: Timestamp) -> Markup {
+pub(crate) fn time(at: Timestamp, now: Timestamp) -> Html {
     html! { time title=(utc(at)) data-since=(at.as_ms()) datetime=(at) { (ago(at, now)) } }
 }
 
 /// A time with its age, for records.
-pub(crate) fn exact_time(at: Timestamp, now: Timestamp) -> Markup {
+pub(crate) fn exact_time(at: Timestamp, now: Timestamp) -> Html {
     html! { span .unbroken { (utc(at)) } " " span .unbroken.quiet { "(" (time(at, now)) ")" } }
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn utc(at: Timestamp) -> String {
     format!("{} {} UTC", whole.get(..10).unwrap_or_default(), whole.get(11..19).unwrap_or_default())
 }
 
-pub(crate) fn maybe_time(at: Option<Timestamp>, now: Timestamp, otherwise: &str) -> Markup {
+pub(crate) fn maybe_time(at: Option<Timestamp>, now: Timestamp, otherwise: &str) -> Html {
     match at {
         Some(at) => time(at, now),
         None => html! { (otherwise) },
@@ -69,12 +69,12 @@ pub(crate) fn id_suffix(id: impl std::fmt::Display) -> String {
 }
 
 /// The end of an id. Pointing at it shows all of it.
-pub(crate) fn short_id(id: impl std::fmt::Display) -> Markup {
+pub(crate) fn short_id(id: impl std::fmt::Display) -> Html {
     html! { span .id title=(id.to_string()) { (id_suffix(id)) } }
 }
 
 /// The value, or a dash that screen readers call "none".
-pub(crate) fn or_dash(value: Option<impl std::fmt::Display>) -> Markup {
+pub(crate) fn or_dash(value: Option<impl std::fmt::Display>) -> Html {
     match value {
         Some(value) => html! { (value.to_string()) },
         None => html! { span aria-label="none" role="img" { "–" } },
@@ -128,17 +128,17 @@ impl Tone {
 }
 
 /// A state as a coloured word. The stylesheet capitalises it.
-pub(crate) fn badge(tone: Tone, word: impl std::fmt::Display) -> Markup {
+pub(crate) fn badge(tone: Tone, word: impl std::fmt::Display) -> Html {
     html! { span class={ "badge " (tone.class()) } { (word.to_string()) } }
 }
 
 /// The verdict on an environment as a badge.
-pub(crate) fn health(health: EnvHealth) -> Markup {
+pub(crate) fn health(health: EnvHealth) -> Html {
     badge(Tone::of(health), health)
 }
 
 /// A lifecycle state as a badge.
-pub(crate) fn state(state: impl Into<StateLabel>) -> Markup {
+pub(crate) fn state(state: impl Into<StateLabel>) -> Html {
     let label: StateLabel = state.into();
     badge(Tone::of_state(label), label.word.replace('_', " "))
 }
@@ -159,13 +159,13 @@ pub(crate) fn instance_state(row: &InstanceRow) -> (Tone, &str) {
 }
 
 /// The state of an instance as a badge.
-pub(crate) fn instance_badge(row: &InstanceRow) -> Markup {
+pub(crate) fn instance_badge(row: &InstanceRow) -> Html {
     let (tone, word) = instance_state(row);
     badge(tone, word)
 }
 
 /// A text above a bar that turns yellow at 80 % and red at 95 %. The text has the figure: screen readers skip the bar.
-pub(crate) fn meter(text: impl std::fmt::Display, part: u64, whole: u64) -> Markup {
+pub(crate) fn meter(text: impl std::fmt::Display, part: u64, whole: u64) -> Html {
     let percent = (part.saturating_mul(100) / whole.max(1)).min(100);
     let tone = match percent {
         95.. => Some("bad"),
@@ -181,7 +181,7 @@ pub(crate) fn size_of_limit(used: u64, limit: u64) -> String {
 }
 
 /// The text of [`size_of_limit`] above a bar.
-pub(crate) fn size_meter(used: u64, limit: u64) -> Markup {
+pub(crate) fn size_meter(used: u64, limit: u64) -> Html {
     meter(size_of_limit(used, limit), used, limit)
 }
 
@@ -189,7 +189,7 @@ pub(crate) fn size_meter(used: u64, limit: u64) -> Markup {
 pub(crate) fn tabs<'a>(
     label: &str,
     tabs: impl IntoIterator<Item = (impl AsRef<str>, &'a str, bool)>,
-) -> Markup {
+) -> Html {
     html! {
         nav .tabs aria-label=(label) {
             @for (url, title, is_open) in tabs { a href=(url.as_ref()) aria-current=[is_open.then_some("page")] { (title) } }
@@ -197,18 +197,23 @@ pub(crate) fn tabs<'a>(
     }
 }
 
+/// Whether a fragment has no content.
+pub(crate) fn is_empty(fragment: &Html) -> bool {
+    fragment.clone().into_string().is_empty()
+}
+
 /// The title of a page, and its main actions, which are updated while it is open.
-pub(crate) fn head(title: impl maud::Render, toolbar: &Markup) -> Markup {
+pub(crate) fn head(title: impl maud::ToHtml, toolbar: &Html) -> Html {
     html! { div .head { h1 { (title) } div .toolbar #toolbar data-renewed { (toolbar) } } }
 }
 
 /// A box with a heading, which is updated while the page is open.
-pub(crate) fn card(id: &str, title: &str, content: &Markup) -> Markup {
+pub(crate) fn card(id: &str, title: &str, content: &Html) -> Html {
     html! { section .card id=(id) data-renewed aria-label=(title) { h2 { (title) } (content) } }
 }
 
 /// A column of a table: its heading and the cell of a row.
-pub(crate) type Column<'a, T> = (&'a str, &'a dyn Fn(&T) -> Markup);
+pub(crate) type Column<'a, T> = (&'a str, &'a dyn Fn(&T) -> Html);
 
 /// Renders a table that screen readers can use: it has a caption, and the first cell of each row names the row.
 ///
@@ -219,7 +224,7 @@ pub(crate) fn table<'a, T: 'a>(
     empty: &str,
     rows: impl IntoIterator<Item = &'a T>,
     columns: &[Column<'_, T>],
-) -> Markup {
+) -> Html {
     let mut rows = rows.into_iter().peekable();
     let has_id = !id.is_empty();
 
@@ -241,7 +246,7 @@ pub(crate) fn table<'a, T: 'a>(
 }
 
 /// On a phone each row is a card, in which `data-label` stands for the heading of the column.
-fn table_row<T>(row: &T, columns: &[Column<'_, T>]) -> Markup {
+fn table_row<T>(row: &T, columns: &[Column<'_, T>]) -> Html {
     html! {
         tr {
             @for (index, (heading, cell)) in columns.iter().enumerate() {
@@ -261,7 +266,7 @@ pub(crate) fn list<'a, T: Listed>(
     caption: &str,
     rows: impl IntoIterator<Item = &'a T>,
     now: Timestamp,
-) -> Markup {
+) -> Html {
     list_with(id, caption, rows, now, None)
 }
 
@@ -272,7 +277,7 @@ pub(crate) fn list_with<'a, T: Listed>(
     rows: impl IntoIterator<Item = &'a T>,
     now: Timestamp,
     last: Option<Column<'_, T>>,
-) -> Markup {
+) -> Html {
     let cells: Vec<_> =
         T::COLUMNS.iter().map(|(_, value)| move |row: &T| cell(&value(row, now), now)).collect();
     let mut columns: Vec<Column<'_, T>> =
@@ -283,7 +288,7 @@ pub(crate) fn list_with<'a, T: Listed>(
     table(id, caption, T::EMPTY, rows, &columns)
 }
 
-fn cell(cell: &Cell, now: Timestamp) -> Markup {
+fn cell(cell: &Cell, now: Timestamp) -> Html {
     match cell {
         Cell::None => or_dash(None::<u8>),
         Cell::State(label) => state(*label),
@@ -300,7 +305,7 @@ fn cell(cell: &Cell, now: Timestamp) -> Markup {
 }
 
 /// The beginning of a digest, as Docker shows it; pointing at it shows all of it. Other text stays as it is.
-pub(crate) fn short_digest(text: &str) -> Markup {
+pub(crate) fn short_digest(text: &str) -> Html {
     if text.parse::<holdfast_types::Digest>().is_ok()
         && let Some(short) = text.get(..19)
     {
@@ -310,12 +315,12 @@ pub(crate) fn short_digest(text: &str) -> Markup {
 }
 
 /// The short plan of some differences. With an id, the table is updated while the page is open.
-pub(crate) fn differences(id: &str, caption: &str, changes: &[Difference]) -> Markup {
+pub(crate) fn differences(id: &str, caption: &str, changes: &[Difference]) -> Html {
     let groups = holdfast_api::short_plan(changes);
     table(id, caption, "no changes", &groups, &[("What", &changed_subject), ("Change", &change_details)])
 }
 
-fn changed_subject(group: &PlanGroup) -> Markup {
+fn changed_subject(group: &PlanGroup) -> Html {
     html! {
         span .diff-path {
             @if group.mark == '+' { ins .ok { "+ " (group.subject) } }
@@ -325,7 +330,7 @@ fn changed_subject(group: &PlanGroup) -> Markup {
     }
 }
 
-fn change_details(group: &PlanGroup) -> Markup {
+fn change_details(group: &PlanGroup) -> Html {
     html! {
         div .diff-details {
             @for detail in &group.details { div { (detail) } }
@@ -335,7 +340,7 @@ fn change_details(group: &PlanGroup) -> Markup {
 }
 
 /// A link to an event in the list of events.
-pub(crate) fn event_link(event: EventId) -> Markup {
+pub(crate) fn event_link(event: EventId) -> Html {
     html! { a href={ "/events?after=" (event.get().saturating_sub(1)) } { (event) } }
 }
 
@@ -347,7 +352,7 @@ pub(crate) const fn outcome(outcome: Outcome) -> &'static str {
     }
 }
 
-pub(crate) fn problem(problem: &Problem) -> Markup {
+pub(crate) fn problem(problem: &Problem) -> Html {
     html! {
         section .notice.bad.problem role="alert" {
             h2 { (problem.title) }
@@ -366,12 +371,12 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
 }
 
 /// The notice for a part of a page whose read has failed.
-pub(crate) fn unreadable(what: &str, problem: &Problem) -> Markup {
+pub(crate) fn unreadable(what: &str, problem: &Problem) -> Html {
     html! { p .notice.warn { strong { "Cannot read " (what) ": " } (problem.detail) } }
 }
 
 /// Any JSON: an object as names and values, a list of objects as a table.
-pub(crate) fn json_value(caption: &str, value: &Value) -> Markup {
+pub(crate) fn json_value(caption: &str, value: &Value) -> Html {
     match value {
         Value::Array(rows) if rows.iter().all(Value::is_object) && !rows.is_empty() => {
             json_table(caption, rows)
@@ -386,7 +391,7 @@ pub(crate) fn json_value(caption: &str, value: &Value) -> Markup {
 }
 
 /// Renders objects as a table, with a column for each key that any of them has.
-fn json_table(caption: &str, rows: &[Value]) -> Markup {
+fn json_table(caption: &str, rows: &[Value]) -> Html {
     let mut headings: Vec<&str> = Vec::new();
     for key in rows.iter().filter_map(Value::as_object).flat_map(|row| row.keys()) {
         if !headings.contains(&key.as_str()) {
@@ -421,7 +426,7 @@ fn text(value: &Value) -> String {
 }
 
 /// A list under a heading; nothing if it is empty.
-pub(crate) fn sentences(heading: &str, all: &[String]) -> Markup {
+pub(crate) fn sentences(heading: &str, all: &[String]) -> Html {
     html! {
         @if !all.is_empty() {
             h2 { (heading) }
@@ -431,12 +436,12 @@ pub(crate) fn sentences(heading: &str, all: &[String]) -> Markup {
 }
 
 /// The equivalent command.
-pub(crate) fn command(line: &str) -> Markup {
+pub(crate) fn command(line: &str) -> Html {
     html! { p .command { "Command line: " code { (line) } } }
 }
 
 /// A link to the page of an environment.
-pub(crate) fn env_link(app: &str, env: &str) -> Markup {
+pub(crate) fn env_link(app: &str, env: &str) -> Html {
     html! { a href=(fill("/apps/{app}/{env}", &[app, env])) { (app) "/" (env) } }
 }
 

@@ -9,7 +9,7 @@ use crate::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_api::Problem;
 use holdfast_server_http::browser::may;
-use maud::{Markup, html};
+use maud::{Html, html};
 use sha2::{Digest as _, Sha256};
 
 /// The forms of a page, with what the page knows for them.
@@ -68,14 +68,14 @@ impl Forms {
         &self,
         page: &PageContext,
         actions: impl IntoIterator<Item = &'static Action>,
-    ) -> Markup {
+    ) -> Html {
         let actions: Vec<&'static Action> = actions.into_iter().collect();
         let has_access = actions.iter().any(|action| may(&page.user.roles, &action.operation));
         let is_read_only = !actions.is_empty() && !has_access;
         let forms = self.collapsed(page, actions);
         html! {
             div #acts data-renewed {
-                @if is_read_only || !forms.0.is_empty() || !self.unavailable.is_empty() {
+                @if is_read_only || !components::is_empty(&forms) || !self.unavailable.is_empty() {
                     section .card.acts aria-labelledby="acts-heading" {
                         h2 #acts-heading { "Actions" }
                         @if is_read_only { p .note { "None: your role has read access only." } }
@@ -95,7 +95,7 @@ impl Forms {
         &self,
         page: &PageContext,
         actions: impl IntoIterator<Item = &'static Action>,
-    ) -> Markup {
+    ) -> Html {
         html! {
             @for action in actions.into_iter().filter(|action| self.is_available(page, action)) {
                 details .act open[page.entered(action).is_some() || page.url.param(OPEN) == action.key] {
@@ -107,12 +107,12 @@ impl Forms {
     }
 
     /// The form of one action, not folded. Nothing if the user has no access to it.
-    pub(crate) fn open(&self, page: &PageContext, action: &Action) -> Markup {
+    pub(crate) fn open(&self, page: &PageContext, action: &Action) -> Html {
         html! { @if self.is_available(page, action) { div id={ (action.key) "-summary" } { (self.form(page, action)) } } }
     }
 
     /// One button that sends the hidden values; a page can have many of one action. Nothing if the user has no access.
-    pub(crate) fn button(&self, page: &PageContext, action: &Action, label: &str) -> Markup {
+    pub(crate) fn button(&self, page: &PageContext, action: &Action, label: &str) -> Html {
         html! {
             @if may(&page.user.roles, &action.operation) {
                 form .inline method="post" action={ "/do/" (action.key) } {
@@ -162,7 +162,7 @@ impl Forms {
     }
 
     /// Renders the form of an action, followed by the command line that does the same.
-    fn form(&self, page: &PageContext, action: &Action) -> Markup {
+    fn form(&self, page: &PageContext, action: &Action) -> Html {
         let fields: Vec<_> = action.fields.iter().filter(|field| self.is_shown(field)).collect();
         let mut hidden = self.hidden_pairs(page);
 
@@ -200,7 +200,7 @@ impl Forms {
 
     /// Renders a form field with its label. If the form is shown again after a refusal, `entered` holds what the user
     /// submitted.
-    fn input(&self, action_key: &str, field: &Field, entered: Option<&FormData>) -> Markup {
+    fn input(&self, action_key: &str, field: &Field, entered: Option<&FormData>) -> Html {
         let name = field.name;
         let id = format!("{action_key}-{name}");
 
@@ -257,7 +257,7 @@ fn is_untouched(form: &FormData, name: &str) -> bool {
 }
 
 /// Renders a choice. Each option is a value and its label.
-fn select(id: &str, name: &str, options: &[(&str, &str)], selected_value: &str) -> Markup {
+fn select(id: &str, name: &str, options: &[(&str, &str)], selected_value: &str) -> Html {
     let is_required = options.first() == Some(&("", CHOOSE));
     html! {
         select id=(id) name=(name) required[is_required] {
@@ -272,13 +272,13 @@ fn select(id: &str, name: &str, options: &[(&str, &str)], selected_value: &str) 
 pub(crate) const CHOOSE: &str = "choose one";
 
 /// A link from a row to the box `#row` with its forms, where the one with the key `open` is unfolded.
-pub(crate) fn row_link(page: &PageContext, row: &str, open: &str, label: &str) -> Markup {
+pub(crate) fn row_link(page: &PageContext, row: &str, open: &str, label: &str) -> Html {
     html! { a .button href={ (PageUrl::new(&page.url.with(ROW, row)).with(OPEN, open)) "#row" } { (label) } }
 }
 
 /// The link to a login that leads back to the form of an action. A form that has input stays open in its tab, where
 /// the script gives it the new session.
-fn log_in_again(page: &PageContext, action: &Action) -> Markup {
+fn log_in_again(page: &PageContext, action: &Action) -> Html {
     let to = format!("{}#{}-summary", page.url.with(OPEN, action.key), action.key);
     let why = "Log in again to continue.";
     html! {
@@ -301,7 +301,7 @@ fn digest(text: &str) -> String {
 }
 
 /// The fields that every form sends.
-pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> Markup {
+pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> Html {
     html! {
         @if !fields.iter().any(|(name, _)| name == REQUEST) {
             input type="hidden" name=(REQUEST) value=(page.request_id());
@@ -325,17 +325,18 @@ pub(crate) const NEXT_PAGE: &str = "to_page";
 pub(crate) const REQUEST: &str = "request_id";
 
 /// The page of a refused form, with the reason above it.
-pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, page: &Markup) -> Markup {
+pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, page: &Html) -> Html {
     let id = format!("{}-summary", action.key);
+    let source = page.clone().into_string();
     html! {
         (components::problem(&with_known_request(action, problem)))
         p {
             strong { (action.title) ": not executed. " }
-            @if page.0.contains(&format!("id=\"{id}\"")) {
+            @if source.contains(&format!("id=\"{id}\"")) {
                 "Your input is still in " a href={ "#" (id) } { "the form" }
                 @if action.has_secret(form) { ", except for secrets" }
                 "."
-            } @else if !page.0.contains(&format!("action=\"/do/{}\"", action.key)) {
+            } @else if !source.contains(&format!("action=\"/do/{}\"", action.key)) {
                 "This action is no longer available."
             }
         }

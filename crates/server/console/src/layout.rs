@@ -10,10 +10,10 @@ use crate::{
 };
 use axum::{
     http::StatusCode,
-    response::{Html, IntoResponse, Response},
+    response::{self, IntoResponse, Response},
 };
 use holdfast_api::Problem;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 /// When an open page is loaded again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +29,9 @@ pub(crate) enum Refresh {
 const REFRESH_AT_REST_S: u32 = 120;
 
 /// A whole page. With a CSRF token, its links and forms stay in that session.
-fn document(title: &str, csrf: Option<&str>, assets: &Markup, body: Markup) -> Response {
+fn document(title: &str, csrf: Option<&str>, assets: &Html, body: Html) -> Response {
     let body = match csrf {
-        Some(token) => PreEscaped(session_path::links(token, &body.0)),
+        Some(token) => Html::from_already_escaped(session_path::links(token, &body.into_string())),
         None => body,
     };
     let page = html! {
@@ -48,15 +48,15 @@ fn document(title: &str, csrf: Option<&str>, assets: &Markup, body: Markup) -> R
             (body)
         }
     };
-    secured(Html(page.into_string()).into_response())
+    secured(response::Html(page.into_string()).into_response())
 }
 
 /// A page that needs no login.
-pub(crate) fn public_page(title: &str, csrf: Option<&str>, content: &Markup) -> Response {
+pub(crate) fn public_page(title: &str, csrf: Option<&str>, content: &Html) -> Response {
     document(
         title,
         csrf,
-        &Markup::default(),
+        &Html::default(),
         html! {
             body .public {
                 a .skip href="#main" { "Skip to content" }
@@ -67,7 +67,7 @@ pub(crate) fn public_page(title: &str, csrf: Option<&str>, content: &Markup) -> 
     )
 }
 
-fn logo() -> Markup {
+fn logo() -> Html {
     html! { svg viewBox="0 0 16 16" aria-hidden="true" { rect width="16" height="16" rx="4" {} path d="M5 4v8M11 4v8M5 8h6" {} } }
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn with_status(mut response: Response, problem: &Problem) -> Response
 
 impl PageContext {
     /// Renders a page, or the problem that prevents it.
-    pub(crate) fn render(&self, title: &str, refresh: Refresh, content: ApiResult<Markup>) -> Response {
+    pub(crate) fn render(&self, title: &str, refresh: Refresh, content: ApiResult<Html>) -> Response {
         let content = match content {
             Ok(content) => content,
             Err(problem) => {
@@ -103,12 +103,12 @@ impl PageContext {
         }
     }
 
-    fn document(&self, title: &str, refresh: Refresh, content: &Markup) -> Response {
+    fn document(&self, title: &str, refresh: Refresh, content: &Html) -> Response {
         document(title, Some(&self.csrf), &self.included(), self.body(refresh, content))
     }
 
     /// Renders a problem that prevents a page. Without a quorum, it links to the older data of this server.
-    pub(crate) fn problem(&self, problem: &Problem) -> Markup {
+    pub(crate) fn problem(&self, problem: &Problem) -> Html {
         html! {
             (components::problem(problem))
             @if problem.code == holdfast_api::Code::NoQuorum {
@@ -118,7 +118,7 @@ impl PageContext {
     }
 
     /// Renders the `body` element: the content between header and footer, with the attributes that the script reads.
-    fn body(&self, refresh: Refresh, content: &Markup) -> Markup {
+    fn body(&self, refresh: Refresh, content: &Html) -> Html {
         let freshness = self.freshness();
 
         // The script reloads the page on each message from `stream_url`, and also every `timer_s` seconds.
@@ -153,7 +153,7 @@ impl PageContext {
     }
 
     /// Says how old the data of the page is.
-    fn freshness_note(&self, freshness: &Freshness) -> Markup {
+    fn freshness_note(&self, freshness: &Freshness) -> Html {
         html! {
             p .asof #asof data-renewed {
                 @if let Some(event) = freshness.event { "As of event " (event) ", loaded " } @else { "Loaded " }
@@ -194,7 +194,7 @@ impl PageContext {
     }
 
     /// The other pages of this page's entry in the menu.
-    fn menu_tabs(&self) -> Markup {
+    fn menu_tabs(&self) -> Html {
         let current = self.menu_path();
         let entry =
             MENU.iter().find(|(_, pages)| pages.len() > 1 && pages.iter().any(|page| page.path == current));
@@ -206,7 +206,7 @@ impl PageContext {
     }
 
     /// Renders the bar at the top of each page: the menu, the search, the choice of an org, and the user.
-    fn header(&self) -> Markup {
+    fn header(&self) -> Html {
         let current_path = self.menu_path();
         let search_text = if self.url.path == "/search" { self.url.param("q") } else { String::new() };
         let orgs = self.orgs();

@@ -28,7 +28,7 @@ use holdfast_domain::Actor;
 use holdfast_server_http::browser::{
     Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, Secrets, token_of,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The headers of a browser that the API needs: those of its session and its origin.
 pub(crate) fn headers_for_api(browser: &HeaderMap) -> HeaderMap {
@@ -60,7 +60,7 @@ fn to_login(parts: &Parts, why: &str, flag: &str) -> Response {
 }
 
 pub(crate) fn redirect(to: &str) -> Response {
-    let to = HeaderValue::from_str(to).unwrap_or(HeaderValue::from_static("/"));
+    let to = HeaderValue::from_bytes(to.as_bytes()).unwrap_or(HeaderValue::from_static("/"));
     security_headers::secured((StatusCode::SEE_OTHER, [(header::LOCATION, to)]).into_response())
 }
 
@@ -115,7 +115,7 @@ fn enrolment_form(headers: &HeaderMap, to: &str, problem: Option<&Problem>) -> R
     }
 }
 
-fn password_fields() -> Markup {
+fn password_fields() -> Html {
     html! {
         p {
             label for="name" { "Name" }
@@ -401,7 +401,7 @@ pub(crate) async fn finish(
 fn continue_to(to: &str) -> Response {
     let content = html! { h1 { "You are logged in" } p { a href=(to) { "Continue" } } };
     let mut response = layout::public_page("You are logged in", None, &content);
-    if let Ok(refresh) = HeaderValue::from_str(&format!("0;url={to}")) {
+    if let Ok(refresh) = HeaderValue::from_bytes(format!("0;url={to}").as_bytes()) {
         response.headers_mut().insert(header::REFRESH, refresh);
     }
     response

@@ -7,7 +7,7 @@
 use crate::{components, layout};
 use axum::response::Response;
 use holdfast_api::{Enrolment, Password, Problem};
-use maud::{Markup, html};
+use maud::{Html, html};
 use qrcodegen::{QrCode, QrCodeEcc};
 
 /// The light modules that a scanner needs around a QR code.
@@ -63,7 +63,7 @@ impl PendingLogin<'_> {
         self.page("Set up a second factor", &fields, problem)
     }
 
-    fn page(&self, title: &str, fields: &Markup, problem: Option<&Problem>) -> Response {
+    fn page(&self, title: &str, fields: &Html, problem: Option<&Problem>) -> Response {
         let content = html! {
             h1 { (title) }
             @if let Some(problem) = problem { (components::problem(problem)) }
@@ -103,8 +103,8 @@ pub(crate) fn recovery_codes_page(codes: &[Password], csrf: &str, to: &str) -> R
 }
 
 /// A text as a QR code. It is black on white in the dark theme too, because some scanners need that.
-fn qr_code(text: &str) -> Markup {
-    let Ok(code) = QrCode::encode_text(text, QrCodeEcc::Medium) else { return Markup::default() };
+fn qr_code(text: &str) -> Html {
+    let Ok(code) = QrCode::encode_text(text, QrCodeEcc::Medium) else { return Html::default() };
 
     let mut path = String::new();
     for y in 0..code.size() {

@@ -20,7 +20,7 @@ use holdfast_api::{
 use holdfast_domain::Actor;
 use holdfast_server_http::browser::{UNATTENDED, connection_of};
 use holdfast_types::{EventId, Name, RequestId, Timestamp, limits};
-use maud::Markup;
+use maud::Html;
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeSet,
@@ -55,7 +55,7 @@ pub(crate) struct PageContext {
     /// The answer to the form that this page is rendered again for.
     pub(crate) form_result: Option<FormResult>,
     /// The elements that load its own scripts and styles.
-    pub(crate) included: Mutex<Markup>,
+    pub(crate) included: Mutex<Html>,
     pub(crate) freshness: Mutex<Freshness>,
 }
 
@@ -264,16 +264,16 @@ impl PageContext {
     ///
     /// # Errors
     /// A notice to show instead of what needs them, if a library is missing.
-    pub(crate) fn include(&self, assets: &[Asset]) -> Result<(), Markup> {
+    pub(crate) fn include(&self, assets: &[Asset]) -> Result<(), Html> {
         let tags = assets::tags(assets)?;
         let mut included = self.included.lock().unwrap_or_else(PoisonError::into_inner);
-        if !included.0.contains(&tags.0) {
-            included.0.push_str(&tags.0);
+        if !included.clone().into_string().contains(&tags.clone().into_string()) {
+            *included = maud::html! { (*included) (tags) };
         }
         Ok(())
     }
 
-    pub(crate) fn included(&self) -> Markup {
+    pub(crate) fn included(&self) -> Html {
         self.included.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

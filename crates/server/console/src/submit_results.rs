@@ -13,7 +13,7 @@ use holdfast_api::{
     ActDone, Explained, Problem, Receipt,
     routes::{self, fill},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 /// The field with the confirmation token of a guarded action.
@@ -29,7 +29,7 @@ pub(crate) fn explanation(
     action: &Action,
     form: &FormData,
     explained: &Explained,
-) -> Markup {
+) -> Html {
     let name = action.name_to_confirm(form);
     let until = page.now.plus(holdfast_types::DurationMs::from_ms(explained.expires_ms));
 
@@ -76,7 +76,7 @@ pub(crate) fn explanation(
     }
 }
 
-fn effects(explained: &Explained) -> Markup {
+fn effects(explained: &Explained) -> Html {
     let checks = explained.invariants.iter().map(|proof| format!("{}: {}", proof.name, proof.proven_by));
     let checks: Vec<String> = checks.collect();
     let has_values = explained.facts.as_object().is_some_and(|facts| !facts.is_empty());
@@ -101,7 +101,7 @@ fn repeated_fields(form: &FormData) -> Vec<(String, String)> {
 }
 
 /// The page with the result of an action that was executed.
-pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
+pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Html {
     let ResultParts { title, news, details } = result(action, form, value);
 
     // Except for a restore, an action that is confirmed with a name deletes something, whose page is then gone.
@@ -111,7 +111,7 @@ pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
 }
 
 /// The result of an action that was executed, as a notice above the page of its form.
-pub(crate) fn notice(action: &Action, form: &FormData, value: &Value) -> Markup {
+pub(crate) fn notice(action: &Action, form: &FormData, value: &Value) -> Html {
     let ResultParts { title, news, details } = result(action, form, value);
     html! {
         div .notice.done #done role="status" {
@@ -126,9 +126,9 @@ pub(crate) fn notice(action: &Action, form: &FormData, value: &Value) -> Markup 
 struct ResultParts {
     title: String,
     /// What the user needs to know of the result.
-    news: Markup,
+    news: Html,
     /// Its events, where it is recorded, and the equivalent command.
-    details: Markup,
+    details: Html,
 }
 
 /// Renders the API's answer to an executed action. `value` is a receipt, the result of a guarded action, or other JSON.
@@ -175,7 +175,7 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
     ResultParts { title, news, details }
 }
 
-fn guarded_result(done: &ActDone) -> Markup {
+fn guarded_result(done: &ActDone) -> Html {
     html! {
         p { strong { (done.done) } }
         dl {
@@ -186,7 +186,7 @@ fn guarded_result(done: &ActDone) -> Markup {
     }
 }
 
-fn receipt_summary(form: &FormData, receipt: &Receipt) -> Markup {
+fn receipt_summary(form: &FormData, receipt: &Receipt) -> Html {
     let result = &receipt.result;
     html! {
         @if let Some(unchanged) = &result.unchanged { p { strong { "Nothing changed: " } (unchanged) } }
@@ -206,7 +206,7 @@ fn receipt_summary(form: &FormData, receipt: &Receipt) -> Markup {
 }
 
 /// Links back to what the form was about.
-fn links(form: &FormData) -> Markup {
+fn links(form: &FormData) -> Html {
     let pages: [(&str, &[&str], &str); 5] = [
         ("/apps/{app}/{env}/volumes/{volume}", &["app", "env", "volume"], "Back to the volume"),
         ("/apps/{app}/{env}", &["app", "env"], "Back to the environment"),
@@ -231,7 +231,7 @@ pub(crate) fn failed(
     form: &FormData,
     problem: &Problem,
     is_sent: bool,
-) -> Markup {
+) -> Html {
     let can_repeat =
         is_sent && problem.status >= 500 && action.operation.has_verdict && !action.has_secret(form);
     let mut fields = repeated_fields(form);
@@ -256,7 +256,7 @@ pub(crate) fn failed(
 }
 
 /// Where the outcome can be looked up.
-fn outcome_links(action: &Action, form: &FormData) -> Markup {
+fn outcome_links(action: &Action, form: &FormData) -> Html {
     if action.operation.has_verdict {
         let id = form.get(forms::REQUEST);
         return html! { p { "Request " a .id href=(request_url(id)) { (id) } " has the outcome." } };

@@ -4,6 +4,7 @@
 //! size, the number of their entries and the time are bounded.
 
 use crate::{caller::Caller, image_pinning, state::Http};
+use digest_io::IoWrapper;
 use holdfast_oci::{Descriptor, Source};
 use holdfast_os::SharedPool;
 use holdfast_types::{OrgId, plan::PinnedImage};
@@ -158,9 +159,10 @@ fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
             let mut hash = Sha256::new_with_prefix(name.as_os_str().as_encoded_bytes());
             hash.update([0_u8]);
             hash.update(entry.link_name_bytes().unwrap_or_default());
+            let mut hash = IoWrapper(hash);
             io::copy(&mut entry, &mut hash)?;
 
-            entries_by_path[index].insert(hash.finalize().into());
+            entries_by_path[index].insert(hash.0.finalize().into());
             if entries_by_path[index].len() > ENTRIES_MAX {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }

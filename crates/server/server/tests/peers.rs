@@ -202,7 +202,7 @@ async fn raw(trusted: &Identity, shown: &Identity, to: NodeId, address: SocketAd
     roots.add(der(trusted.parts()[0])).expect("a root");
     let [_, certificate, key] = shown.parts();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
@@ -233,7 +233,7 @@ fn frame(length: usize, kind: u8, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn hello(version: u8, node: NodeId) -> Vec<u8> {
-    let greeting = postcard::to_extend(&(CLUSTER, node, ""), vec![version]).expect("plain data");
+    let greeting = postcard::serialize_with_flavor(&(CLUSTER, node, ""), vec![version]).expect("plain data");
     frame(greeting.len(), 1, &greeting)
 }
 

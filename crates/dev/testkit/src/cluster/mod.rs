@@ -712,7 +712,7 @@ pub fn tls_config(authority: &Path) -> Arc<ClientConfig> {
     let certificate = CertificateDer::from_pem_file(authority).expect("a certificate");
     let mut roots = RootCertStore::empty();
     roots.add(certificate).expect("a valid CA certificate");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     Arc::new(config.expect("versions").with_root_certificates(roots).with_no_client_auth())
 }

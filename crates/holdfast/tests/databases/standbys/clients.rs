@@ -14,7 +14,7 @@ const NODE_MODULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/to
 const CLIENTS: [(&str, [&str; 3]); 3] = [
     ("django", ["/usr/bin/python3", "-c", include_str!("clients/django_client.py")]),
     ("sqlalchemy", ["/usr/bin/python3", "-c", include_str!("clients/sqlalchemy_client.py")]),
-    ("node", ["/usr/bin/node", "-e", include_str!("clients/node_client.js")]),
+    ("node", ["node", "-e", include_str!("clients/node_client.js")]),
 ];
 
 /// Keeps a processor and a host's disk busy, as a build does.

@@ -127,13 +127,13 @@ impl Receiver {
 
     fn tls(&self) -> Result<TlsConnector, SendError> {
         // This fails if one is installed already.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        holdfast_tls::install_provider();
         let config = match &self.ca {
             None => rustls::ClientConfig::with_platform_verifier().map_err(SendError::temporary)?,
             Some(path) => {
                 let roots = read_roots(path)
                     .map_err(|error| SendError::Temporary(format!("{}: {error}", path.display())))?;
-                rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
+                holdfast_tls::client_builder().with_root_certificates(roots).with_no_client_auth()
             }
         };
         Ok(TlsConnector::from(Arc::new(config)))

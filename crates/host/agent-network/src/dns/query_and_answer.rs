@@ -155,7 +155,8 @@ impl<'a> Question<'a> {
             }
         }
         if self.packet.opt().is_some() {
-            *packet.opt_mut() = Some(OPT { opt_codes: vec![], udp_packet_size: UDP_SIZE, version: 0 });
+            *packet.opt_mut() =
+                Some(OPT { opt_codes: vec![], udp_packet_size: UDP_SIZE, version: 0, flags: 0 });
         }
         packet.build_bytes_vec_compressed().unwrap_or_default()
     }

@@ -147,7 +147,7 @@ async fn external_names_use_the_current_nameservers_of_the_host() {
     let cut = resolver.query("many.test", TYPE::A).await;
     assert!(cut.has_flags(PacketFlag::TRUNCATION) && cut.answers.len() > 20, "{}", cut.answers.len());
     let mut wide = question("many.test", TYPE::A);
-    *wide.opt_mut() = Some(OPT { opt_codes: vec![], udp_packet_size: 1232, version: 0 });
+    *wide.opt_mut() = Some(OPT { opt_codes: vec![], udp_packet_size: 1232, version: 0, flags: 0 });
     assert!(resolver.query_from(resolver.from, &wide).await.answers.len() > 60);
     let whole = resolver.query_by_tcp(&[question("many.test", TYPE::A), question("old.test", TYPE::A)]).await;
     assert_eq!(whole.iter().map(|answer| answer.answers.len()).collect::<Vec<_>>(), [200, 1]);

@@ -180,7 +180,7 @@ where
     let host = headers.remove("host").map_or(request.host, |(_, host)| host);
     let mut head = hyper::Request::get(format!("http://{host}{path}"));
     for (name, value) in headers.into_values() {
-        head = head.header(name, value);
+        head = head.header(name, value.as_bytes());
     }
     let outgoing = head.body(String::new()).map_err(|error| request.failure(&error))?;
 

@@ -65,7 +65,7 @@ fn classify(error: &io::Error) -> TlsError {
 }
 
 fn config() -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let schemes = provider.signature_verification_algorithms.supported_schemes();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

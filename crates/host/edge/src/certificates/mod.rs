@@ -57,7 +57,7 @@ impl Loaded {
         let chain = chain.map_err(LoadError::Chain)?;
         let private_key =
             PrivateKeyDer::from_pem_slice(certified.key.as_bytes()).map_err(|_| LoadError::Key)?;
-        let key = sign::CertifiedKey::from_der(chain, private_key, &provider::default_provider())
+        let key = sign::CertifiedKey::from_der(chain, private_key, &holdfast_tls::provider())
             .map_err(LoadError::Tls)?;
         Ok(Self { fingerprint: certified.fingerprint.clone(), key: Arc::new(key) })
     }
@@ -136,7 +136,7 @@ impl Certificates {
 
     /// The TLS configuration that serves these certificates: TLS 1.2 and 1.3, resumption by tickets.
     pub fn tls_config(self: &Arc<Self>) -> Arc<ServerConfig> {
-        let mut config = ServerConfig::builder_with_provider(Arc::new(provider::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(holdfast_tls::provider()))
             .with_safe_default_protocol_versions()
             .expect("ring has the default versions")
             .with_no_client_auth()
@@ -191,7 +191,7 @@ fn challenge_certificate(challenge: &Challenge) -> Option<sign::CertifiedKey> {
 }
 
 fn self_signed(params: &rcgen::CertificateParams) -> Option<sign::CertifiedKey> {
-    let key = rcgen::KeyPair::generate().ok()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
     let chain = vec![params.self_signed(&key).ok()?.der().clone()];
     let key = provider::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into())).ok()?;
     // Not `from_der`: its check refuses the critical extension of a challenge.

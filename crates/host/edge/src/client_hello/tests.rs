@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 /// A ClientHello of rustls, as sent.
 fn rustls_hello(name: Option<&str>, fragment: Option<usize>) -> Vec<u8> {
-    let mut config =
-        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the default versions")
-            .with_root_certificates(rustls::RootCertStore::empty())
-            .with_no_client_auth();
+    let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(holdfast_tls::provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the default versions")
+        .with_root_certificates(rustls::RootCertStore::empty())
+        .with_no_client_auth();
     config.max_fragment_size = fragment;
     config.enable_sni = name.is_some();
     let name = name.unwrap_or("none.test").to_owned().try_into().expect("a server name");

@@ -180,6 +180,7 @@ impl Borrowed {
     ///
     /// # Errors
     /// There is no response. The error has the request if no byte of it was written.
+    #[expect(clippy::result_large_err, reason = "the error is hyper's, and hands the request back")]
     pub fn send(
         &mut self,
         request: Request<Upload>,

@@ -31,8 +31,9 @@ pub(super) fn https_port(shared: &EdgeState, origin: &Origin) -> String {
 
 /// A permanent redirect that keeps the method.
 pub(super) fn redirect(location: &str) -> Result<Response<Download>, Refusal> {
-    let location =
-        HeaderValue::from_str(location).map_err(|_| Refusal::Malformed("The path is not valid."))?;
+    // A client may have sent its path as UTF-8, which `from_str` refuses.
+    let location = HeaderValue::from_bytes(location.as_bytes())
+        .map_err(|_| Refusal::Malformed("The path is not valid."))?;
     let mut response = Response::new(Download::Page(None));
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
     response.headers_mut().insert(LOCATION, location);

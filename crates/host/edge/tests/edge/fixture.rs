@@ -433,7 +433,7 @@ fn acceptor() -> TlsAcceptor {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(holdfast_tls::provider())
 }
 
 /// Accepts any certificate: backends are identified by their first line.

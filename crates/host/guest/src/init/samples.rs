@@ -87,7 +87,7 @@ impl Guest {
     /// Does what may take long: grows volumes, and looks for data on the scratch disk.
     pub(super) fn keep_disks(&self) {
         let mut sizes = BTreeMap::new();
-        for round in 1.. {
+        for round in (1..=SCAN_ROUNDS).cycle() {
             std::thread::sleep(INTERVAL.1);
             if let Some(started) = self.started.get() {
                 for (id, disk) in &started.volumes {
@@ -95,7 +95,7 @@ impl Guest {
                     *size = disk.grow(*size).unwrap_or(*size);
                 }
             }
-            if round % SCAN_ROUNDS == 0 {
+            if round == SCAN_ROUNDS {
                 *lock(&self.written) = scratch::written(disks::UPPER.as_ref());
             }
         }

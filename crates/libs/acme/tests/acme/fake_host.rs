@@ -13,8 +13,6 @@ use holdfast_types::{
 use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::{
-    ServerConfig,
-    crypto::ring,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -188,7 +186,8 @@ impl ResolvesServerCert for FakeHost {
         let key = KeyPair::generate().ok()?;
         params.custom_extensions.push(CustomExtension::new_acme_identifier(&digest));
         let chain = vec![params.self_signed(&key).ok()?.der().clone()];
-        let signer = ring::sign::any_supported_type(&key.serialize_der().try_into().ok()?).ok()?;
+        let signer =
+            rustls::crypto::ring::sign::any_supported_type(&key.serialize_der().try_into().ok()?).ok()?;
         Some(Arc::new(CertifiedKey::new(chain, signer)))
     }
 }
@@ -225,7 +224,7 @@ async fn serve_challenges(host: &Arc<FakeHost>, http: u16, tls: u16) {
         found.unwrap_or_default()
     })
     .await;
-    let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(host.clone());
+    let mut config = holdfast_tls::server_builder().with_no_client_auth().with_cert_resolver(host.clone());
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind(("127.0.0.1", tls)).await.expect("a free port");
@@ -253,7 +252,7 @@ impl Fixture {
     }
 
     pub async fn with(change: impl FnOnce(&mut PebbleOptions)) -> Self {
-        ring::default_provider().install_default().ok();
+        holdfast_tls::install_provider();
         let [http, tls] = free_ports().expect("ports");
         let dir = tempfile::tempdir().expect("a folder");
         let host = Arc::new(FakeHost::default());

@@ -15,10 +15,7 @@ use hyper::{Request, Response, body::Incoming, header, service::service_fn};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateParams, KeyPair, PublicKeyData};
-use rustls::{
-    ServerConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -134,8 +131,10 @@ impl FaultProxy {
         let chain =
             vec![CertificateDer::from_pem_file(pebble.folder.join("cert.pem")).expect("a certificate")];
         let key = PrivateKeyDer::from_pem_file(pebble.folder.join("key.pem")).expect("a key");
-        let config =
-            ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).expect("they fit");
+        let config = holdfast_tls::server_builder()
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .expect("they fit");
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("a free port");
         let served = proxy.clone();

@@ -220,7 +220,7 @@ impl Wire {
         let ServerAddress { url: server, pin } = address;
 
         // Fails only if a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        holdfast_tls::install_provider();
         let socket = local.as_deref().map(|(_, socket)| socket);
         let (http, streams) =
             http_clients(pin, socket).map_err(|why| ClientError::not_sent(server.clone(), why))?;

@@ -36,7 +36,7 @@ struct EncodedVerdict(Arc<[u8]>);
 
 impl From<Decided> for EncodedVerdict {
     fn from(decided: Decided) -> Self {
-        Self(postcard::to_stdvec(&decided).expect("a verdict has no type that postcard refuses").into())
+        Self(postcard::to_vec(&decided).expect("a verdict has no type that postcard refuses").into())
     }
 }
 

@@ -71,7 +71,7 @@ impl State {
 
         let others = run.value_authors.iter().filter(|author| **author != build.by);
         let authors: BTreeSet<Actor> = others.map(|author| self.holder_of(*author)).collect();
-        let key = postcard::to_allocvec(&(build.by, authors)).expect("actors are plain data");
+        let key = postcard::to_vec(&(build.by, authors)).expect("actors are plain data");
         let hash = Sha256::digest(key);
         build::sandbox_of(run.of.env, u128::from_be_bytes(hash[..16].try_into().expect("it has 32 bytes")))
     }

@@ -120,7 +120,7 @@ impl<V: View> Checkpointed<V> {
 
     /// SHA-256 over the name, the checkpoint and the rows; `None` if serializing the rows fails or panics.
     pub fn fingerprint(&self) -> Option<[u8; 32]> {
-        let rows = catch_unwind(AssertUnwindSafe(|| postcard::to_allocvec(&self.view))).ok()?.ok()?;
+        let rows = catch_unwind(AssertUnwindSafe(|| postcard::to_vec(&self.view))).ok()?.ok()?;
         let mut hash = Sha256::new();
         hash.update(V::NAME.as_bytes());
         hash.update(self.checkpoint.get().to_be_bytes());

@@ -553,11 +553,12 @@ fn envelopes() -> Vec<Envelope> {
 
 #[test]
 fn every_variant_has_a_sample() {
-    let index = |event: &Event| postcard::to_allocvec(event).expect("encoded")[0];
+    let index = |event: &Event| postcard::to_vec(event).expect("encoded")[0];
     let sampled: BTreeSet<u8> = every_event().iter().map(index).collect();
     // Every variant has fields, so the decoder wants more bytes after the index of one that exists.
     let exists = |index: &u8| {
-        postcard::from_bytes::<Event>(&[*index]) == Err(postcard::Error::DeserializeUnexpectedEnd)
+        postcard::from_bytes::<Event>(&[*index])
+            == Err(postcard::DecodeError::Pop(postcard::UnexpectedEnd).into())
     };
     assert_eq!(sampled, (0..0x80).take_while(exists).collect());
     let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();

@@ -473,6 +473,6 @@ fn named_files_and_port_survive_the_log() {
     named.source.port = std::num::NonZeroU16::new(3000);
 
     let change = GitChange::connected(named);
-    let bytes = postcard::to_stdvec(&change).expect("encoded");
+    let bytes = postcard::to_vec(&change).expect("encoded");
     assert_eq!(postcard::from_bytes::<GitChange>(&bytes).expect("decoded"), change);
 }

@@ -113,7 +113,7 @@ impl Fixture {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_allocvec(&self.sim.state).expect("a snapshot")
+        postcard::to_vec(&self.sim.state).expect("a snapshot")
     }
 }
 

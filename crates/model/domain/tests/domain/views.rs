@@ -169,7 +169,7 @@ fn numbered(original: &Envelope, event: Event, number: u128, scope: &str) -> Env
 }
 
 fn stored_bytes(history: &view::DeployHistory) -> usize {
-    postcard::to_allocvec(history).expect("encoded").len()
+    postcard::to_vec(history).expect("encoded").len()
 }
 
 /// Numbers from here on are stored in the same number of bytes.

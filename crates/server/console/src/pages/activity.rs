@@ -9,7 +9,7 @@ use crate::{
 use axum::response::Response;
 use holdfast_api::{ActivityRow, ResourceRef, routes};
 use holdfast_types::ResourceKind;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Entries on a page.
 const ROWS: usize = 30;
@@ -28,7 +28,7 @@ pub(crate) async fn of_app(app: AppPage) -> Response {
 }
 
 /// One page of entries, of one environment if it is named.
-async fn feed(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Markup> {
+async fn feed(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Html> {
     let cursor = page.url.param("cursor");
     let query = query(&[("limit", &ROWS), ("cursor", &cursor), ("app", &app), ("env", &env)]);
     let entries = page.get(&routes::ACTIVITY, &[], &query).await?;
@@ -56,12 +56,12 @@ async fn feed(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Markup> {
 }
 
 /// An entry for a page that is not about one environment.
-pub(super) fn entry_with_location(page: &PageContext, row: &ActivityRow) -> Markup {
+pub(super) fn entry_with_location(page: &PageContext, row: &ActivityRow) -> Html {
     let is_on_app_page = false;
     entry(page, row, is_on_app_page)
 }
 
-fn entry(page: &PageContext, row: &ActivityRow, is_on_app_page: bool) -> Markup {
+fn entry(page: &PageContext, row: &ActivityRow, is_on_app_page: bool) -> Html {
     let subject = &row.subject;
     let is_certificate = row.kind.starts_with("certificate.");
     let target = if is_certificate { Some("/certificates".to_owned()) } else { url(page, subject) };
@@ -88,7 +88,7 @@ fn entry(page: &PageContext, row: &ActivityRow, is_on_app_page: bool) -> Markup 
 }
 
 /// The environment or namespace of an entry, unless the event is about that and its text therefore names it.
-fn location(page: &PageContext, row: &ActivityRow) -> Markup {
+fn location(page: &PageContext, row: &ActivityRow) -> Html {
     let (kind, name) = match (&row.subject.app, &row.subject.env, &row.subject.namespace) {
         (Some(app), Some(env), _) => (ResourceKind::Environment, format!("{app}/{env}")),
         (_, _, Some(path)) => (ResourceKind::Namespace, path.to_string()),

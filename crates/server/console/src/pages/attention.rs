@@ -14,7 +14,7 @@ use holdfast_types::{
     env_fault::{DeployFault, EnvFault},
     manifest::EnvLabel,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// Items with the same next step that are shown at first, so that one cause in all apps hides no other.
@@ -59,7 +59,7 @@ impl Item {
         Self { tone, status, subject, subject_url: None, reason, step, hint: None, affects: Vec::new() }
     }
 
-    fn render(&self) -> Markup {
+    fn render(&self) -> Html {
         html! {
             li {
                 (components::badge(self.tone, &self.status))
@@ -87,7 +87,7 @@ impl Item {
 }
 
 /// Renders the list of problems that need attention, the most severe first.
-pub(super) fn section(overview: &Overview, url: &PageUrl) -> Markup {
+pub(super) fn section(overview: &Overview, url: &PageUrl) -> Html {
     let mut items = items(overview);
     items.sort_by_key(|item| Reverse(item.tone));
     let count = items.len();

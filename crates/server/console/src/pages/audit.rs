@@ -11,7 +11,7 @@ use holdfast_api::{
     AuditJournal, AuditPage, AuditRow, AuditType, Code, Outcome, Problem, routes, shell::quoted,
 };
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Rows on a page: each can have a whole request body.
 const ROWS: usize = 30;
@@ -74,7 +74,7 @@ fn command(url: &PageUrl) -> String {
 }
 
 /// Renders a page of the audit log, with its filters, the links to other pages, and the state of each journal.
-fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
+fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Html {
     let has_unsearched_entries = page.earlier;
     html! {
         h1 { "Audit log" }
@@ -105,7 +105,7 @@ fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
     }
 }
 
-fn requests_table(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
+fn requests_table(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Html {
     let is_newest = url.param("from").is_empty();
     let mut rows: Vec<_> = page.rows.iter().collect();
     if is_newest {
@@ -125,7 +125,7 @@ fn requests_table(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
     table("attempts", &format!("Requests, {order}"), "no match", rows, &columns)
 }
 
-fn action_cell(row: &AuditRow) -> Markup {
+fn action_cell(row: &AuditRow) -> Html {
     html! {
         @match &row.act {
             Some(act) => (act),
@@ -135,7 +135,7 @@ fn action_cell(row: &AuditRow) -> Markup {
     }
 }
 
-fn reason_cell(row: &AuditRow) -> Markup {
+fn reason_cell(row: &AuditRow) -> Html {
     html! { @if let Some(code) = &row.code { code { (code) } ": " } (row.reason) }
 }
 
@@ -150,7 +150,7 @@ const fn tone(kind: AuditType) -> Tone {
 }
 
 /// Renders the form that filters the audit log, filled in with the filters of the current URL.
-fn filter_form(url: &PageUrl) -> Markup {
+fn filter_form(url: &PageUrl) -> Html {
     let type_options: Vec<_> =
         AuditType::ALL.iter().map(|kind| (kind.as_str().to_owned(), kind.as_str())).collect();
     let outcomes = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown];
@@ -184,7 +184,7 @@ fn filter_form(url: &PageUrl) -> Markup {
 }
 
 /// The journals that could not be read, and how much of them is known.
-fn unreadable(journals: &[AuditJournal], now: Timestamp) -> Markup {
+fn unreadable(journals: &[AuditJournal], now: Timestamp) -> Html {
     let unread = journals.iter().filter_map(|journal| Some((journal, journal.unread.as_deref()?)));
     html! {
         div #unread data-renewed {
@@ -203,7 +203,7 @@ fn unreadable(journals: &[AuditJournal], now: Timestamp) -> Markup {
     }
 }
 
-fn recorded_in(row: &AuditRow, journals: &[AuditJournal]) -> Markup {
+fn recorded_in(row: &AuditRow, journals: &[AuditJournal]) -> Html {
     let Some(node) = row.node else {
         return html! { a href={ "/events?after=" (row.seq.saturating_sub(1)) } { "event " (row.seq) } };
     };
@@ -215,7 +215,7 @@ fn recorded_in(row: &AuditRow, journals: &[AuditJournal]) -> Markup {
 }
 
 /// Renders all facts of an audit record: who made which request, and how it was confirmed.
-fn details(row: &AuditRow) -> Markup {
+fn details(row: &AuditRow) -> Html {
     let request = &row.request;
 
     // The id of the actor is the first word of its description.

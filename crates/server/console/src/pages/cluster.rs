@@ -14,7 +14,7 @@ use holdfast_api::{
     upgrades::{HostVersion, UpgradeState, UpgradeStatus},
 };
 use holdfast_types::{NodeId, Timestamp, upgrade::ProgramVersion};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 
 /// Only a leader knows the versions, and the rest of the page matters most when there is none.
@@ -85,7 +85,7 @@ async fn read_versions(page: &PageContext) -> Option<UpgradeStatus> {
 }
 
 /// The servers in one line, for the map of hosts.
-pub(super) fn servers(status: &ClusterStatus) -> Markup {
+pub(super) fn servers(status: &ClusterStatus) -> Html {
     html! {
         div .card.servers #servers {
             h2 { a href="/cluster" { "Servers" } " " span .quiet { "control plane" } }
@@ -103,7 +103,7 @@ pub(super) fn servers(status: &ClusterStatus) -> Markup {
     }
 }
 
-fn role(row: &MemberRow) -> Markup {
+fn role(row: &MemberRow) -> Html {
     let (tone, word) = match (row.leads, row.votes) {
         (true, _) => (Tone::Ok, "leader"),
         (false, true) => (Tone::Idle, "follower"),
@@ -113,7 +113,7 @@ fn role(row: &MemberRow) -> Markup {
     html! { (badge(tone, word)) @if is_unhealthy { " " (badge(Tone::Bad, "unhealthy")) } }
 }
 
-fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
+fn render(status: &ClusterStatus, now: Timestamp) -> Html {
     let backups = match &status.backup {
         Some(backup_status) => backups(backup_status, now),
         None => html! {
@@ -142,7 +142,7 @@ fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
 }
 
 /// Renders the details of the cluster: its leader, its quorum and the position of its log.
-fn facts(status: &ClusterStatus, now: Timestamp) -> Markup {
+fn facts(status: &ClusterStatus, now: Timestamp) -> Html {
     let leader = match status.leader {
         Some(node) => member_name(status, node),
         None => "none: writes are refused".to_owned(),
@@ -186,7 +186,7 @@ fn member_name(status: &ClusterStatus, node: NodeId) -> String {
     }
 }
 
-fn members(rows: &[MemberRow]) -> Markup {
+fn members(rows: &[MemberRow]) -> Html {
     table(
         "members",
         "Servers",
@@ -212,7 +212,7 @@ fn members(rows: &[MemberRow]) -> Markup {
     )
 }
 
-fn versions(status: &UpgradeStatus) -> Markup {
+fn versions(status: &UpgradeStatus) -> Html {
     html! {
         (table("", "Versions of Holdfast", "none", &status.hosts, &[
             ("Host", &|host| html! { (host.name) }),
@@ -228,7 +228,7 @@ fn versions(status: &UpgradeStatus) -> Markup {
     }
 }
 
-fn version_cell(host: &HostVersion, newest: Option<ProgramVersion>) -> Markup {
+fn version_cell(host: &HostVersion, newest: Option<ProgramVersion>) -> Html {
     let update = match (host.version, newest) {
         (Some(version), Some(newest)) if version < newest => Some(newest),
         _ => None,
@@ -261,14 +261,14 @@ fn problems(row: &MemberRow) -> Vec<String> {
     problems
 }
 
-fn backup_summary(backup: Option<&BackupRow>, now: Timestamp) -> Markup {
+fn backup_summary(backup: Option<&BackupRow>, now: Timestamp) -> Html {
     match backup {
         Some(row) => html! { (time(row.at, now)) ", event " (row.event) " " span .id { (row.id) } },
         None => html! { "none yet" },
     }
 }
 
-fn backups(status: &BackupStatus, now: Timestamp) -> Markup {
+fn backups(status: &BackupStatus, now: Timestamp) -> Html {
     html! {
         dl {
             dt { "Storage" } dd { (status.place.as_deref().unwrap_or("none: no backups are scheduled")) }

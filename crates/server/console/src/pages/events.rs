@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 use holdfast_api::{EventPage, EventRow, SseParser, routes};
 use holdfast_server_http::browser::stream_events;
 use holdfast_types::{EventId, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::convert::Infallible;
 
 /// Events on a page.
@@ -48,7 +48,7 @@ async fn collect(page: &PageContext, after: Option<u64>) -> ApiResult<(u64, Even
 ///
 /// If the user followed a link to `linked_event`, the page is sorted oldest first, so that this event is at the top.
 /// Its details are then shown.
-fn render(events: &EventPage, after: u64, linked_event: Option<EventId>, now: Timestamp) -> Markup {
+fn render(events: &EventPage, after: u64, linked_event: Option<EventId>, now: Timestamp) -> Html {
     let last = events.events.last().map_or(after, |event| event.id.get());
 
     let mut rows: Vec<&EventRow> = events.events.iter().collect();
@@ -78,14 +78,14 @@ fn render(events: &EventPage, after: u64, linked_event: Option<EventId>, now: Ti
     }
 }
 
-fn type_cell(event: &EventRow, unfolded_event: Option<EventId>) -> Markup {
+fn type_cell(event: &EventRow, unfolded_event: Option<EventId>) -> Html {
     html! {
         code { (event.kind) }
         details open[unfolded_event == Some(event.id)] { summary { "Details" } (details(event)) }
     }
 }
 
-fn subject_cell(event: &EventRow) -> Markup {
+fn subject_cell(event: &EventRow) -> Html {
     html! {
         (event.subject.kind)
         @if let Some(app) = &event.app { " in " (app) }
@@ -93,11 +93,11 @@ fn subject_cell(event: &EventRow) -> Markup {
     }
 }
 
-fn link_or_dash(link: Option<Markup>) -> Markup {
+fn link_or_dash(link: Option<Html>) -> Html {
     link.unwrap_or_else(|| or_dash(None::<u8>))
 }
 
-fn details(event: &EventRow) -> Markup {
+fn details(event: &EventRow) -> Html {
     html! {
         dl {
             dt { "Subject" } dd { span .id { (event.subject.id) } }
@@ -108,7 +108,7 @@ fn details(event: &EventRow) -> Markup {
 }
 
 /// An actor by its name, or by its id if the name is not known.
-pub(super) fn actor(id: &str, name: Option<&str>) -> Markup {
+pub(super) fn actor(id: &str, name: Option<&str>) -> Html {
     html! {
         @match name {
             Some(name) => span title=(id) { (name) },

@@ -15,7 +15,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_types::{ByteSize, InstanceId};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The values of `?range`, and their titles. The first is the default.
 const RANGES: [(&str, &str); 3] = [("hour", "Hour"), ("day", "Day"), ("week", "Week")];
@@ -50,7 +50,7 @@ pub(crate) async fn of_app(app: AppPage) -> Response {
 }
 
 /// The graphs of something on its own page, or why there are none. It begins with an `h2`.
-pub(crate) async fn section(page: &PageContext, subject: Subject<'_>) -> Markup {
+pub(crate) async fn section(page: &PageContext, subject: Subject<'_>) -> Html {
     let range = time_params(page);
     let (operation, path, params, limit) = match subject {
         Subject::Instance { env, id } => {
@@ -80,13 +80,7 @@ fn range(page: &PageContext) -> &'static str {
 }
 
 /// `anchor` keeps the graphs in view when the range changes. `limit` is the word for the dashed lines.
-fn render(
-    page: &PageContext,
-    title: &str,
-    anchor: &str,
-    limit: &str,
-    graphs: &ApiResult<GraphSet>,
-) -> Markup {
+fn render(page: &PageContext, title: &str, anchor: &str, limit: &str, graphs: &ApiResult<GraphSet>) -> Html {
     let library = page.include(&assets::PLOTS);
 
     // A period has a tab of its own, and the other tabs leave it.
@@ -120,7 +114,7 @@ fn render(
 }
 
 /// Renders a card for each graph, grouped by route, and links to the routes whose graphs are not shown.
-fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Markup {
+fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Html {
     let mut other_routes = Vec::new();
     for route in &set.routes {
         let is_shown = set.graphs.iter().any(|graph| graph.route.as_deref() == Some(route.as_str()));
@@ -168,7 +162,7 @@ fn no_data_text(graph: &Graph) -> &'static str {
     }
 }
 
-fn legend(line: &GraphLine, unit: GraphUnit, limit: &str) -> Markup {
+fn legend(line: &GraphLine, unit: GraphUnit, limit: &str) -> Html {
     // The newest point may not be stored yet.
     let current = line.values.iter().rev().take(2).flatten().next();
     let peak = line.values.iter().flatten().copied().fold(0.0, f64::max);

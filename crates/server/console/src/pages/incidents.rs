@@ -12,7 +12,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{IncidentDetail, IncidentRow, routes};
 use holdfast_types::{DurationMs, manifest::EnvLabel};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Incidents on a page.
 const ROWS: usize = 50;
@@ -58,7 +58,7 @@ pub(crate) async fn show(page: PageContext, Path(number): Path<String>) -> Respo
     page.render(&format!("Incident {number}"), Refresh::OnEventsAndTimer, content)
 }
 
-async fn list(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Markup> {
+async fn list(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Html> {
     let cursor = page.url.param("cursor");
     let query = query(&[("limit", &ROWS), ("cursor", &cursor), ("app", &app), ("env", &env)]);
     let incidents = page.get(&routes::INCIDENTS, &[], &query).await?;
@@ -72,18 +72,18 @@ async fn list(page: &PageContext, [app, env]: [&str; 2]) -> ApiResult<Markup> {
 }
 
 /// The last incidents of an environment, for its summary; nothing if it had none lately.
-pub(crate) async fn recent(page: &PageContext, [app, env]: [&str; 2]) -> Markup {
+pub(crate) async fn recent(page: &PageContext, [app, env]: [&str; 2]) -> Html {
     let since = page.now.minus(RECENT).as_ms();
     let query = query(&[("limit", &RECENT_ROWS), ("since", &since), ("app", &app), ("env", &env)]);
 
     match page.get(&routes::INCIDENTS, &[], &query).await {
-        Ok(incidents) if incidents.rows.is_empty() => Markup::default(),
+        Ok(incidents) if incidents.rows.is_empty() => Html::default(),
         Ok(incidents) => incidents_table(page, "Recent incidents", &incidents.rows),
         Err(problem) => components::unreadable("the incidents", &problem),
     }
 }
 
-fn incidents_table(page: &PageContext, caption: &str, rows: &[IncidentRow]) -> Markup {
+fn incidents_table(page: &PageContext, caption: &str, rows: &[IncidentRow]) -> Html {
     let empty = "none. A problem that lasts appears here, and is sent to your notification channels.";
     table(
         "",
@@ -103,7 +103,7 @@ fn incidents_table(page: &PageContext, caption: &str, rows: &[IncidentRow]) -> M
     )
 }
 
-fn details(page: &PageContext, incident: &IncidentDetail) -> Markup {
+fn details(page: &PageContext, incident: &IncidentDetail) -> Html {
     let row = &incident.row;
     let silence = Forms::default().hidden("incident", row.number).collapsed(page, ACTIONS);
 
@@ -130,7 +130,7 @@ fn details(page: &PageContext, incident: &IncidentDetail) -> Markup {
     }
 }
 
-fn observations(page: &PageContext, incident: &IncidentDetail) -> Markup {
+fn observations(page: &PageContext, incident: &IncidentDetail) -> Html {
     let row = &incident.row;
     html! {
         p { (components::state(row)) " " strong { (row.summary) } }

@@ -33,7 +33,7 @@ pub(crate) mod volumes;
 use super::{Console, actions::Action, page_context::PageContext};
 use axum::{Router, routing::get};
 use holdfast_api::routes::NODES;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// All actions, with the path of their page in the menu.
 pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
@@ -117,12 +117,12 @@ pub(crate) fn router() -> Router<Console> {
 }
 
 /// A link to the next page of a list, if there is one.
-fn next_page(page: &PageContext, next: Option<&str>) -> Markup {
+fn next_page(page: &PageContext, next: Option<&str>) -> Html {
     html! { @if let Some(next) = next { p { a href=(page.url.with("cursor", next)) { "Next page" } } } }
 }
 
 /// The name of a host, as a link if the user can see hosts.
-fn host_link(page: &PageContext, host: &str) -> Markup {
+fn host_link(page: &PageContext, host: &str) -> Html {
     html! { @if page.may(&NODES) { a href={ "/nodes/" (host) } { (host) } } @else { (host) } }
 }
 

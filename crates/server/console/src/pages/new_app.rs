@@ -22,7 +22,7 @@ use holdfast_compose::{Message, Topic};
 use holdfast_os::SharedPool;
 use holdfast_server_http::browser::{Browser, FormOutcome, read_form};
 use holdfast_types::Name;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -276,7 +276,7 @@ fn heading(input: &FormData) -> String {
 }
 
 /// A message with its position.
-fn message(message: &Message, text: &str) -> Markup {
+fn message(message: &Message, text: &str) -> Html {
     html! {
         @if let Some((line, others)) = message.lines.split_first() {
             span .quiet {
@@ -290,7 +290,7 @@ fn message(message: &Message, text: &str) -> Markup {
     }
 }
 
-fn error_list(errors: &[Message]) -> Markup {
+fn error_list(errors: &[Message]) -> Html {
     let others: Vec<&Message> = errors.iter().filter(|error| error.missing_variable().is_none()).collect();
     html! {
         @if !others.is_empty() {
@@ -306,7 +306,7 @@ fn error_list(errors: &[Message]) -> Markup {
 }
 
 /// The form that has the input; both if there is none yet.
-fn input_forms(input: &FormData, errors: &[Message]) -> Markup {
+fn input_forms(input: &FormData, errors: &[Message]) -> Html {
     html! {
         div .columns.new-app #new-app-summary {
             @if !input.has("image") { (text_form(input, errors)) }
@@ -324,7 +324,7 @@ struct LineField<'a> {
 }
 
 /// Renders a field of the form with the id `form`, filled in with the user's `input`.
-fn line_input(form: &str, input: &FormData, field: LineField<'_>) -> Markup {
+fn line_input(form: &str, input: &FormData, field: LineField<'_>) -> Html {
     let LineField { name, label, placeholder } = field;
     let value = match input.get(name) {
         "" if name == "env" => Some("prod"),
@@ -342,7 +342,7 @@ fn line_input(form: &str, input: &FormData, field: LineField<'_>) -> Markup {
     }
 }
 
-fn variables_field(form: &str, input: &FormData, label: &str) -> Markup {
+fn variables_field(form: &str, input: &FormData, label: &str) -> Html {
     html! {
         p {
             label for={ (form) "-variables" } { (label) }
@@ -356,7 +356,7 @@ fn variables_field(form: &str, input: &FormData, label: &str) -> Markup {
 }
 
 /// Renders the form for a pasted Compose file or manifest. It is also the editor of an existing manifest.
-fn text_form(input: &FormData, errors: &[Message]) -> Markup {
+fn text_form(input: &FormData, errors: &[Message]) -> Html {
     let is_edit = input.has(EDIT);
     let app_field = LineField { name: "app", label: "App", placeholder: "as in the text" };
     let env_field = LineField { name: "env", label: "Environment", placeholder: "" };
@@ -393,7 +393,7 @@ fn text_form(input: &FormData, errors: &[Message]) -> Markup {
 }
 
 /// Renders a field for each variable that the text needs and that has no value.
-fn missing_variables(errors: &[Message]) -> Markup {
+fn missing_variables(errors: &[Message]) -> Html {
     let mut missing: Vec<(&str, &Message)> =
         errors.iter().filter_map(|error| Some((error.missing_variable()?, error))).collect();
     missing.sort_by_key(|(name, _)| *name);
@@ -416,7 +416,7 @@ fn missing_variables(errors: &[Message]) -> Markup {
     }
 }
 
-fn text_field(input: &FormData) -> Markup {
+fn text_field(input: &FormData) -> Html {
     let is_edit = input.has(EDIT);
     let rows = if is_edit { "28" } else { "14" };
     html! {
@@ -436,7 +436,7 @@ fn text_field(input: &FormData) -> Markup {
     }
 }
 
-fn image_form(input: &FormData) -> Markup {
+fn image_form(input: &FormData) -> Html {
     html! {
         form .card #image-form method="post" action="/new" {
             h2 { "From an image" }
@@ -460,7 +460,7 @@ fn image_form(input: &FormData) -> Markup {
 }
 
 /// Renders a plan: what it changes, its warnings, and the form that deploys it.
-fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
+fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Html {
     let Plan { draft, answer, status } = plan;
     let app = draft.request.manifest.app.as_str();
     let env = draft.request.env.as_str();
@@ -511,7 +511,7 @@ fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
 
 /// Lists the ports, with buttons that make them public. These are not in the form of the input: as its first button,
 /// Enter in any field would make a port public.
-fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Markup {
+fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Html {
     html! {
         form #ports method="post" action="/new" {
             (forms::hidden_fields(page, &input.0))
@@ -527,7 +527,7 @@ fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Markup {
 }
 
 /// Renders the form that deploys a plan. It carries the planned request, and the user's input in case it is refused.
-fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
+fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Html {
     let action = &ACTIONS[0];
     let request = &plan.draft.request;
     let app = &request.manifest.app;
@@ -554,7 +554,7 @@ fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
 }
 
 /// Renders a checkbox for each risk of a plan that the user has to accept.
-fn risk_checkboxes(answer: &PlanAnswer) -> Markup {
+fn risk_checkboxes(answer: &PlanAnswer) -> Html {
     html! {
         @for port in &answer.ports_in_use {
             p { label {

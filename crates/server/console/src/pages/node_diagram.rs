@@ -5,7 +5,7 @@
 use crate::components::{self, Tone, size};
 use holdfast_api::{InstanceState, Link, NodeRow, PlacedInstance};
 use holdfast_types::ByteSize;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The width of a host's memory over its height, roughly.
@@ -56,7 +56,7 @@ pub(super) fn memory(
     org: &str,
     limit: usize,
     scale: u64,
-) -> Markup {
+) -> Html {
     let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
     // Sleeping instances share a pool of memory, so they get no blocks of their own.
     shown.retain(|placed| placed.instance.state != InstanceState::Asleep);
@@ -103,7 +103,7 @@ pub(super) fn memory(
 }
 
 /// What the colours of blocks mean.
-pub(super) fn legend() -> Markup {
+pub(super) fn legend() -> Html {
     let states = [
         (Tone::Ok, "ready"),
         (Tone::Busy, "starting, draining or a task"),
@@ -120,7 +120,7 @@ pub(super) fn legend() -> Markup {
 }
 
 /// An inner `svg` cuts off a label that is too long.
-fn block(area: Area, tone: Tone, title: &str, label: [&str; 2]) -> Markup {
+fn block(area: Area, tone: Tone, title: &str, label: [&str; 2]) -> Html {
     let Area { x, y, width, height } = area;
     html! {
         svg class=(tone.class()) x=(percent(x)) y=(percent(y)) width=(percent(width)) height=(percent(height)) {
@@ -194,7 +194,7 @@ pub(super) fn round_trip(link: &Link) -> Option<String> {
 }
 
 /// Draws the hosts on a ring, with a line for each link. Draws nothing if there are too many hosts to read.
-pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
+pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Html {
     if nodes.len() > RING_HOSTS {
         return html! {};
     }
@@ -258,11 +258,11 @@ fn ring_position(nodes: &[NodeRow], name: &str) -> Option<Point> {
 }
 
 /// Labels a line with its round-trip time, or as down. Among many hosts, only links that are down get a label.
-fn line_label(line: &RingLine<'_>, host_count: usize) -> Markup {
+fn line_label(line: &RingLine<'_>, host_count: usize) -> Html {
     let RingLine { link, from, to } = line;
     let time = if link.is_up() { round_trip(link) } else { None };
     if time.is_some() && host_count > LABELLED_HOSTS {
-        return Markup::default();
+        return Html::default();
     }
 
     // The diagonals of four hosts cross in their middles, where their labels would overlap.

@@ -17,7 +17,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{Code, NodeInstances, NodeRow, NodeState, Page, PlacedInstance, Problem, routes};
 use holdfast_types::{Timestamp, plan::NodeRole};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Blocks of instances on a page, shared by its hosts.
 const BLOCKS: usize = 2000;
@@ -79,7 +79,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 }
 
 /// Renders the map of all hosts: the servers, a box for each host, and the links between them.
-async fn map(page: &PageContext) -> ApiResult<Markup> {
+async fn map(page: &PageContext) -> ApiResult<Html> {
     let nodes = page.list(&routes::NODES, &[]).await?;
     let placed = page.list(&routes::INSTANCES_BY_NODE, &[]).await;
     let cluster = page.get(&routes::CLUSTER, &[], "").await;
@@ -125,7 +125,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
 }
 
 /// Renders notices about what the page does not know.
-fn missing_data_notices(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Markup {
+fn missing_data_notices(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Html {
     html! {
         @if let Some(why) = nodes.iter().find_map(|node| node.unknown.as_ref()) { p .notice.warn { "Note: " (why) } }
         @if let Err(problem) = placed { (unreadable("the states of instances", problem)) }
@@ -138,7 +138,7 @@ fn instances_of<'a>(node: &NodeRow, placed: &'a ApiResult<Page<NodeInstances>>) 
 }
 
 /// The box of a host.
-fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Markup {
+fn host(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Html {
     let (tone, word) = state(node);
     html! {
         div .card id={ "host-" (node.name) } {
@@ -177,13 +177,7 @@ fn role_name(role: &NodeRole) -> &'static str {
 }
 
 /// What is allocated on a host, and its problems.
-fn load_diagram(
-    node: &NodeRow,
-    instances: &[PlacedInstance],
-    org: &str,
-    blocks: usize,
-    scale: u64,
-) -> Markup {
+fn load_diagram(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, scale: u64) -> Html {
     let used = node.used;
     let all = node.capacity;
     let problems = problems(node);
@@ -229,7 +223,7 @@ fn problems(node: &NodeRow) -> Vec<String> {
     problems
 }
 
-fn links_table(links: &[ReportedLink<'_>], limit: usize) -> Markup {
+fn links_table(links: &[ReportedLink<'_>], limit: usize) -> Html {
     let caption = if links.len() > limit { format!("The {limit} worst links") } else { "Links".to_owned() };
     table(
         "",
@@ -268,7 +262,7 @@ fn query_for_node(name: &str) -> String {
 }
 
 /// Renders the page of one host: its load, instances, graphs, facts and forms.
-async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
+async fn details(page: &PageContext, name: &str) -> ApiResult<Html> {
     let filter = query_for_node(name);
     let nodes = page.get(&routes::NODES, &[], &filter).await?.rows;
     let Some(node) = nodes.iter().find(|node| node.name.as_str() == name) else {
@@ -318,7 +312,7 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
 }
 
 /// Lists the instances of a host. Those that the user cannot read are only counted, by process.
-fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Markup {
+fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Html {
     let mut unlisted_counts = node.instances.clone();
     for row in instances.iter().map(|placed| &placed.instance) {
         let count = unlisted_counts.entry(format!("{}/{}/{}", row.app, row.env, row.process)).or_default();
@@ -338,7 +332,7 @@ fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> 
     }
 }
 
-fn instances_table(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Markup {
+fn instances_table(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Html {
     let mut rows: Vec<&PlacedInstance> = instances.iter().collect();
     rows.sort_by_cached_key(|placed| node_diagram::instance_name(placed, org).0);
 
@@ -364,7 +358,7 @@ fn instances_table(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> M
     table("", "Instances", "none", rows, &columns)
 }
 
-fn facts(node: &NodeRow, now: Timestamp) -> Markup {
+fn facts(node: &NodeRow, now: Timestamp) -> Html {
     let never = if node.unknown.is_some() { "unknown" } else { "none since this server started" };
     html! {
         dl {

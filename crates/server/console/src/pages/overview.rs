@@ -14,7 +14,7 @@ use holdfast_api::{
     ChangeRow, Code, EnvSummary, Fault, ProblemList, Ready, operation::List, percent, routes,
 };
 use holdfast_types::{EnvHealth, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::DeserializeOwned;
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -119,7 +119,7 @@ async fn rows<T: DeserializeOwned>(page: &PageContext, list: &List<T>, filter: &
 }
 
 /// Renders the start page: the number of apps in each state of health, the problems, and the table of apps.
-fn render(page: &PageContext, overview: &Overview) -> Markup {
+fn render(page: &PageContext, overview: &Overview) -> Html {
     let mut counts = BTreeMap::<EnvHealth, usize>::new();
     for app in overview.apps.iter().flatten() {
         *counts.entry(app.health).or_default() += 1;
@@ -152,7 +152,7 @@ fn render(page: &PageContext, overview: &Overview) -> Markup {
 }
 
 /// Renders the instructions for a user who sees no apps yet.
-fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
+fn first_steps(page: &PageContext, overview: &Overview) -> Html {
     let mut problems = overview.problems.iter().flat_map(|list| &list.problems);
     let lacks_host = problems.any(|row| matches!(row.fault, Fault::NoHosts { .. }));
     let may_apply = page.may(&routes::APPLY);
@@ -185,7 +185,7 @@ fn first_steps(page: &PageContext, overview: &Overview) -> Markup {
 /// Renders the table of apps, with the least healthy first by default.
 ///
 /// The query `?sort=memory` sorts by the column `memory`, and `?sort=-memory` reverses that order.
-fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
+fn table(page: &PageContext, apps: &[EnvSummary]) -> Html {
     let sort_param = page.url.param("sort");
     let requested_name = sort_param.trim_start_matches('-');
     let is_reversed = sort_param.starts_with('-');
@@ -223,7 +223,7 @@ fn table(page: &PageContext, apps: &[EnvSummary]) -> Markup {
     }
 }
 
-fn row(app: &EnvSummary, now: Timestamp) -> Markup {
+fn row(app: &EnvSummary, now: Timestamp) -> Html {
     html! {
         tr {
             th scope="row" { (env_link(app.app.as_str(), app.env.as_str())) }

@@ -11,7 +11,7 @@ use crate::{
 use axum::response::Response;
 use holdfast_api::{RequestState, RequestVerdict, routes};
 use holdfast_types::{RequestId, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("void", "Void this request", &routes::REQUEST_VOID)
     .command("requests void {id}")
@@ -21,7 +21,7 @@ pub(crate) static ACTIONS: &[Action] = &[Action::new("void", "Void this request"
 pub(crate) async fn show(page: PageContext) -> Response {
     let id = page.url.param("id").trim().to_owned();
     if id.is_empty() {
-        return respond(&page, &id, Refresh::OnEvents, &Markup::default());
+        return respond(&page, &id, Refresh::OnEvents, &Html::default());
     }
 
     let request = match page.get(&routes::REQUEST, &[&id], "").await {
@@ -46,16 +46,16 @@ pub(crate) async fn show(page: PageContext) -> Response {
 }
 
 /// Renders a result below the search form, which stays so that a mistyped id can be corrected.
-fn respond(page: &PageContext, id: &str, refresh: Refresh, result: &Markup) -> Response {
+fn respond(page: &PageContext, id: &str, refresh: Refresh, result: &Html) -> Response {
     page.render("Requests", refresh, Ok(html! { h1 { "Requests" } (search(id)) (result) }))
 }
 
 /// A link to a request, with the end of its id.
-pub(super) fn link(id: RequestId) -> Markup {
+pub(super) fn link(id: RequestId) -> Html {
     html! { a .id href={ "/requests?id=" (id) } title=(id) { (id_suffix(id)) } }
 }
 
-fn search(id: &str) -> Markup {
+fn search(id: &str) -> Html {
     html! {
         form .card method="get" action="/requests" role="search" aria-label="Requests" {
             p {
@@ -72,7 +72,7 @@ fn search(id: &str) -> Markup {
     }
 }
 
-fn render(state: &RequestState, now: Timestamp) -> Markup {
+fn render(state: &RequestState, now: Timestamp) -> Html {
     let (tone, word, meaning) = match state.state {
         RequestVerdict::Executed => (Tone::Ok, "executed", "It was executed once."),
         RequestVerdict::Refused => (Tone::Bad, "refused", "It had no effect."),

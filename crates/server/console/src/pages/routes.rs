@@ -8,7 +8,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{RouteRow, routes};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// `GET /routes`
 pub(crate) async fn show(page: PageContext) -> Response {
@@ -26,7 +26,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 }
 
 /// Routes, with `more` columns after their names.
-pub(super) fn routes_table(caption: &str, rows: &[RouteRow], more: &[Column<'_, RouteRow>]) -> Markup {
+pub(super) fn routes_table(caption: &str, rows: &[RouteRow], more: &[Column<'_, RouteRow>]) -> Html {
     let own: [Column<'_, RouteRow>; 4] = [
         ("Route", &|route| match &route.url {
             Some(url) => html! { a href=(url) target="_blank" { (url) } },

@@ -7,7 +7,7 @@ use crate::{
 use axum::response::Response;
 use holdfast_api::{ResourceRef, SearchGroup, SearchResults, routes};
 use holdfast_types::{RequestId, ResourceKind, limits};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// One link in the results.
 struct Hit {
@@ -43,7 +43,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 }
 
 /// Renders search results, grouped by type. A search without a type filter also finds the console's own pages.
-fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
+fn render(page: &PageContext, text: &str, results: SearchResults) -> Html {
     let is_one_type = !page.url.param("type").is_empty();
     let mut groups: Vec<Group> = results.groups.into_iter().map(|matches| group(page, matches)).collect();
 
@@ -74,7 +74,7 @@ fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
 }
 
 /// Renders the hits of one type. The first hit of the group at position 0 gets the focus.
-fn group_card(page: &PageContext, group: &Group, position: usize) -> Markup {
+fn group_card(page: &PageContext, group: &Group, position: usize) -> Html {
     let is_one_type = !page.url.param("type").is_empty();
     let more = group.total.saturating_sub(group.hits.len() as u64);
 

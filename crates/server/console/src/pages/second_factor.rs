@@ -8,7 +8,7 @@ use crate::{
     page_context::{ApiResult, PageContext, query},
 };
 use holdfast_api::{SecondFactorStatus, routes};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 const PROOF: &[Field] = &[
@@ -41,7 +41,7 @@ pub(crate) static ACTIONS: &[Action] = &[
 
 /// Renders the card about two-factor login. It shows whether the user has a second factor and whether the org requires
 /// one, and has the forms to change both.
-pub(super) async fn render(page: &PageContext) -> ApiResult<Markup> {
+pub(super) async fn render(page: &PageContext) -> ApiResult<Html> {
     // Only a user can have a second factor. A login with a token may belong to no user.
     let mut own_factor = None;
     if page.user.member.is_some() {
@@ -78,7 +78,7 @@ pub(super) async fn render(page: &PageContext) -> ApiResult<Markup> {
     Ok(card("second-factor", "Second factor", &content))
 }
 
-fn own_state(own: &SecondFactorStatus) -> Markup {
+fn own_state(own: &SecondFactorStatus) -> Html {
     let setup = format!("/login?{}", query(&[("to", &"/members"), ("enrol", &"yes")]));
     html! {
         @if own.enabled {

@@ -13,7 +13,7 @@ use axum::response::Response;
 use holdfast_api::{TokenRow, routes};
 use holdfast_server_http::browser::may;
 use holdfast_types::RoleScope;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) const NAME: Field = Field::new("name", "Name", Kind::Text);
 pub(crate) const ROLE: Field = Field::new("role", "Role", Kind::Choice(&[]));
@@ -64,7 +64,7 @@ pub(super) fn tokens_table(
     caption: &str,
     rows: &[TokenRow],
     revoke: &Action,
-) -> Markup {
+) -> Html {
     let may_revoke = may(&page.user.roles, &revoke.operation);
     let row = page.url.param(ROW);
     let actions: Column<'_, TokenRow> = ("Actions", &|token| revoke_link(page, token));
@@ -79,6 +79,6 @@ pub(super) fn tokens_table(
     }
 }
 
-fn revoke_link(page: &PageContext, token: &TokenRow) -> Markup {
+fn revoke_link(page: &PageContext, token: &TokenRow) -> Html {
     html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{PersonRow, routes};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const NEW_PASSWORD: Field = Field::new("password", "New password", Kind::Password("new-password"));
 
@@ -101,7 +101,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
 }
 
 /// Renders the page of users: the users and service accounts that the viewer may list, and the viewer's own account.
-async fn render(page: &PageContext) -> ApiResult<Markup> {
+async fn render(page: &PageContext) -> ApiResult<Html> {
     let mut users = None;
     if page.may(&routes::MEMBERS) {
         users = Some(page.list(&routes::MEMBERS, &[]).await?);
@@ -157,7 +157,7 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
 }
 
 /// The users, below the forms of the one that is chosen.
-fn users_table(page: &PageContext, rows: &[PersonRow]) -> Markup {
+fn users_table(page: &PageContext, rows: &[PersonRow]) -> Html {
     let may_manage = page.may(&routes::MEMBER_SET);
     let row = page.url.param(ROW);
     let actions: Column<'_, PersonRow> = ("Actions", &|user| user_links(page, user));
@@ -168,7 +168,7 @@ fn users_table(page: &PageContext, rows: &[PersonRow]) -> Markup {
     }
 }
 
-fn user_links(page: &PageContext, user: &PersonRow) -> Markup {
+fn user_links(page: &PageContext, user: &PersonRow) -> Html {
     html! {
         @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {
             (row_link(page, user.name.as_str(), open, label))
@@ -177,7 +177,7 @@ fn user_links(page: &PageContext, user: &PersonRow) -> Markup {
 }
 
 /// Renders the forms of all actions whose path names a user.
-fn user_forms(page: &PageContext, user: &PersonRow) -> Markup {
+fn user_forms(page: &PageContext, user: &PersonRow) -> Html {
     let forms = Forms::default()
         .hidden("name", &user.name)
         .choices("role", page.grantable_roles())
@@ -187,7 +187,7 @@ fn user_forms(page: &PageContext, user: &PersonRow) -> Markup {
     card("row", &format!("User {}", user.name), &content)
 }
 
-fn account(page: &PageContext) -> Markup {
+fn account(page: &PageContext) -> Html {
     let user = &page.user;
     html! {
         dl {

@@ -19,7 +19,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{VolumeRow, proven_copy, routes};
 use holdfast_types::volume::Snapshot;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 const RESTORE_SNAPSHOT: &str = "restore-snapshot";
@@ -112,7 +112,7 @@ pub(super) fn volumes_table(
     caption: &str,
     volumes: &[VolumeRow],
     shows_env: bool,
-) -> Markup {
+) -> Html {
     let now = page.now;
     let columns: [Column<'_, VolumeRow>; 8] = [
         ("Volume", &|volume| {
@@ -153,7 +153,7 @@ pub(super) fn tone(volume: &VolumeRow) -> Tone {
 }
 
 /// How full a volume is, in the words of the command line.
-fn usage(volume: &VolumeRow) -> Markup {
+fn usage(volume: &VolumeRow) -> Html {
     match (volume.usage(), volume.used, volume.capacity()) {
         (Some(text), Some(used), Some(capacity)) => meter(text, used.bytes(), capacity.bytes()),
         _ => html! { "unknown of " (size(volume.size)) },
@@ -167,7 +167,7 @@ pub(crate) async fn show(app: AppPage, Path((_, _, id)): Path<(String, String, S
 }
 
 /// Renders the page of a volume: its status, graphs, backups, snapshots and forms.
-async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
+async fn details(app: &AppPage, id: &str) -> ApiResult<Html> {
     let page = &app.page;
     let [app_name, env_name] = app.names();
     let volume = page.get(&routes::VOLUME, &[app_name, env_name, id], "").await?;
@@ -207,7 +207,7 @@ async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
 }
 
 /// Lists the snapshots. A user who may restore them gets a link from each to the form.
-fn snapshots_table(page: &PageContext, volume: &VolumeRow) -> Markup {
+fn snapshots_table(page: &PageContext, volume: &VolumeRow) -> Html {
     let links: Column<'_, Snapshot> =
         ("Actions", &|snapshot| row_link(page, &snapshot.number.to_string(), RESTORE_SNAPSHOT, "Restore"));
     let last_column = if page.may(&routes::VOLUME_RESTORE) { Some(links) } else { None };
@@ -223,7 +223,7 @@ fn snapshot_label(snapshot: &Snapshot) -> String {
 }
 
 /// Renders the problems and the state of a volume, and the facts that the command line shows too.
-fn status(page: &PageContext, volume: &VolumeRow) -> Markup {
+fn status(page: &PageContext, volume: &VolumeRow) -> Html {
     html! {
         @for problem in &volume.problems { p .notice.warn { (problem.what) ". Next: " code { (problem.hint) } } }
         p { (state(volume.state)) " " (volume.proven) }

@@ -128,7 +128,7 @@ fn sealed(log: &MemberLog, code: u8, content: &impl Serialize) -> Bytes {
     start.extend_from_slice(&incarnation.nonce.to_le_bytes());
     start.extend_from_slice(&has.vote.get().to_le_bytes());
     start.extend_from_slice(&has.entry.get().to_le_bytes());
-    postcard::to_extend(content, start).expect("messages are plain data").into()
+    postcard::serialize_with_flavor(content, start).expect("messages are plain data").into()
 }
 
 /// Why a message or response was rejected.
@@ -268,7 +268,8 @@ pub(super) async fn decode_response<T: DeserializeOwned>(
 
 /// Decodes the content of a message or response.
 pub(super) fn content<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransportError> {
-    postcard::from_bytes(bytes).map_err(|error| TransportError::Refused(error.to_string()))
+    postcard::from_bytes(bytes)
+        .map_err(|error| TransportError::Refused(format!("it cannot be decoded: {error:?}")))
 }
 
 /// Why a request to another member failed.

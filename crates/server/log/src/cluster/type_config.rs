@@ -229,7 +229,7 @@ impl StoredMembers {
 pub fn encode_members(members: &Membership<NodeId, Member>) -> Bytes {
     let stored = StoredMembers::from_raft(members);
     let mut bytes = vec![MEMBERSHIP];
-    bytes.extend(postcard::to_stdvec(&stored).expect("members are plain data"));
+    bytes.extend(postcard::to_vec(&stored).expect("members are plain data"));
     bytes.into()
 }
 
@@ -241,7 +241,7 @@ pub fn decode_members(bytes: &[u8]) -> Result<Membership<NodeId, Member>, String
     let Some((&MEMBERSHIP, body)) = bytes.split_first() else {
         return Err("unsupported membership format".into());
     };
-    let stored: StoredMembers = postcard::from_bytes(body).map_err(|error| error.to_string())?;
+    let stored: StoredMembers = postcard::from_bytes(body).map_err(|error| format!("{error:?}"))?;
     stored.into_raft().map_err(|error| error.to_string())
 }
 

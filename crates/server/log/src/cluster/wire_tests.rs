@@ -24,7 +24,7 @@ fn golden(name: &str) -> &'static str {
 
 /// Asserts that `content` is encoded as in version 1.0, and returns what a receiver decodes.
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, content: &T) -> T {
-    let bytes = postcard::to_stdvec(content).expect("encodes");
+    let bytes = postcard::to_vec(content).expect("encodes");
     assert_eq!(hex::encode(&bytes), golden(name), "{name}");
 
     let received = transport::content(&bytes).expect("decodes");

@@ -459,7 +459,7 @@ impl Repair {
             new: self.files.iter().map(stored_form).collect(),
             end: self.damaged.is_end.then(|| self.head.to_bytes().to_vec()),
         };
-        let body = postcard::to_stdvec(&replacing).expect("names are plain data");
+        let body = postcard::to_vec(&replacing).expect("names are plain data");
         holdfast_os::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
         Failpoint::RepairMarked.reached();
         replace_damaged_files(disk, &self.dir)?;

@@ -20,7 +20,9 @@ use crate::{
     settings::{Settings, SettingsError},
 };
 use holdfast_api::{AuditRequest, Code, Failover, Fingerprint, Outcome};
-use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role, secrets::KeyName};
+use holdfast_domain::{
+    Actor, ClusterCommand, Command, NewMember, Role, codec::PostcardError, secrets::KeyName,
+};
 use holdfast_log::{
     cluster::{
         TransportError,
@@ -334,7 +336,7 @@ async fn ask(
     let offer = Offer { nonce, public_key: own.public, master_keys };
     // Version 1.0 ignores what follows the offer.
     let request =
-        postcard::to_stdvec(&(join, offer, holdfast_types::limits::EVENT_FORMAT)).expect("it is plain data");
+        postcard::to_vec(&(join, offer, holdfast_types::limits::EVENT_FORMAT)).expect("it is plain data");
     let answer =
         ask_to_join(address, invitation.authority, request.into()).await.map_err(|error| match error {
             TransportError::Refused(detail) => JoinError::Refused(JoinRefusal::Other { detail }),
@@ -347,8 +349,8 @@ async fn ask(
     postcard::from_bytes(&opened).map_err(unreadable)
 }
 
-fn unreadable(error: postcard::Error) -> JoinError {
-    JoinError::Unclear(format!("invalid response: {error}"))
+fn unreadable(error: PostcardError) -> JoinError {
+    JoinError::Unclear(format!("invalid response: {error:?}"))
 }
 
 /// Chooses and checks the database of a new member: its `own` URL if it has one, or else the `shared` one of the
@@ -391,7 +393,7 @@ fn request_id_and_nonce(
     let path = data_dir.join(FILE);
     let Settings { name, peer, api, .. } = settings;
     let secret = invitation.secret.hash();
-    let payload = postcard::to_stdvec(&(secret, name, peer, api, votes)).expect("it is plain data");
+    let payload = postcard::to_vec(&(secret, name, peer, api, votes)).expect("it is plain data");
     let digest = hex::encode(Sha256::digest(&payload));
 
     let stored = std::fs::read_to_string(&path).unwrap_or_default();
@@ -493,7 +495,7 @@ impl Cluster {
         let options =
             self.0.start_options.get().map(|start_options| start_options.options.clone()).unwrap_or_default();
         let welcome =
-            postcard::to_stdvec(&Welcome { admission, master_keys, options }).expect("it is plain data");
+            postcard::to_vec(&Welcome { admission, master_keys, options }).expect("it is plain data");
         let sealed = sealed_box::seal(&offer.public_key, welcome);
         sealed.ok_or_else(|| AdmissionError::Unclear("invalid public key".to_owned()))
     }
@@ -519,7 +521,7 @@ impl Cluster {
             authority: votes.then(|| authority.parts()),
             identity: identity.parts().map(str::to_owned),
         };
-        let encoded = postcard::to_stdvec(&admission).expect("it is plain data");
+        let encoded = postcard::to_vec(&admission).expect("it is plain data");
 
         // If the log is on PostgreSQL, the database's settings are appended to the encoded admission.
         let Some(target) = &settings.postgres else { return Ok(encoded) };
@@ -528,7 +530,7 @@ impl Cluster {
         let password = target.read_password().map_err(|error| AdmissionError::Unclear(error.to_string()))?;
         let password = if votes { password } else { None };
         let database = Database { url: target.url().to_owned(), password, standby: target.standby };
-        Ok(postcard::to_extend(&database, encoded).expect("it is plain data"))
+        Ok(postcard::serialize_with_flavor(&database, encoded).expect("it is plain data"))
     }
 }
 
@@ -560,8 +562,8 @@ fn join_token(core: &holdfast_server_core::Core, params: &Join) -> Result<TokenI
     Err(AdmissionError::Refused(JoinRefusal::InvalidToken))
 }
 
-fn invalid_request(error: postcard::Error) -> AdmissionError {
-    refused(&format!("invalid join request: {error}"))
+fn invalid_request(error: PostcardError) -> AdmissionError {
+    refused(&format!("invalid join request: {error:?}"))
 }
 
 fn not_issued(error: CaError) -> AdmissionError {

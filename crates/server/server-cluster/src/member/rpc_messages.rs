@@ -6,6 +6,7 @@
 use super::report::MemberReport;
 use crate::peer::JoinRefusal;
 use bytes::Bytes;
+use holdfast_domain::codec::PostcardError;
 use holdfast_log::cluster::{Member, Question, RepairResponse, TransportError};
 use holdfast_server_core::RebuildResult;
 use holdfast_server_storage::{audit::JournalRequest, graphs, images};
@@ -20,11 +21,11 @@ const MARK: u8 = 0xc1;
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The request is not one that this release knows.
-    #[error("this member does not support the request: {0}")]
-    Request(postcard::Error),
+    #[error("this member does not support the request")]
+    Request(#[source] PostcardError),
     /// The response is not one that this release knows.
-    #[error("invalid response: {0}")]
-    Response(postcard::Error),
+    #[error("invalid response: {0:?}")]
+    Response(PostcardError),
 }
 
 /// A forwarded HTTP request.
@@ -153,7 +154,7 @@ impl RpcResponse {
     }
 
     pub fn write(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("answers are plain data").into()
+        postcard::to_vec(self).expect("answers are plain data").into()
     }
 
     pub fn read(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -168,7 +169,7 @@ impl RpcRequest {
     }
 
     pub fn write(&self) -> Bytes {
-        postcard::to_extend(self, vec![MARK]).expect("asks are plain data").into()
+        postcard::serialize_with_flavor(self, vec![MARK]).expect("asks are plain data").into()
     }
 
     pub fn read(message: &[u8]) -> Result<Self, DecodeError> {

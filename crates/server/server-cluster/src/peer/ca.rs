@@ -132,7 +132,7 @@ impl Authority {
     /// # Errors
     /// No randomness is available.
     pub fn make(cluster: &str, now: Timestamp) -> Result<Self, CaError> {
-        let key = KeyPair::generate().map_err(authority_not_made)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(authority_not_made)?;
         let params = authority_params(cluster, now);
         let certificate = params.self_signed(&key).map_err(authority_not_made)?.pem();
         Ok(Self { cluster: cluster.to_owned(), certificate, issuer: Issuer::new(params, key) })
@@ -233,7 +233,7 @@ impl Authority {
     fn sign(&self, mut params: CertificateParams) -> Result<(String, String), CaError> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(issue_error)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(issue_error)?.pem();
         Ok((certificate, key.serialize_pem()))
     }
@@ -509,7 +509,7 @@ fn unusable(path: &Path, why: String) -> CaError {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(holdfast_tls::provider())
 }
 
 /// The TLS configuration for connections between members.

@@ -6,6 +6,7 @@
 //!
 //! The version is the first byte in every version of this message.
 
+use holdfast_domain::codec::PostcardError;
 use holdfast_types::NodeId;
 
 /// The version of the protocol between members. Members with another version get an error.
@@ -30,14 +31,14 @@ pub(super) enum HandshakeError {
     #[error("it uses protocol version {version}, not {VERSION}")]
     OtherVersion { version: u8 },
     /// The bytes after the version are not a handshake.
-    #[error("invalid handshake: {0}")]
-    Invalid(postcard::Error),
+    #[error("invalid handshake: {0:?}")]
+    Invalid(PostcardError),
 }
 
 impl Handshake {
     pub fn encode(&self) -> Vec<u8> {
         let content = (&self.cluster, self.node, &self.mode);
-        postcard::to_extend(&content, vec![VERSION]).expect("a greeting is plain data")
+        postcard::serialize_with_flavor(&content, vec![VERSION]).expect("a greeting is plain data")
     }
 
     /// Decodes a handshake; the error is sent to the peer.

@@ -109,7 +109,7 @@ fn unreachable(address: &str, why: String) -> TransportError {
 }
 
 fn config(authority: [u8; 32]) -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let pinned = Arc::new(Pinned { authority, provider: Arc::clone(&provider) });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -349,7 +349,7 @@ impl PeerServer {
             Ok(admission) => Frame::new(0, Kind::Admitted, admission),
             Err(AdmissionError::Refused(why)) => {
                 self.contacts.record_refusal(from, &format!("join request failed: {why}"));
-                Frame::new(0, Kind::Refusal, postcard::to_stdvec(&why).expect("it is plain data"))
+                Frame::new(0, Kind::Refusal, postcard::to_vec(&why).expect("it is plain data"))
             }
             Err(AdmissionError::Unclear(why)) => Frame::new(0, Kind::Unclear, why.into_bytes()),
         };

@@ -118,12 +118,42 @@ pub(super) fn load(log: &dyn Log, head: EventId) -> Snapshot {
     snapshot
 }
 
+/// Lets postcard write to a stream, so that a snapshot is never in memory as a whole.
+struct WriteFlavor<'a>(&'a mut dyn io::Write);
+
+impl postcard::ser_flavors::Flavor for WriteFlavor<'_> {
+    type Output = ();
+    type PushError = io::Error;
+    type FinalizeError = io::Error;
+
+    fn try_extend(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+
+    fn try_push(&mut self, byte: u8) -> io::Result<()> {
+        self.0.write_all(&[byte])
+    }
+
+    fn finalize(self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+fn write_value(value: &impl serde::Serialize, to: &mut dyn io::Write) -> io::Result<()> {
+    postcard::serialize_with_flavor(value, WriteFlavor(to)).map_err(|error| match error {
+        postcard::SerializerError::PushError(error) | postcard::SerializerError::FinalizeError(error) => {
+            error
+        }
+        other => io::Error::other(other),
+    })
+}
+
 fn encode(state: &State, views: &Views, to: &mut dyn io::Write) -> io::Result<()> {
     to.write_all(&[VERSION])?;
     to.write_all(SOURCE_HASH.as_bytes())?;
-    postcard::to_io(state, &mut *to).map_err(io::Error::other)?;
+    write_value(state, to)?;
     if let Some(rows) = views.rows_at(state.head) {
-        postcard::to_io(&rows, to).map_err(io::Error::other)?;
+        write_value(&rows, to)?;
     }
     Ok(())
 }

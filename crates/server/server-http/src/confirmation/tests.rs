@@ -1,5 +1,7 @@
 //! Confirmations behind a real listener: one act, the production layers, the real client.
 
+#![expect(clippy::result_large_err, reason = "tests take the problem of a refusal apart")]
+
 use super::*;
 use crate::{
     bearer_tokens,

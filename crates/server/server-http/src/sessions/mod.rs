@@ -611,7 +611,8 @@ mod tests {
     #[test]
     fn cookie_is_parsed_among_others_and_is_http_only() {
         let found = |line: &str, encrypted| {
-            let headers = HeaderMap::from_iter([(header::COOKIE, line.parse().expect("a header"))]);
+            let line = HeaderValue::from_bytes(line.as_bytes()).expect("a header");
+            let headers = HeaderMap::from_iter([(header::COOKIE, line)]);
             COOKIE.values(&headers, encrypted).collect::<Vec<_>>().join(",")
         };
         assert_eq!(found("city=Köln; holdfast=hf_x; c=d; holdfast=hf_y", false), "hf_x,hf_y");

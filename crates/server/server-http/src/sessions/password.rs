@@ -8,7 +8,7 @@ use crate::{
 };
 use argon2::{
     Algorithm, Argon2, Params, PasswordHash, Version,
-    password_hash::{PasswordHasher as _, PasswordVerifier as _, SaltString},
+    password_hash::{PasswordHasher as _, PasswordVerifier as _},
 };
 use holdfast_api::{Code, Password};
 use holdfast_domain::Actor;
@@ -129,8 +129,7 @@ fn argon2() -> Argon2<'static> {
 }
 
 fn hashed(password: &str, salt: [u8; 16]) -> String {
-    let salt = SaltString::encode_b64(&salt).expect("16 bytes are a salt");
-    let hash = argon2().hash_password(password.as_bytes(), &salt);
+    let hash = argon2().hash_password_with_salt(password.as_bytes(), &salt);
     hash.expect("the password's length is bounded").to_string()
 }
 
@@ -198,7 +197,7 @@ mod tests {
         let dummy_hash = dummy_hash();
         let dummy_hash = PasswordHash::new(&dummy_hash).expect("a hash");
         assert_eq!((real.algorithm, real.params.clone()), (dummy_hash.algorithm, dummy_hash.params.clone()));
-        let length = |hash: &PasswordHash<'_>| hash.hash.expect("bytes").len();
+        let length = |hash: &PasswordHash| hash.hash.expect("bytes").len();
         assert_eq!(length(&real), length(&dummy_hash), "both cost the same");
         assert_ne!(hash, hashed("correct horse battery", [8; 16]));
     }

@@ -254,7 +254,7 @@ impl Drop for Topic {
 impl Memory {
     /// Reserves memory if there is enough.
     fn reserve(&self, bytes: usize) -> bool {
-        let reserved = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+        let reserved = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             used.checked_add(bytes).filter(|total| *total <= CONFIG_UPDATE_CACHE_BYTES)
         });
         reserved.is_ok()

@@ -16,6 +16,8 @@
 //! [`entry`] defines the lines, [`journal`] the files, [`segments`] reads them, [`recovery`] restores missing files
 //! with the help of [`head`], [`recorder`] writes entries, [`flood`] limits them, and [`reading`] answers queries.
 
+#![allow(clippy::single_range_in_vec_init, reason = "missing lines are a list of ranges, often of one")]
+
 mod entry;
 mod flood;
 mod head;

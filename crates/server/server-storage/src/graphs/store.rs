@@ -425,7 +425,7 @@ fn encode(frame: &Frame) -> Vec<u8> {
     let mut header = Vec::<u8>::new();
     let mut body = Vec::<u8>::new();
     for rows in &buckets {
-        let bytes = postcard::to_stdvec(rows).expect("rows are plain data");
+        let bytes = postcard::to_vec(rows).expect("rows are plain data");
         let entry = [(BUCKETS * ENTRY_BYTES + body.len()) as u32, bytes.len() as u32, crc32c::crc32c(&bytes)];
         header.extend(entry.into_iter().flat_map(u32::to_le_bytes));
         body.extend_from_slice(&bytes);

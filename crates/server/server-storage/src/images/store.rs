@@ -14,6 +14,7 @@
 //!
 //! All methods block on the disk, except [`ImageStore::lock`].
 
+use digest_io::IoWrapper;
 use holdfast_domain::images::PUSH_GRACE;
 use holdfast_os::{RealDisk, SpareSpace};
 use holdfast_types::{ByteSize, Digest, quota, registry::Repository};
@@ -337,9 +338,9 @@ impl Upload {
 
     fn install(&self, wanted: &Digest) -> Result<(), StoreError> {
         let Lock { store, repository, path, .. } = &self.lock;
-        let mut hash = Sha256::new();
+        let mut hash = IoWrapper(Sha256::new());
         io::copy(&mut io::BufReader::with_capacity(super::CHUNK_BYTES, File::open(path)?), &mut hash)?;
-        let found = Digest::from_sha256(hash.finalize().into());
+        let found = Digest::from_sha256(hash.0.finalize().into());
         if found != *wanted {
             return Err(StoreError::Mismatch { wanted: wanted.clone(), found });
         }

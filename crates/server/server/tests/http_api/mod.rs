@@ -1,6 +1,8 @@
 //! Black-box tests of the HTTP API: a real listener on loopback, the real client or raw requests, and a core
 //! over an in-memory log whose durability the test controls.
 
+#![expect(clippy::result_large_err, reason = "tests take the problem of a refusal apart")]
+
 pub mod test_server;
 
 mod access;

@@ -133,8 +133,8 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     // nginx closes streams that are idle for a minute. Unrelated events must not delay the keepalive pings.
     let mut other = Reader::open(&proxy, "another org", "/v1/events", ("authorization", &foreign)).await;
     let busy = async {
-        for nth in 0.. {
-            scale(&api.owner(), api.id(), 10 + nth % 2).await.expect("scaled");
+        for count in [10, 11].into_iter().cycle() {
+            scale(&api.owner(), api.id(), count).await.expect("scaled");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };

@@ -12,7 +12,10 @@ use serde_json::json;
 /// A request with the cookie and every header that a program could forge.
 fn with_cookie(api: &TestServer, method: &str, path: &str, cookie: &str) -> RequestBuilder {
     let request = no_redirects().request(method.parse().expect("a method"), format!("{}{path}", api.url()));
-    request.header("cookie", cookie).header("sec-fetch-site", "same-origin").header("accept", "text/html")
+    request
+        .header("cookie", cookie.as_bytes())
+        .header("sec-fetch-site", "same-origin")
+        .header("accept", "text/html")
 }
 
 fn create_token(visitor: &Visitor<'_>, id: RequestId) -> RequestBuilder {

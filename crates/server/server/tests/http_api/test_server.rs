@@ -514,7 +514,7 @@ pub fn pinned_url(address: SocketAddr) -> String {
 }
 
 fn http_builder() -> reqwest::ClientBuilder {
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
+    holdfast_tls::install_provider();
     let builder = reqwest::Client::builder().pool_max_idle_per_host(0).no_proxy().tls_certs_only([]);
     builder.timeout(Duration::from_secs(60))
 }

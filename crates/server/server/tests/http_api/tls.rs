@@ -117,7 +117,7 @@ async fn rejects_chain_not_signed_by_presented_ca() {
     let [_, certificate, key] = theirs.parts();
     let chain = vec![pem(certificate), pem(ours.parts()[0])];
     let key = rustls::pki_types::pem::PemObject::from_pem_slice(key.as_bytes()).expect("a key");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
@@ -207,7 +207,7 @@ fn with_authority(
     let certificate = rustls::pki_types::pem::PemObject::from_pem_slice(identity.parts()[0].as_bytes());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.expect("a certificate")).expect("of an authority");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(holdfast_tls::provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);
     Arc::new(config.expect("versions").with_root_certificates(roots).with_no_client_auth())
 }

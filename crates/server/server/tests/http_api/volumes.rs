@@ -734,11 +734,11 @@ async fn request_hash_does_not_leak_store_secrets() {
     fixture.set_store(json!({ "url": STORE })).await.expect("set");
     let hash = || {
         let log = fixture.api.core.events(EventId::ZERO, 1000).expect("the log");
-        let hashes = log.into_iter().filter_map(|envelope| match envelope.event {
+        let mut hashes = log.into_iter().filter_map(|envelope| match envelope.event {
             Event::RequestDecided { body, .. } => Some(body),
             _ => None,
         });
-        hashes.last().expect("a request")
+        hashes.next_back().expect("a request")
     };
     let mut hashes = Vec::new();
     for text in ["one", "other"] {

@@ -1,4 +1,4 @@
-use super::{convert::*, *};
+use super::*;
 use crate::commands::config::{file_formats::EntryError, parse_value};
 use holdfast_api::{ValueBody, WriteRequest};
 use holdfast_golden::assert_wording;

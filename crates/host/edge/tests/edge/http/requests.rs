@@ -142,7 +142,8 @@ async fn apps_neither_get_nor_set_the_cookies_of_the_console() {
             ),
         ] {
             let request = Request::get("https://a.shop.test/");
-            let request = sent.iter().fold(request, |request, cookie| request.header("cookie", *cookie));
+            let request =
+                sent.iter().fold(request, |request, cookie| request.header("cookie", cookie.as_bytes()));
             let text = client.fetch(request, full("")).await.text;
             let received: Vec<_> = text.lines().filter(|line| line.starts_with("cookie:")).collect();
             assert_eq!(received, Vec::from_iter(expected), "{text}");
@@ -244,6 +245,8 @@ async fn redirects_http_by_default_and_sends_hsts_only_on_https() {
         text.starts_with("HTTP/1.1 308") && text.contains("Location: https://a.shop.test/a?b\r\n"),
         "{text}"
     );
+    let text = site.plain(&get(HOST).replace("/a?b", "/größe")).await;
+    assert!(text.contains("Location: https://a.shop.test/größe\r\n"), "{text}");
     let text = site.plain(&get("a.shop.test:8080")).await;
     assert!(text.contains(&format!("https://a.shop.test:{}/a?b\r\n", site.edge.tls().port())), "{text}");
     assert!(site.plain(&get("other.test")).await.starts_with("HTTP/1.1 404"));

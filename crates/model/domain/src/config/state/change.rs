@@ -145,7 +145,7 @@ impl Change {
         let mut hash = Sha256::new();
         hash.update(self.namespace.as_u128().to_be_bytes());
         let edits: Vec<&VersionedEdit> = self.edits.values().map(|proposed| &proposed.edit).collect();
-        hash.update(postcard::to_allocvec(&edits).expect("an edit has no type that postcard refuses"));
+        hash.update(postcard::to_vec(&edits).expect("an edit has no type that postcard refuses"));
         hash.finalize().into()
     }
 }

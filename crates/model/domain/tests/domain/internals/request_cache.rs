@@ -72,7 +72,7 @@ fn snapshot_format_is_independent_of_memory_layout() {
         horizon: Timestamp::ZERO,
         forgotten: Timestamp::ZERO,
     };
-    let bytes = postcard::to_stdvec(&stored).expect("plain data");
-    assert_eq!(postcard::to_stdvec(&requests).expect("plain data"), bytes);
+    let bytes = postcard::to_vec(&stored).expect("plain data");
+    assert_eq!(postcard::to_vec(&requests).expect("plain data"), bytes);
     assert_eq!(postcard::from_bytes::<Requests>(&bytes).expect("as it was written"), requests);
 }

@@ -140,7 +140,7 @@ impl SimCluster {
         assert_eq!(state, self.state);
         assert_eq!(views.fingerprint("config"), self.views.fingerprint("config"));
         let rows = views.rows_at(state.head).expect("no view is quarantined");
-        let stored = postcard::to_allocvec(&rows).expect("a snapshot");
+        let stored = postcard::to_vec(&rows).expect("a snapshot");
         let loaded = Views::from_rows(postcard::from_bytes(&stored).expect("decoded"), state.head);
         assert_eq!((loaded.deploys(), loaded.config()), (views.deploys(), views.config()));
     }
@@ -150,7 +150,7 @@ impl SimCluster {
 impl Drop for SimCluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            let snapshot = postcard::to_allocvec(&self.state).expect("a snapshot");
+            let snapshot = postcard::to_vec(&self.state).expect("a snapshot");
             assert_eq!(postcard::from_bytes::<State>(&snapshot).expect("decoded"), self.state);
         }
     }

@@ -12,7 +12,7 @@ use holdfast_api::{
     Code, DeployKind, DeployRow, DeployState, DeployTimeline, Page, ReleaseRow, RollbackPlan, routes,
 };
 use holdfast_types::{DeployId, InstanceId, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) static ACTIONS: &[Action] = &[Action::new("rollback", "Roll back", &routes::ROLLBACK)
     .command("rollback {release} --app {app} --env {env}")
@@ -35,7 +35,7 @@ pub(crate) async fn list(app: AppPage) -> Response {
     app.render("Deploys", content)
 }
 
-async fn list_content(app: &AppPage) -> ApiResult<Markup> {
+async fn list_content(app: &AppPage) -> ApiResult<Html> {
     let page = &app.page;
     let names = app.names();
     let deploys_query = query(&[("limit", &ROWS), ("cursor", &page.url.param("cursor"))]);
@@ -57,11 +57,11 @@ async fn list_content(app: &AppPage) -> ApiResult<Markup> {
     })
 }
 
-fn older<T>(page: &PageContext, param: &str, what: &str, rows: &Page<T>) -> Markup {
+fn older<T>(page: &PageContext, param: &str, what: &str, rows: &Page<T>) -> Html {
     html! { @if let Some(next) = &rows.next { p { a href={ (page.url.with(param, next)) "#" (what) } { "Older " (what) } } } }
 }
 
-fn deploys_table(app: &AppPage, rows: &[DeployRow]) -> Markup {
+fn deploys_table(app: &AppPage, rows: &[DeployRow]) -> Html {
     let now = app.page.now;
     table(
         "",
@@ -85,7 +85,7 @@ fn deploys_table(app: &AppPage, rows: &[DeployRow]) -> Markup {
     )
 }
 
-fn releases_table(app: &AppPage, rows: &[ReleaseRow]) -> Markup {
+fn releases_table(app: &AppPage, rows: &[ReleaseRow]) -> Html {
     table(
         "",
         "Releases",
@@ -102,22 +102,22 @@ fn releases_table(app: &AppPage, rows: &[ReleaseRow]) -> Markup {
     )
 }
 
-fn release_name(release: &ReleaseRow) -> Markup {
+fn release_name(release: &ReleaseRow) -> Html {
     html! { "Release " (release.number) @if release.current { " (current)" } }
 }
 
-fn release_state(release: &ReleaseRow) -> Markup {
+fn release_state(release: &ReleaseRow) -> Html {
     html! { span title=[release.failure.as_ref()] { (components::state(release.label())) } }
 }
 
-fn release_origin(release: &ReleaseRow) -> Markup {
+fn release_origin(release: &ReleaseRow) -> Html {
     match &release.commit {
         Some(commit) => html! { "Commit " (commit) },
         None => html! { (release.author) },
     }
 }
 
-fn rollback_button(app: &AppPage, release: &ReleaseRow) -> Markup {
+fn rollback_button(app: &AppPage, release: &ReleaseRow) -> Html {
     html! {
         @if !release.current && app.page.may(&routes::ROLLBACK) {
             a .button href=(app.url(format!("/rollback?release={}", release.number))) {
@@ -128,7 +128,7 @@ fn rollback_button(app: &AppPage, release: &ReleaseRow) -> Markup {
 }
 
 /// The images of a release with their digests, and what runs each if they differ.
-fn images(release: &ReleaseRow) -> Markup {
+fn images(release: &ReleaseRow) -> Html {
     html! {
         @for image in release.distinct_images() {
             @let users = release.images.iter().filter(|(_, own)| *own == image).map(|(name, _)| name.as_str());
@@ -183,7 +183,7 @@ fn failed_instance(deploy: &DeployRow, timeline: &ApiResult<DeployTimeline>) -> 
     None
 }
 
-fn head(app: &AppPage, deploy: &DeployRow) -> Markup {
+fn head(app: &AppPage, deploy: &DeployRow) -> Html {
     let logs_time = match deploy.ended {
         Some(ended) if deploy.state == DeployState::Failed => ended,
         _ => deploy.started,
@@ -205,8 +205,8 @@ fn head(app: &AppPage, deploy: &DeployRow) -> Markup {
 }
 
 /// Why a deploy failed, with the output, or what it waits for.
-fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)>) -> Markup {
-    let Some(reason) = &deploy.reason else { return Markup::default() };
+fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Html)>) -> Html {
+    let Some(reason) = &deploy.reason else { return Html::default() };
     let (tone, heading) = match deploy.state {
         DeployState::Failed if is_superseded(deploy) => (Tone::Idle, "Superseded by a newer deploy"),
         DeployState::Failed => (Tone::Bad, "Why it failed"),
@@ -231,7 +231,7 @@ fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)
     }
 }
 
-fn changes(timeline: &DeployTimeline) -> Markup {
+fn changes(timeline: &DeployTimeline) -> Html {
     if timeline.are_changes_forgotten {
         return html! { p .card.none { strong { "Changes" } ": this release or the one before it is no longer kept" } };
     }
@@ -241,7 +241,7 @@ fn changes(timeline: &DeployTimeline) -> Markup {
     }
 }
 
-fn details(app: &AppPage, deploy: &DeployRow) -> Markup {
+fn details(app: &AppPage, deploy: &DeployRow) -> Html {
     let now = app.page.now;
     html! {
         dl {
@@ -284,7 +284,7 @@ pub(crate) async fn rollback(app: AppPage) -> Response {
 }
 
 /// Renders the confirmation of a rollback: what it would change, its warnings, and the form that starts it.
-fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
+fn question(app: &AppPage, plan: &RollbackPlan) -> Html {
     let RollbackPlan { release, changes, changed_secrets, warnings } = plan;
     let number = release.number;
     let mut warnings = warnings.clone();
@@ -319,7 +319,7 @@ fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
     }
 }
 
-fn chooser(app: &AppPage, releases: &[ReleaseRow], chosen: Option<u64>) -> Markup {
+fn chooser(app: &AppPage, releases: &[ReleaseRow], chosen: Option<u64>) -> Html {
     html! {
         @if releases.len() > 1 {
             form .choose #choose-release action=(app.url("/rollback")) {
@@ -355,7 +355,7 @@ pub(super) fn title(deploy: &DeployRow) -> String {
 }
 
 /// How a deploy went, who started it, when, and how long it took.
-pub(super) fn facts(app: &AppPage, deploy: &DeployRow) -> Markup {
+pub(super) fn facts(app: &AppPage, deploy: &DeployRow) -> Html {
     let now = app.page.now;
     html! {
         p {
@@ -365,7 +365,7 @@ pub(super) fn facts(app: &AppPage, deploy: &DeployRow) -> Markup {
     }
 }
 
-fn outcome(deploy: &DeployRow) -> Markup {
+fn outcome(deploy: &DeployRow) -> Html {
     if is_superseded(deploy) { badge(Tone::Idle, "superseded") } else { components::state(deploy.state) }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_api::{InstanceRow, ProcessStatus, RouteRow, TaskRow, TaskTrigger, VolumeRow, routes};
 use holdfast_types::{Name, manifest::RouteMode};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The height of a box with its gap, in the units of the lines; see `.app-map` in the stylesheet.
 const ROW: usize = 80;
@@ -27,13 +27,13 @@ const BLOCKS_MAX: usize = 24;
 struct OuterBox {
     /// The rows of the processes and tasks that the box is joined to.
     connected_rows: Vec<usize>,
-    content: Markup,
+    content: Html,
 }
 
 /// Renders the diagram of an app in three columns: routes, processes and tasks, and volumes.
 ///
 /// `instances` must list all instances of the app, or be empty. If it is empty, the diagram shows no memory usage.
-pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]) -> Markup {
+pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]) -> Html {
     let status = &app.status;
 
     // The middle column has the processes with a route, then the other processes, and then the tasks.
@@ -93,7 +93,7 @@ fn rows_of<'a>(workloads: &[&Name], names: impl IntoIterator<Item = &'a Name>) -
     names.into_iter().filter_map(|name| row_of(workloads, name)).collect()
 }
 
-fn dependency_arrows(app: &AppPage, workloads: &[&Name]) -> Markup {
+fn dependency_arrows(app: &AppPage, workloads: &[&Name]) -> Html {
     html! {
         @for (name, dependencies) in &app.status.depends_on {
             @if let Some(from) = row_of(workloads, name) {
@@ -133,7 +133,7 @@ fn connections(column: &[Option<OuterBox>]) -> Vec<(usize, usize)> {
     joints
 }
 
-fn column(title: &str, rows: &[Option<OuterBox>]) -> Markup {
+fn column(title: &str, rows: &[Option<OuterBox>]) -> Html {
     html! {
         div {
             h3 { (title) }
@@ -143,14 +143,14 @@ fn column(title: &str, rows: &[Option<OuterBox>]) -> Markup {
     }
 }
 
-fn connecting_line(left: usize, right: usize) -> Markup {
+fn connecting_line(left: usize, right: usize) -> Html {
     let left = left * ROW + MIDDLE;
     let right = right * ROW + MIDDLE;
     html! { path d=(format!("M0 {left}C32 {left} 32 {right} 64 {right}")) {} }
 }
 
 /// An arrow from a box to one that it depends on. Longer ones swing wider, so that they can be told apart.
-fn arrow(from: usize, to: usize) -> Markup {
+fn arrow(from: usize, to: usize) -> Html {
     let reach = (24 + 8 * from.abs_diff(to)).min(76);
     let from = from * ROW + MIDDLE + 18;
     let to = to * ROW + MIDDLE - 18;
@@ -161,30 +161,30 @@ fn arrow(from: usize, to: usize) -> Markup {
 }
 
 /// A box: a name with a badge, a line of facts, and a line on what it leads to.
-fn linked_box(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, relation: &str) -> Markup {
+fn linked_box(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Html, relation: &str) -> Html {
     html! {
         a href=(url) class=(tone.class()) {
             span { strong title=(name) { (name) } " " (badge(tone, state)) }
-            @if !facts.0.is_empty() { span { (facts) } }
+            @if !crate::components::is_empty(facts) { span { (facts) } }
             @if !relation.is_empty() { span { span .quiet title=(relation) { (relation) } } }
         }
     }
 }
 
-fn route_box(app: &AppPage, route: &RouteRow) -> Markup {
+fn route_box(app: &AppPage, route: &RouteRow) -> Html {
     let state = route.state_label();
     let name = &if route.mode == RouteMode::Http { route.address() } else { route.label() };
     linked_box(
         &app.url("/settings#routes"),
         Tone::of_state(state),
         (name, state.word),
-        &Markup::default(),
+        &Html::default(),
         &format!("to {}", route.target()),
     )
 }
 
 /// Renders the box of a process in the diagram, with a coloured block for each instance and their memory usage.
-fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) -> Markup {
+fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) -> Html {
     let &ProcessStatus { desired, ready, starting, draining, failing, .. } = process;
     let name = &process.process;
     let missing = desired.saturating_sub(ready + starting + failing);
@@ -252,7 +252,7 @@ fn memory_usage_text(process: &Name, instances: &[InstanceRow]) -> Option<String
     if limit > 0 { Some(components::size_of_limit(used, limit)) } else { None }
 }
 
-fn task_box(app: &AppPage, task: &TaskRow) -> Markup {
+fn task_box(app: &AppPage, task: &TaskRow) -> Html {
     let state = task.last.as_ref().map_or_else(|| "not run yet".to_owned(), |run| run.state.to_string());
     let trigger = match &task.trigger {
         TaskTrigger::Deploy => "runs before a release serves".to_owned(),
@@ -273,7 +273,7 @@ fn dependency_text(app: &AppPage, name: &Name) -> String {
     app.status.depends_on.get(name).map(|others| format!("depends on {}", listed(others))).unwrap_or_default()
 }
 
-fn volume_box(app: &AppPage, volume: &VolumeRow) -> Markup {
+fn volume_box(app: &AppPage, volume: &VolumeRow) -> Html {
     let tone = volumes::tone(volume);
     let state = if tone == Tone::Warn { "has a problem" } else { volume.state.as_str() };
     let facts = html! {
@@ -314,7 +314,7 @@ mod tests {
     #[test]
     fn boxes_stand_beside_what_they_are_joined_to() {
         let boxes = [vec![], vec![3, 4], vec![0], vec![0]]
-            .map(|connected_rows| OuterBox { connected_rows, content: Markup::default() });
+            .map(|connected_rows| OuterBox { connected_rows, content: Html::default() });
         let rows = align_with_workloads(boxes.into());
         assert_eq!(connections(&rows), [(0, 0), (1, 0), (3, 3), (3, 4)]);
         assert!(rows[2].is_none() && rows[4].is_some(), "a redirect comes last");

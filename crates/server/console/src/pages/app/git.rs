@@ -15,7 +15,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_types::git::{PushKind, PushState};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 /// The forms of a connection.
@@ -100,7 +100,7 @@ fn settings(form: &FormData) -> Value {
 }
 
 /// The card of *New app*.
-pub(crate) fn new_app_card(page: &PageContext) -> Markup {
+pub(crate) fn new_app_card(page: &PageContext) -> Html {
     let form =
         Forms::default().omit(&["paths"]).next_page("/apps/{app}/{env}/git").open(page, &ACTIONS[CONNECT]);
     components::card("from-git", "From a Git repository", &form)
@@ -113,7 +113,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
 }
 
 /// Renders the Git page of an environment: its connection, grants, pushes and webhook, and the forms that change them.
-async fn content(app: &AppPage) -> ApiResult<Markup> {
+async fn content(app: &AppPage) -> ApiResult<Html> {
     let page = &app.page;
     let status = match page.get(&routes::GIT, &app.names(), "").await {
         Ok(status) => status,
@@ -136,7 +136,7 @@ async fn content(app: &AppPage) -> ApiResult<Markup> {
 }
 
 /// Renders the card of an environment that follows no branch.
-fn connect_card(app: &AppPage) -> Markup {
+fn connect_card(app: &AppPage) -> Html {
     let is_preview = app.status.expires.is_some();
     let content = html! {
         @if is_preview {
@@ -167,7 +167,7 @@ fn forms_with_settings(app: &AppPage, status: &GitStatus) -> Forms {
 }
 
 /// Renders the card of a Git connection, with its branch, its buttons, its problems and its details.
-fn facts(app: &AppPage, status: &GitStatus) -> Markup {
+fn facts(app: &AppPage, status: &GitStatus) -> Html {
     let page = &app.page;
     let source = &status.source;
     let deploy_now = &ACTIONS[DEPLOY_NOW];
@@ -208,7 +208,7 @@ fn facts(app: &AppPage, status: &GitStatus) -> Markup {
 }
 
 /// Renders the table of pushes, with a note on approvals if a push waits for one.
-fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
+fn pushes(app: &AppPage, rows: &[PushRow]) -> Html {
     let columns: [Column<'_, PushRow>; 5] = [
         ("Commit", &commit_cell),
         ("For", &|push| target_cell(app, push)),
@@ -232,13 +232,13 @@ fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
 }
 
 /// A push that waits for an approval shows its whole commit id.
-fn commit_cell(push: &PushRow) -> Markup {
+fn commit_cell(push: &PushRow) -> Html {
     let commit = &push.commit;
     let id = if push.state == PushState::Waiting { &commit.id } else { commit.short() };
     html! { code title=(commit.id) { (id) } " " (commit.message) " " span .quiet { (commit.author) } }
 }
 
-fn target_cell(app: &AppPage, push: &PushRow) -> Markup {
+fn target_cell(app: &AppPage, push: &PushRow) -> Html {
     match push.pull_request {
         Some(pull) if push.run.is_some() => {
             html! { a href=(env_url(app, push)) { "pull request " (pull.number) } }
@@ -248,7 +248,7 @@ fn target_cell(app: &AppPage, push: &PushRow) -> Markup {
     }
 }
 
-fn details_cell(app: &AppPage, push: &PushRow) -> Markup {
+fn details_cell(app: &AppPage, push: &PushRow) -> Html {
     let env_url = env_url(app, push);
     let forms = app.forms().hidden("push", push.number).hidden("commit", &push.commit.id);
     let approve = &ACTIONS[APPROVE];
@@ -269,7 +269,7 @@ fn details_cell(app: &AppPage, push: &PushRow) -> Markup {
 }
 
 /// Renders why a push has failed. A reason that offers choices, such as other files, gets a line for each.
-fn failure(app: &AppPage, why: &str) -> Markup {
+fn failure(app: &AppPage, why: &str) -> Html {
     let flags = [("--app", app.status.app.as_str()), ("--env", app.status.env.as_str())];
     let text = advised_commands::with_flags(why, &flags);
     let mut parts = text.split(CHOICE_SEPARATOR);
@@ -288,7 +288,7 @@ fn env_url(app: &AppPage, push: &PushRow) -> String {
     format!("/apps/{}/{env}", app.status.app)
 }
 
-fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {
+fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Html {
     let columns: [Column<'_, PushGrantRow>; 5] = [
         ("For", &|grant| match grant.pushes {
             PushKind::Branch => html! { "the branch" },
@@ -313,7 +313,7 @@ fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {
     }
 }
 
-fn webhook_card(webhook: &GitWebhook) -> Markup {
+fn webhook_card(webhook: &GitWebhook) -> Html {
     let content = html! {
         p { "Holdfast looks for new commits every 30 seconds. With a webhook for pushes and pull requests, it looks at once." }
         details {

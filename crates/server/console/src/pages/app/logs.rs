@@ -28,7 +28,7 @@ use futures_util::{StreamExt, stream};
 use holdfast_api::{Code, InstanceRow, LogFilter, LogRow, LogStream, Problem, routes};
 use holdfast_server_http::browser::stream_events;
 use holdfast_types::{InstanceId, Name, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use reader::{Batch, Instances, Line, READ_TIMEOUT, View, text_or_empty};
 use serde_json::json;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
@@ -70,7 +70,7 @@ pub(crate) async fn instance(app: AppPage, Path((_, _, id)): Path<(String, Strin
 }
 
 /// The last output of an instance or a run, also of a removed one, or why there is none.
-pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Markup {
+pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Html {
     let view = View { instance: Some(id), is_output_only: true, lines: lines as usize, ..View::default() };
     match Instances::all(app, Some(id)).await {
         Ok(instances) => output(&instances.read(app, &view, READ_TIMEOUT).await),
@@ -78,7 +78,7 @@ pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Ma
     }
 }
 
-fn output(batch: &Batch) -> Markup {
+fn output(batch: &Batch) -> Html {
     html! {
         (notes(batch))
         @if !batch.lines.is_empty() {
@@ -95,7 +95,7 @@ fn no_instance(id: &str) -> Box<Problem> {
 }
 
 /// Renders the page of an instance: its facts, its log and its graphs.
-async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
+async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Html> {
     let subject = Subject::Instance { env: app.names(), id };
 
     // A background refresh needs only the facts and the graphs, because the log is updated by its own stream.
@@ -145,7 +145,7 @@ async fn read_before_restart(app: &AppPage, instances: &Instances) -> Option<Bat
 }
 
 /// Renders the card with the facts of an instance. `row` is none if the instance was removed.
-fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
+fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Html {
     html! {
         section .card #instance data-renewed {
             @if let Some(row) = row {
@@ -159,7 +159,7 @@ fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
 }
 
 /// Renders the state, the warnings and the resource usage of an instance that has not been removed.
-fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Markup {
+fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Html {
     const MILLICORES_PER_CORE: u64 = 1000;
     let page = &app.page;
     html! {
@@ -193,7 +193,7 @@ fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Markup {
     }
 }
 
-fn removed_facts(row: &LogRow, now: Timestamp) -> Markup {
+fn removed_facts(row: &LogRow, now: Timestamp) -> Html {
     html! {
         dl .card {
             dt { "Process" } dd { (row.process) @if let Some(release) = row.release { ", release " (release) } }
@@ -225,10 +225,10 @@ fn moment(page: &PageContext) -> Option<Timestamp> {
 }
 
 /// The log of the environment or of one instance. Its page answers [`wants_stream`] with [`follow`].
-pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiResult<Markup> {
+pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiResult<Html> {
     // An open page keeps its log, which has its own stream.
     if app.page.is_unattended() {
-        return Ok(Markup::default());
+        return Ok(Html::default());
     }
     let view = view_of(&app.page, instance)?;
     let instances = Instances::all(app, instance).await?;
@@ -236,7 +236,7 @@ pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiRe
     Ok(log_card(app, &view, &instances, &batch))
 }
 
-fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Markup {
+fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Html {
     let mut command = match view.instance {
         Some(id) => format!("holdfast logs {id}"),
         None if view.period.until.is_some() => "holdfast logs".to_owned(),
@@ -265,7 +265,7 @@ fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
 }
 
 /// Renders the form above a log: its filters, the buttons that move through time, and the download.
-fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Markup {
+fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Html {
     let url = &app.page.url;
 
     // The button "Earlier" continues from the first line that is shown, or from the time of the view if it is empty.
@@ -321,7 +321,7 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
 }
 
 /// Renders the choice among the processes and tasks that are declared, have a log, or are selected now.
-fn process_choice(app: &AppPage, view: &View, instances: &Instances) -> Markup {
+fn process_choice(app: &AppPage, view: &View, instances: &Instances) -> Html {
     let mut names: BTreeSet<&str> = app.status.processes.iter().map(|row| row.process.as_str()).collect();
     names.extend(instances.existing.iter().map(|row| row.process.as_str()));
     names.extend(instances.removed.iter().map(|row| row.process.as_str()));
@@ -347,7 +347,7 @@ fn raw_log_url(app: &AppPage, instances: &Instances, id: InstanceId) -> String {
 }
 
 /// What is missing from a log.
-fn notes(batch: &Batch) -> Markup {
+fn notes(batch: &Batch) -> Html {
     html! {
         @if !batch.problems.is_empty() {
             div .notice.warn {
@@ -362,7 +362,7 @@ fn notes(batch: &Batch) -> Markup {
     }
 }
 
-fn rows(app: &AppPage, lines: &[Line]) -> Markup {
+fn rows(app: &AppPage, lines: &[Line]) -> Html {
     let url = &app.page.url;
     // The link of a line drops the filter, to show its context.
     let process = query(&[("process", &url.param("process"))]);

@@ -28,7 +28,7 @@ use axum::{
 };
 use holdfast_api::{EnvStatus, InstanceRow, operation::Declared, routes};
 use holdfast_types::EnvHealth;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -166,7 +166,7 @@ impl AppPage {
     }
 
     /// A link to one of its instances.
-    fn instance_link(&self, row: &InstanceRow) -> Markup {
+    fn instance_link(&self, row: &InstanceRow) -> Html {
         html! { a href=(self.url(format!("/instances/{}", row.id))) { (row.process) " " (components::short_id(row.id)) } }
     }
 
@@ -178,7 +178,7 @@ impl AppPage {
     /// Renders a page of an app: the header, the tabs with `open_tab` selected, and then `content` or its error.
     ///
     /// The header has the `h1`, so headings in `content` must begin at `h2`.
-    pub(crate) fn render(&self, open_tab: &str, content: ApiResult<Markup>) -> Response {
+    pub(crate) fn render(&self, open_tab: &str, content: ApiResult<Html>) -> Response {
         let page = &self.page;
         let [app, env] = self.names();
         let title = format!("{open_tab} · {app}/{env}");
@@ -211,7 +211,7 @@ impl AppPage {
     }
 
     /// The form that deploys an image. If nothing runs the app's image, the user has to choose a process.
-    fn deploy_form(&self) -> Markup {
+    fn deploy_form(&self) -> Html {
         let release = self.status.release.as_ref();
         let (empty_choice, image) = match release {
             Some(release) if release.has_only_own_images => (CHOOSE, ""),
@@ -231,7 +231,7 @@ impl AppPage {
     }
 
     /// Renders the header of every tab: the name, state and addresses of the environment, and its actions.
-    fn header(&self) -> Markup {
+    fn header(&self) -> Html {
         let status = &self.status;
         let urls: BTreeSet<&String> = status.routes.iter().filter_map(|route| route.url.as_ref()).collect();
 
@@ -252,7 +252,7 @@ impl AppPage {
         }
     }
 
-    fn status_line(&self) -> Markup {
+    fn status_line(&self) -> Html {
         let status = &self.status;
         let now = self.page.now;
         let ready: u32 = status.processes.iter().map(|process| process.ready).sum();
@@ -276,7 +276,7 @@ impl AppPage {
         }
     }
 
-    fn toolbar(&self) -> Markup {
+    fn toolbar(&self) -> Html {
         let page = &self.page;
         let processes = &self.status.processes;
         let forms = self

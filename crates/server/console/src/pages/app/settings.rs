@@ -22,7 +22,7 @@ use holdfast_types::{
     HostPattern, SecretKey, Timestamp,
     manifest::{Manifest, RouteMode},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -120,8 +120,8 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let is_preview = app.status.expires.is_some();
     let may_delete = is_preview || page.may(&routes::VOLUME_DELETE);
     let delete_form =
-        if may_delete { app.forms().collapsed(page, [&ACTIONS[DELETE_ENV]]) } else { Markup::default() };
-    let has_delete_form = !delete_form.0.is_empty();
+        if may_delete { app.forms().collapsed(page, [&ACTIONS[DELETE_ENV]]) } else { Html::default() };
+    let has_delete_form = !crate::components::is_empty(&delete_form);
 
     let variables_part = manifest_part(&app, &manifest, "edit-variables", variables);
     let text_part = manifest_part(&app, &manifest, "edit-manifest", manifest_text);
@@ -173,7 +173,7 @@ async fn read_certificates(app: &AppPage) -> ApiResult<Vec<CertificateRow>> {
     app.page.all(&routes::CERTIFICATES, &[], "").await
 }
 
-fn edit_link(app: &AppPage, id: &str, label: &str) -> Markup {
+fn edit_link(app: &AppPage, id: &str, label: &str) -> Html {
     let url = format!("/new?app={}&env={}", app.status.app, app.status.env);
     html! { @if app.page.may(&routes::DEPLOY) { p { a .button id=(id) href=(url) { (label) } } } }
 }
@@ -183,8 +183,8 @@ fn manifest_part(
     app: &AppPage,
     manifest: &ApiResult<Option<ReleaseManifest>>,
     link_id: &str,
-    part: fn(&Manifest) -> Markup,
-) -> Markup {
+    part: fn(&Manifest) -> Html,
+) -> Html {
     match manifest {
         Ok(Some(current)) if current.are_files_hidden => html! {
             p .note {
@@ -206,7 +206,7 @@ fn manifest_part(
     }
 }
 
-fn manifest_text(manifest: &Manifest) -> Markup {
+fn manifest_text(manifest: &Manifest) -> Html {
     html! { pre tabindex="0" { (holdfast_manifest::to_text(manifest)) } }
 }
 
@@ -217,7 +217,7 @@ struct Variable<'a> {
     users: Vec<&'a str>,
 }
 
-fn variables(manifest: &Manifest) -> Markup {
+fn variables(manifest: &Manifest) -> Html {
     let mut users = BTreeMap::<(&str, &str), Vec<&str>>::new();
     for (process, workload) in manifest.workloads() {
         for (name, value) in &workload.env {
@@ -243,7 +243,7 @@ fn variables(manifest: &Manifest) -> Markup {
     table("", "List of variables", "none", &rows, shown_columns)
 }
 
-fn users_cell(variable: &Variable<'_>, workload_count: usize) -> Markup {
+fn users_cell(variable: &Variable<'_>, workload_count: usize) -> Html {
     if variable.users.len() == workload_count {
         html! { span .quiet { "all" } }
     } else {
@@ -251,7 +251,7 @@ fn users_cell(variable: &Variable<'_>, workload_count: usize) -> Markup {
     }
 }
 
-fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
+fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Html {
     let names = secrets.iter().flat_map(|status| &status.secrets).map(|row| (&row.name, &row.name));
     let forms = app.forms().choices("name", names);
     html! {
@@ -269,7 +269,7 @@ fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
     }
 }
 
-fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
+fn secret_list(app: &AppPage, status: &SecretsStatus) -> Html {
     html! {
         @for name in &status.missing {
             p .notice.bad { (badge(Tone::Bad, "missing")) " The deploy waits for " code { (name) } "." }
@@ -293,7 +293,7 @@ fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
 }
 
 /// Says whether all instances have the current version of a secret.
-fn delivery_cell(status: &SecretsStatus, secret: &SecretRow) -> Markup {
+fn delivery_cell(status: &SecretsStatus, secret: &SecretRow) -> Html {
     let total = status.instances.len();
     if total == 0 {
         return badge(Tone::Idle, "no instances");
@@ -311,7 +311,7 @@ fn delivery_cell(status: &SecretsStatus, secret: &SecretRow) -> Markup {
     }
 }
 
-fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<CertificateRow>>) -> Markup {
+fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<CertificateRow>>) -> Html {
     if app.status.routes.is_empty() {
         return html! { p .none { "No routes: the app is private. Add " code { "[[routes]]" } " to the manifest." } };
     }
@@ -337,7 +337,7 @@ fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<
     }
 }
 
-fn route_dns_cell(route: &RouteRow, dns: &ApiResult<Dns>) -> Markup {
+fn route_dns_cell(route: &RouteRow, dns: &ApiResult<Dns>) -> Html {
     let Some(host) = &route.host else { return or_dash(None::<u8>) };
     if host.is_local() {
         return badge(Tone::Idle, "local");
@@ -352,7 +352,7 @@ fn route_certificate_cell(
     route: &RouteRow,
     certificates: &ApiResult<Vec<CertificateRow>>,
     now: Timestamp,
-) -> Markup {
+) -> Html {
     match (route.mode, &route.host, certificates) {
         (RouteMode::Http, Some(host), Ok(rows)) => certificate_cell(rows, host, now),
         (RouteMode::Http, ..) => badge(Tone::Warn, "unknown"),
@@ -361,7 +361,7 @@ fn route_certificate_cell(
     }
 }
 
-fn dns_cell(dns: &Dns, host: &HostPattern) -> Markup {
+fn dns_cell(dns: &Dns, host: &HostPattern) -> Html {
     let names = &dns.status.names;
     let exact = names.iter().find(|name| name.name == *host);
     let Some(name) = exact.or_else(|| names.iter().find(|name| name.name.covers(host.as_str()))) else {
@@ -409,7 +409,7 @@ fn is_proxy(status: &DnsStatus, address: &IpAddr) -> bool {
     !is_edge && trusted_networks.any(|network| network.contains(*address))
 }
 
-fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp) -> Markup {
+fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp) -> Html {
     let Some(row) = rows.iter().find(|row| row.name == *host) else {
         return if host.is_local() { badge(Tone::Idle, "not needed") } else { badge(Tone::Warn, "unknown") };
     };
@@ -429,7 +429,7 @@ fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp)
     }
 }
 
-async fn volume_list(app: &AppPage) -> Markup {
+async fn volume_list(app: &AppPage) -> Html {
     if app.status.volumes.is_empty() {
         return html! {
             p .none { "No volumes: files are lost when an instance ends. Add " code { "[[volumes]]" } " to the manifest." }
@@ -448,7 +448,7 @@ async fn volume_list(app: &AppPage) -> Markup {
 }
 
 /// Shows the moves of the environment, with the forms for one that is under way, or else the form that starts one.
-fn move_list(app: &AppPage, moves: &[MoveRow]) -> Markup {
+fn move_list(app: &AppPage, moves: &[MoveRow]) -> Html {
     let page = &app.page;
     let forms = match moves.iter().find(|row| row.state.can_be_cancelled()) {
         None => app.forms().collapsed(page, [&ACTIONS[MOVE]]),

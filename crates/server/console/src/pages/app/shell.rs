@@ -23,7 +23,7 @@ use axum::{
 use holdfast_api::{Code, InstanceRow, InstanceState, Problem, routes};
 use holdfast_server_http::browser::{Browser, FormOutcome};
 use holdfast_types::InstanceId;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const TITLE: &str = "Shell";
 /// The subprotocol that `terminal.js` offers before its grant. Browsers want one in the answer.
@@ -36,7 +36,7 @@ const STATES: [InstanceState; 5] =
 
 /// The form that opens a shell in this instance, or else in the best one. Nothing without the permission, or if the
 /// instance does not run.
-pub(crate) fn button(app: &AppPage, instance: Option<&InstanceRow>) -> Markup {
+pub(crate) fn button(app: &AppPage, instance: Option<&InstanceRow>) -> Html {
     html! { @if instance.is_none_or(is_running) { (form(app, instance.map(|row| row.id), TITLE)) } }
 }
 
@@ -44,7 +44,7 @@ fn is_running(row: &InstanceRow) -> bool {
     STATES.contains(&row.state)
 }
 
-fn form(app: &AppPage, instance: Option<InstanceId>, label: &str) -> Markup {
+fn form(app: &AppPage, instance: Option<InstanceId>, label: &str) -> Html {
     let path = instance.map_or_else(|| "/shell".to_owned(), |id| format!("/shell?instance={id}"));
     html! {
         @if app.page.may(&routes::EXEC) {
@@ -107,14 +107,14 @@ pub(crate) async fn open(
 }
 
 /// Chooses the instance, gets a grant for a shell in it, and renders the terminal with that grant.
-fn grant_terminal(app: &AppPage, browser: Browser<'_>, rows: &[InstanceRow]) -> ApiResult<Markup> {
+fn grant_terminal(app: &AppPage, browser: Browser<'_>, rows: &[InstanceRow]) -> ApiResult<Html> {
     let exec_path = app.page.path(routes::EXEC.path(), &app.names());
     let instance = choose(rows, &app.page.url.param("instance"))?;
     let grant = browser.grant_shell(&exec_path, instance.id)?;
     Ok(terminal(app, instance, &grant))
 }
 
-fn render_above_instances(app: &AppPage, content: &Markup, rows: &[InstanceRow]) -> Response {
+fn render_above_instances(app: &AppPage, content: &Html, rows: &[InstanceRow]) -> Response {
     app.render(TITLE, Ok(html! { (content) (instances(app, rows)) }))
 }
 
@@ -174,7 +174,7 @@ fn choose<'a>(rows: &'a [InstanceRow], id: &str) -> ApiResult<&'a InstanceRow> {
     best.ok_or_else(|| Box::new(Problem::new(Code::Conflict, detail)))
 }
 
-fn terminal(app: &AppPage, row: &InstanceRow, grant: &str) -> Markup {
+fn terminal(app: &AppPage, row: &InstanceRow, grant: &str) -> Html {
     let missing = app.page.include(&assets::TERMINAL).err();
     html! {
         section .card aria-labelledby="shell-title" {
@@ -199,7 +199,7 @@ fn terminal(app: &AppPage, row: &InstanceRow, grant: &str) -> Markup {
     }
 }
 
-fn instances(app: &AppPage, rows: &[InstanceRow]) -> Markup {
+fn instances(app: &AppPage, rows: &[InstanceRow]) -> Html {
     components::table(
         "shell-instances",
         "Running instances",

@@ -12,7 +12,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_types::{DurationMs, EnvHealth, env_fault::EnvFault};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// How long a deploy stays on the page after its end, so that a user who watches it sees the result.
 const DEPLOY_SHOWN: DurationMs = DurationMs::from_secs(120);
@@ -27,7 +27,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let recent_incidents = incidents::recent(page, names).await;
 
     // The latest deploy is shown while it runs, and for a while after it has ended.
-    let mut rollout_card = Markup::default();
+    let mut rollout_card = Html::default();
     if let Some(deploy) = &app.status.deploy
         && deploy.ended.is_none_or(|ended| page.now < ended.plus(DEPLOY_SHOWN))
     {
@@ -62,12 +62,12 @@ pub(crate) async fn show(app: AppPage) -> Response {
 }
 
 /// The reasons of the verdict and the notes of agents; nothing if there are none.
-fn health_explanation(app: &AppPage, instances: &[InstanceRow]) -> Markup {
+fn health_explanation(app: &AppPage, instances: &[InstanceRow]) -> Html {
     let verdict = &app.status.verdict;
     let notes = &app.status.notes;
     let is_healthy = verdict.health == EnvHealth::Healthy;
     if is_healthy && verdict.reasons().next().is_none() && notes.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let tone = if is_healthy { Tone::Idle } else { Tone::of(verdict.health) };
     html! {
@@ -135,7 +135,7 @@ fn next_step(
     }
 }
 
-fn rollout(app: &AppPage, deploy: &DeployRow, timeline: &ApiResult<DeployTimeline>) -> Markup {
+fn rollout(app: &AppPage, deploy: &DeployRow, timeline: &ApiResult<DeployTimeline>) -> Html {
     html! {
         div .card data-state=(deploy.state) {
             h2 { a href=(deploys::url(app, deploy.id)) { (deploys::title(deploy)) } }
@@ -148,7 +148,7 @@ fn rollout(app: &AppPage, deploy: &DeployRow, timeline: &ApiResult<DeployTimelin
     }
 }
 
-fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[InstanceRow]) -> Markup {
+fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[InstanceRow]) -> Html {
     let status = &app.status;
     html! {
         @if let Err(problem) = tasks { (components::problem(problem)) }
@@ -165,7 +165,7 @@ fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[Insta
     }
 }
 
-fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
+fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Html {
     // Stopped instances are not listed, but keep their own pages.
     let mut rows: Vec<&InstanceRow> =
         instances.rows.iter().filter(|row| row.state != InstanceState::Stopped).collect();
@@ -193,7 +193,7 @@ fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
 }
 
 /// What the picture leaves out.
-fn details(app: &AppPage) -> Markup {
+fn details(app: &AppPage) -> Html {
     let status = &app.status;
     let now = app.page.now;
     html! {

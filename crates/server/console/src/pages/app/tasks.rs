@@ -11,7 +11,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{Page, RunRow, RunState, TaskRow, TaskTrigger, routes};
 use holdfast_types::{InstanceId, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The forms of tasks and runs.
 pub(crate) static ACTIONS: &[Action] = &[
@@ -56,7 +56,7 @@ pub(crate) async fn list(app: AppPage) -> Response {
     app.render("Tasks", content)
 }
 
-async fn list_content(app: &AppPage) -> ApiResult<Markup> {
+async fn list_content(app: &AppPage) -> ApiResult<Html> {
     let tasks = app.page.get(&routes::TASKS, &app.names(), "").await?;
     let runs = app.page.list(&routes::RUNS, &app.names()).await?;
     Ok(html! {
@@ -82,7 +82,7 @@ async fn list_content(app: &AppPage) -> ApiResult<Markup> {
     })
 }
 
-fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
+fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Html {
     let now = app.page.now;
     let columns: [Column<'_, TaskRow>; 5] = [
         ("Task", &|task| html! { (task.name) }),
@@ -95,7 +95,7 @@ fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
     table("", "Tasks", "none", tasks, shown_columns)
 }
 
-fn trigger(task: &TaskRow) -> Markup {
+fn trigger(task: &TaskRow) -> Html {
     match &task.trigger {
         TaskTrigger::Deploy => html! { "at each deploy" },
         TaskTrigger::Request => html! { "on request" },
@@ -103,7 +103,7 @@ fn trigger(task: &TaskRow) -> Markup {
     }
 }
 
-fn next_run(task: &TaskRow, now: Timestamp) -> Markup {
+fn next_run(task: &TaskRow, now: Timestamp) -> Html {
     match task.next {
         Some(next) => time(next, now),
         None if task.paused => html! { span .quiet { "paused" } },
@@ -111,7 +111,7 @@ fn next_run(task: &TaskRow, now: Timestamp) -> Markup {
     }
 }
 
-fn last_result(app: &AppPage, task: &TaskRow) -> Markup {
+fn last_result(app: &AppPage, task: &TaskRow) -> Html {
     html! {
         @if let Some(run) = &task.last {
             (components::state(run.state)) " " a href=(run_url(app, run)) { (time(run.created, app.page.now)) }
@@ -122,21 +122,21 @@ fn last_result(app: &AppPage, task: &TaskRow) -> Markup {
     }
 }
 
-fn task_buttons(app: &AppPage, task: &TaskRow) -> Markup {
+fn task_buttons(app: &AppPage, task: &TaskRow) -> Html {
     let run_button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[RUN_NOW], "Run now");
     html! { div id={ "task-" (task.name) } { (run_button) " " (schedule_button(app, task)) } }
 }
 
 /// The button that pauses or resumes the schedule of a task; nothing if it has no schedule.
-fn schedule_button(app: &AppPage, task: &TaskRow) -> Markup {
+fn schedule_button(app: &AppPage, task: &TaskRow) -> Html {
     if !matches!(task.trigger, TaskTrigger::Schedule { .. }) {
-        return Markup::default();
+        return Html::default();
     }
     let action = if task.paused { &ACTIONS[RESUME_SCHEDULE] } else { &ACTIONS[PAUSE_SCHEDULE] };
     app.forms().hidden("task", &task.name).button(&app.page, action, action.title)
 }
 
-fn runs_table(app: &AppPage, runs: &Page<RunRow>) -> Markup {
+fn runs_table(app: &AppPage, runs: &Page<RunRow>) -> Html {
     let now = app.page.now;
     let columns: [Column<'_, RunRow>; 6] = [
         ("Run", &|run| html! { a href=(run_url(app, run)) { (run.name) " " (short_id(run.id)) } }),
@@ -161,11 +161,11 @@ fn run_url(app: &AppPage, run: &RunRow) -> String {
     app.url(format_args!("/runs/{}", run.id))
 }
 
-fn duration(run: &RunRow, now: Timestamp) -> Markup {
+fn duration(run: &RunRow, now: Timestamp) -> Html {
     or_dash(run.started.map(|at| components::span(run.ended.unwrap_or(now).since(at).as_ms())))
 }
 
-fn cause(run: &RunRow) -> Markup {
+fn cause(run: &RunRow) -> Html {
     html! { (run.cause) @if run.attempt > 1 { ", attempt " (run.attempt) } }
 }
 
@@ -178,7 +178,7 @@ pub(crate) async fn run(app: AppPage, Path((_, _, id)): Path<(String, String, St
     app.render("Tasks", content)
 }
 
-async fn run_content(app: &AppPage, id: &str) -> ApiResult<Markup> {
+async fn run_content(app: &AppPage, id: &str) -> ApiResult<Html> {
     let [name, env] = app.names();
     let run = app.page.get(&routes::RUN, &[name, env, id], "").await?;
     let output = logs::viewer(app, Some(run.id)).await;
@@ -190,7 +190,7 @@ async fn run_content(app: &AppPage, id: &str) -> ApiResult<Markup> {
 }
 
 /// Renders the card with the details of a task's run, and the forms to stop the run or to confirm its result.
-fn facts(app: &AppPage, run: &RunRow) -> Markup {
+fn facts(app: &AppPage, run: &RunRow) -> Html {
     let page = &app.page;
     let forms = app.forms().hidden("run", run.id);
     let stop_action = &ACTIONS[STOP_RUN];

@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_api::{DeployTimeline, PhaseKind, TimelineBar, TimelinePhase, routes};
 use holdfast_types::{DeployId, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Distances between the labels of the axis, in seconds. Their multiples are round numbers in [`span`].
 const STEPS_S: [u64; 13] = [1, 2, 5, 10, 20, 60, 120, 300, 600, 1200, 3600, 7200, 21_600];
@@ -45,7 +45,7 @@ impl Axis {
         time.since(self.from).as_ms() as f64 * 100.0 / (self.step_ms * self.steps) as f64
     }
 
-    fn labels(self) -> Markup {
+    fn labels(self) -> Html {
         html! {
             div .time-axis aria-hidden="true" {
                 svg height="16" {
@@ -69,7 +69,7 @@ pub(super) async fn read(app: &AppPage, deploy: DeployId) -> ApiResult<DeployTim
 }
 
 /// The bars with their axis and legend.
-pub(super) fn render(app: &AppPage, timeline: &DeployTimeline) -> Markup {
+pub(super) fn render(app: &AppPage, timeline: &DeployTimeline) -> Html {
     if timeline.bars.is_empty() && timeline.is_partial {
         return html! { p .none { "Only the last 50 deploys keep their timelines. The steps of this one are in the events." } };
     }
@@ -111,7 +111,7 @@ fn phase_text(phase: &TimelinePhase) -> String {
 }
 
 /// Renders one instance in the timeline of a deploy: its name, and a bar with a segment for each of its phases.
-fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
+fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Html {
     let last_phase_start = bar.phases.last().map_or(axis.from, |phase| phase.from);
     let logs_url = app.url(format!("/logs?process={}&at={}", bar.process, last_phase_start.as_ms()));
     let phase_texts: Vec<String> = bar.phases.iter().map(phase_text).collect();

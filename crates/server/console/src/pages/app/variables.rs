@@ -8,7 +8,7 @@ use crate::{
     page_context::ApiResult,
 };
 use holdfast_api::{SecretsStatus, VariableRow, routes};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// The processes that get a variable.
@@ -39,7 +39,7 @@ pub(super) fn processes(form: &FormData) -> Vec<&str> {
 }
 
 /// The card with the table of variables and its forms.
-pub(super) fn set_variables(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
+pub(super) fn set_variables(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Html {
     let names = secrets.iter().flat_map(|status| &status.variables).map(|row| (&row.name, &row.name));
     let forms = app.forms().choices("name", names);
     html! {
@@ -56,7 +56,7 @@ pub(super) fn set_variables(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -
     }
 }
 
-fn variable_list(status: &SecretsStatus) -> Markup {
+fn variable_list(status: &SecretsStatus) -> Html {
     html! {
         @if status.variables.is_empty() {
             p .none { "No variables were set here. Those that you set override the manifest, and outlive a deploy." }

@@ -22,7 +22,7 @@ use holdfast_api::{
     config_display::Side, routes,
 };
 use holdfast_types::{ChangeStepKind, Stages, Timestamp, limits};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ pub(crate) async fn list(page: PageContext) -> Response {
     page.render("Changes", Refresh::OnEvents, content)
 }
 
-async fn changes(page: &PageContext) -> ApiResult<Markup> {
+async fn changes(page: &PageContext) -> ApiResult<Html> {
     let all = !page.url.param("all").is_empty();
     let waiting = if all {
         html! {}
@@ -144,7 +144,7 @@ pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response 
     page.render(&title, Refresh::OnEvents, content)
 }
 
-fn render_with_forms(page: &PageContext, view: &ChangeView) -> Markup {
+fn render_with_forms(page: &PageContext, view: &ChangeView) -> Html {
     let can_edit = !view.open_steps.is_empty() && page.may(&routes::CHANGE_EDIT);
     let forms = forms(page, view);
     let (main, rare): (Vec<&Action>, Vec<&Action>) =
@@ -158,7 +158,7 @@ fn render_with_forms(page: &PageContext, view: &ChangeView) -> Markup {
 }
 
 /// Renders a configuration change: its state, the proposed values, the apps that it affects, and its history.
-fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> Markup {
+fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> Html {
     let change = &view.change;
     let is_open = !matches!(change.stage, ChangeStage::Published | ChangeStage::Withdrawn);
 
@@ -198,7 +198,7 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
 }
 
 /// The apps that get the values when the change is published.
-fn affected_apps(view: &ChangeView) -> Markup {
+fn affected_apps(view: &ChangeView) -> Html {
     let rows = view.affected.as_deref().unwrap_or_default();
     let empty = "none that you can see";
     html! {
@@ -215,7 +215,7 @@ fn affected_apps(view: &ChangeView) -> Markup {
 }
 
 /// Who approved the present revision, and whose approval no longer counts.
-fn approvals(view: &ChangeView) -> Markup {
+fn approvals(view: &ChangeView) -> Html {
     const RESETTING: [ChangeStepKind; 4] = [
         ChangeStepKind::Edited,
         ChangeStepKind::Submitted,
@@ -234,7 +234,7 @@ fn approvals(view: &ChangeView) -> Markup {
     }
 }
 
-fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
+fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Html {
     let namespace = &view.change.namespace;
     table(
         "edits",
@@ -256,7 +256,7 @@ fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
 }
 
 /// The value that a key had when it was added to the change.
-fn base_cell(view: &ChangeView, row: &ThreeWayRow) -> Markup {
+fn base_cell(view: &ChangeView, row: &ThreeWayRow) -> Html {
     let is_published = view.change.stage == ChangeStage::Published;
     html! {
         div .diff-old[is_published] { (value(row.base.as_ref().map(Side::from))) }
@@ -265,7 +265,7 @@ fn base_cell(view: &ChangeView, row: &ThreeWayRow) -> Markup {
 }
 
 /// The value that a key has now, with a warning if another change has set it meanwhile.
-fn current_cell(view: &ChangeView, row: &ThreeWayRow) -> Markup {
+fn current_cell(view: &ChangeView, row: &ThreeWayRow) -> Html {
     let current_value = match (&row.now, &row.proposed) {
         // Approvers see all of a value that is removed.
         (Some(current), PutBody::Delete | PutBody::Inherit) => value_up_to(usize::MAX, Side::from(current)),
@@ -289,7 +289,7 @@ fn current_cell(view: &ChangeView, row: &ThreeWayRow) -> Markup {
 }
 
 /// The link to the form that edits a key, or the command if its value is too long for a form.
-fn edit_link(view: &ChangeView, url: &PageUrl, row: &ThreeWayRow) -> Markup {
+fn edit_link(view: &ChangeView, url: &PageUrl, row: &ThreeWayRow) -> Html {
     if let PutBody::Set(body) = &row.proposed
         && editable(Side::from(body)).is_none()
     {
@@ -302,7 +302,7 @@ fn edit_link(view: &ChangeView, url: &PageUrl, row: &ThreeWayRow) -> Markup {
 }
 
 /// The proposed value of a key and its difference.
-fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Markup {
+fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Html {
     let is_published = stage == ChangeStage::Published;
     let before = if is_published { &row.base } else { &row.now };
     let before = before.as_ref().map(Side::from);
@@ -332,7 +332,7 @@ fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Markup {
 ///
 /// `published_as_approved`: the id of the toolbar contains the revision, so an open page never gets the buttons of a
 /// newer revision. Instead it gets the notice that the newer page has hidden under the old id.
-fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&Action]) -> Markup {
+fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&Action]) -> Html {
     let revision = view.change.revision;
     html! {
         div .toolbar.review id={ "review-" (revision) } data-renewed {

@@ -13,7 +13,7 @@ use crate::{
 use holdfast_api::{ByWhom, ChangeRow, Code, Problem, routes::fill};
 use holdfast_os::SharedPool;
 use holdfast_types::{NamespacePath, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{sync::Arc, time::Duration};
 
 /// How many pages with values are rendered at a time.
@@ -30,8 +30,8 @@ pub(crate) fn value_renderers() -> SharedPool<String> {
 async fn render_values<T: Send + 'static>(
     page: &Arc<PageContext>,
     data: ApiResult<T>,
-    render: fn(&PageContext, &T) -> Markup,
-) -> ApiResult<Markup> {
+    render: fn(&PageContext, &T) -> Html,
+) -> ApiResult<Html> {
     let data = data?;
     let holders = [format!("org {}", page.org()), page.actor.to_string()];
     let turn = tokio::time::timeout(RENDERER_WAIT, page.console.value_renderers.take(&holders));
@@ -53,21 +53,21 @@ fn namespace_url(path: &NamespacePath) -> String {
     fill("/config/{namespace}", &[path.as_str()])
 }
 
-fn namespace_link(path: &NamespacePath) -> Markup {
+fn namespace_link(path: &NamespacePath) -> Html {
     html! { a href=(namespace_url(path)) { (path) } }
 }
 
 /// A link to a key of a namespace.
-fn key_link(path: &NamespacePath, key: &str) -> Markup {
+fn key_link(path: &NamespacePath, key: &str) -> Html {
     html! { a href=(fill("/config/{namespace}/values/{key}", &[path.as_str(), key])) { (key) } }
 }
 
-fn author(who: &ByWhom) -> Markup {
+fn author(who: &ByWhom) -> Html {
     html! { span title=(who.id) { (who.name) } }
 }
 
 /// The state of a change and what it needs.
-fn stage(row: &ChangeRow, now: Timestamp) -> Markup {
+fn stage(row: &ChangeRow, now: Timestamp) -> Html {
     html! {
         (components::state(row.stage))
         @if row.awaits_approvals() { " " (row.approvals) " of " (row.needed) " approvals" }
@@ -78,11 +78,11 @@ fn stage(row: &ChangeRow, now: Timestamp) -> Markup {
 }
 
 /// Changes that are listed only if there are any.
-fn changes_if_any(id: &str, caption: &str, rows: &[ChangeRow], now: Timestamp) -> Markup {
+fn changes_if_any(id: &str, caption: &str, rows: &[ChangeRow], now: Timestamp) -> Html {
     html! { div id=(id) data-renewed { @if !rows.is_empty() { (changes_table("", caption, rows, now)) } } }
 }
 
-fn changes_table(id: &str, caption: &str, rows: &[ChangeRow], now: Timestamp) -> Markup {
+fn changes_table(id: &str, caption: &str, rows: &[ChangeRow], now: Timestamp) -> Html {
     table(
         id,
         caption,

@@ -16,7 +16,7 @@ use holdfast_api::{
     config_display::Side, routes, shell::quoted,
 };
 use holdfast_types::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// The query parameter with the cursor of older releases.
@@ -76,7 +76,7 @@ pub(crate) async fn list(page: PageContext) -> Response {
     page.render(title, if is_search { Refresh::Never } else { Refresh::OnEvents }, content)
 }
 
-async fn namespaces(page: &PageContext) -> ApiResult<Markup> {
+async fn namespaces(page: &PageContext) -> ApiResult<Html> {
     let namespaces = page.list(&routes::NAMESPACES, &[]).await?;
     let waiting = waiting_for_approval(page).await?;
     Ok(html! {
@@ -90,7 +90,7 @@ async fn namespaces(page: &PageContext) -> ApiResult<Markup> {
 }
 
 /// The changes that the user can approve.
-pub(super) async fn waiting_for_approval(page: &PageContext) -> ApiResult<Markup> {
+pub(super) async fn waiting_for_approval(page: &PageContext) -> ApiResult<Html> {
     if !page.may(&routes::CHANGE_APPROVE) {
         return Ok(html! {});
     }
@@ -98,7 +98,7 @@ pub(super) async fn waiting_for_approval(page: &PageContext) -> ApiResult<Markup
     Ok(changes_if_any("mine", "Waiting for your approval", &changes.rows, page.now))
 }
 
-fn namespaces_table(rows: &[NamespaceRow]) -> Markup {
+fn namespaces_table(rows: &[NamespaceRow]) -> Html {
     table(
         "namespaces",
         "Namespaces",
@@ -116,7 +116,7 @@ fn namespaces_table(rows: &[NamespaceRow]) -> Markup {
 }
 
 /// A form that searches values in one namespace or in all.
-fn search_form(url: &str, label: &str, text: &str) -> Markup {
+fn search_form(url: &str, label: &str, text: &str) -> Html {
     html! {
         form method="get" action=(url) role="search" aria-label="Values" {
             p {
@@ -134,12 +134,12 @@ fn values_query(url: &PageUrl) -> String {
     query(&[("limit", &100), ("search", &search), ("tag", &tag), ("cursor", &cursor)])
 }
 
-async fn search(page: &PageContext) -> ApiResult<Markup> {
+async fn search(page: &PageContext) -> ApiResult<Html> {
     let results = page.get(&routes::ALL_VALUES, &[], &values_query(&page.url)).await?;
     Ok(render_search(&page.url, &results))
 }
 
-fn render_search(url: &PageUrl, results: &Page<ValueRow>) -> Markup {
+fn render_search(url: &PageUrl, results: &Page<ValueRow>) -> Html {
     let options = ["search", "tag"].map(|name| match url.param(name) {
         text if text.is_empty() => text,
         text => format!(" --{name} {}", quoted(&text)),
@@ -163,7 +163,7 @@ fn render_search(url: &PageUrl, results: &Page<ValueRow>) -> Markup {
 }
 
 /// The description of a value and its tags, which lead to all values with the same tag.
-fn description(row: &ValueRow, url: &str) -> Markup {
+fn description(row: &ValueRow, url: &str) -> Html {
     html! {
         (row.description)
         @for tag in &row.tags { " " a href={ (url) "?" (query(&[("tag", tag)])) } { "#" (tag) } }
@@ -207,7 +207,7 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 }
 
 /// Renders the page of a configuration namespace: its open changes, its values, its settings and its releases.
-fn render(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
+fn render(data: &PageData, url: &PageUrl, now: Timestamp) -> Html {
     let namespace = &data.namespace;
     let path = namespace_url(&namespace.path);
     let allows_direct_writes = namespace.effective.direct == Some(true);
@@ -255,7 +255,7 @@ pub(super) fn names(reviewers: Option<&ReviewersBody>) -> String {
     roles.chain(reviewers.people.iter().map(ToString::to_string)).collect::<Vec<_>>().join(", ")
 }
 
-fn values(data: &PageData, url: &PageUrl) -> Markup {
+fn values(data: &PageData, url: &PageUrl) -> Html {
     let path = &data.namespace.path;
     let tag = url.param("tag");
     let empty = if data.values.next.is_some() { "none so far" } else { "none" };
@@ -278,7 +278,7 @@ fn values(data: &PageData, url: &PageUrl) -> Markup {
     }
 }
 
-fn releases(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
+fn releases(data: &PageData, url: &PageUrl, now: Timestamp) -> Html {
     let path = namespace_url(&data.namespace.path);
     let newest = data.namespace.release;
     html! {

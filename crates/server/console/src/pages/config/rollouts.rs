@@ -13,7 +13,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{ClientRow, Page, RolloutAnswer, RolloutRow, StageRow, routes};
 use holdfast_types::{NamespacePath, Stages, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 
@@ -101,7 +101,7 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
     page.render("Rollout", Refresh::OnEventsAndTimer, content)
 }
 
-fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
+fn render_with_forms(page: &PageContext, data: &PageData) -> Html {
     let rollout = data.status.rollout.as_ref();
     let mut forms = Forms::default().hidden("namespace", &data.path).value("stages", &data.status.stages);
     if let Some(row) = rollout {
@@ -135,7 +135,7 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
 }
 
 /// Renders the rollout of a namespace's configuration, and the release that each of its clients has.
-fn render(data: &PageData) -> Markup {
+fn render(data: &PageData) -> Html {
     let stages = &data.status.stages;
     let totals = ClientRow::totals(&data.clients.rows);
     html! {
@@ -168,7 +168,7 @@ fn render(data: &PageData) -> Markup {
     }
 }
 
-fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
+fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Html {
     html! {
         dl {
             dt { "Release" }
@@ -191,7 +191,7 @@ fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
     }
 }
 
-fn stages_table(rollout: &RolloutRow) -> Markup {
+fn stages_table(rollout: &RolloutRow) -> Html {
     let numbered_stages: Vec<(usize, &StageRow)> = (1..).zip(&rollout.stages).collect();
     let columns: [Column<'_, (usize, &StageRow)>; 5] = [
         ("Stage", &|(number, _)| html! { "stage " (number) }),
@@ -210,7 +210,7 @@ fn stages_table(rollout: &RolloutRow) -> Markup {
     table("", "Stages", "none", &numbered_stages, &columns)
 }
 
-fn stage_clients(stage: &StageRow) -> Markup {
+fn stage_clients(stage: &StageRow) -> Html {
     let names: Vec<&str> = stage.clients.iter().map(|client| client.as_str()).collect();
     if names.is_empty() {
         or_dash(None::<u8>)

@@ -16,7 +16,7 @@ use crate::{
 use axum::{extract::Path, response::Response};
 use holdfast_api::{NamespaceRow, NamespaceSettings, RolloutAnswer, SchemaAnswer, exact_json, routes};
 use holdfast_types::{ByteSize, NamespacePath, limits};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value, json};
 
 pub(crate) static ACTIONS: &[Action] = &[
@@ -183,7 +183,7 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     Ok(PageData { namespace, parents, schema, rollout })
 }
 
-fn render(data: &PageData) -> Markup {
+fn render(data: &PageData) -> Html {
     let namespace = &data.namespace;
     let stages = &data.rollout.stages;
     html! {
@@ -204,7 +204,7 @@ fn render(data: &PageData) -> Markup {
     }
 }
 
-fn rules_link(path: &NamespacePath) -> Markup {
+fn rules_link(path: &NamespacePath) -> Html {
     html! { a href={ (namespace_url(path)) "/rules" } { (path) } }
 }
 
@@ -213,7 +213,7 @@ fn pretty(answer: &SchemaAnswer) -> String {
 }
 
 /// Renders the table of the rules that apply to a namespace. Each row names the namespace in which the rule is set.
-fn rules_table(data: &PageData) -> Markup {
+fn rules_table(data: &PageData) -> Html {
     let namespace = &data.namespace;
     let rules = &data.namespace.effective;
     let is_reviewed = needs_review(rules);
@@ -283,7 +283,7 @@ fn needs_review(settings: &NamespaceSettings) -> bool {
 }
 
 /// Names the nearest namespace that sets a rule.
-fn origin_of(rule: &Rule<'_>, data: &PageData) -> Markup {
+fn origin_of(rule: &Rule<'_>, data: &PageData) -> Html {
     let mut nearest_first = std::iter::once(&data.namespace).chain(&data.parents);
     match nearest_first.find(|row| (rule.is_set)(&row.settings)) {
         Some(row) if row.path == data.namespace.path => html! { "this namespace" },

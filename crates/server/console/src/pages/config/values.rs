@@ -17,7 +17,7 @@ use holdfast_api::{
     exact_json, routes, shell,
 };
 use holdfast_types::{ConfigKey, NamespacePath, Timestamp, ValueKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -200,7 +200,7 @@ pub(super) fn editable(side: Side<'_>) -> Option<String> {
 }
 
 /// The command that reads a value from a file, if it is too long for a form.
-pub(super) fn from_file(command: &str, key: &ConfigKey, side: Side<'_>) -> Markup {
+pub(super) fn from_file(command: &str, key: &ConfigKey, side: Side<'_>) -> Html {
     let file = shell::quoted(&format!("{key}=FILE"));
     html! {
         @if editable(side).is_none() {
@@ -210,12 +210,12 @@ pub(super) fn from_file(command: &str, key: &ConfigKey, side: Side<'_>) -> Marku
 }
 
 /// A value in its lines.
-pub(super) fn value(side: Option<Side<'_>>) -> Markup {
+pub(super) fn value(side: Option<Side<'_>>) -> Html {
     side.map_or_else(|| html! { "no value" }, |side| value_up_to(DISPLAY_BYTES_MAX, side))
 }
 
 /// A value, cut after so many bytes.
-pub(super) fn value_up_to(limit: usize, side: Side<'_>) -> Markup {
+pub(super) fn value_up_to(limit: usize, side: Side<'_>) -> Html {
     if !side.is_short() {
         let text = config_display::visible(&side.lines().join("\n"));
         return lines(limit, &text, |text| html! { (text) });
@@ -223,7 +223,7 @@ pub(super) fn value_up_to(limit: usize, side: Side<'_>) -> Markup {
     html! { @if side.bytes().is_empty() { "(empty)" } @else { code { (side.short()) } } }
 }
 
-fn lines(limit: usize, text: &str, render: fn(&str) -> Markup) -> Markup {
+fn lines(limit: usize, text: &str, render: fn(&str) -> Html) -> Html {
     let end = text.floor_char_boundary(limit);
     html! {
         pre tabindex="0" { (render(&text[..end])) }
@@ -232,7 +232,7 @@ fn lines(limit: usize, text: &str, render: fn(&str) -> Markup) -> Markup {
 }
 
 /// The lines of a difference, coloured by their signs.
-fn diff(limit: usize, all: &[String]) -> Markup {
+fn diff(limit: usize, all: &[String]) -> Html {
     let mut shown_lines = Vec::new();
     for line in all {
         let unindented = line.strip_prefix("      ").unwrap_or(line);
@@ -257,7 +257,7 @@ pub(super) fn difference(
     key: &ConfigKey,
     before: Option<Side<'_>>,
     after: Option<Side<'_>>,
-) -> Markup {
+) -> Html {
     let all: Vec<String> = match (before, after) {
         (Some(old), Some(new)) => {
             // The first line is the key, which the table shows already.
@@ -303,7 +303,7 @@ pub(crate) async fn show(page: PageContext, Path((path, key)): Path<(String, Str
     page.render(&key, Refresh::OnEvents, content)
 }
 
-fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
+fn render_with_forms(page: &PageContext, data: &PageData) -> Html {
     let newest = data.versions.first().map_or(0, |(row, _)| row.version).to_string();
     let is_newest = page.url.param("cursor").is_empty();
     let mut forms = Forms::default()
@@ -364,7 +364,7 @@ fn optional<T>(result: ApiResult<T>) -> ApiResult<Option<T>> {
 }
 
 /// Renders a key: its value, the namespaces that it is inherited through, and its versions.
-fn render(data: &PageData) -> Markup {
+fn render(data: &PageData) -> Html {
     let path = &data.namespace.path;
     let key = &data.key;
     let current_value = match &data.value {
@@ -380,7 +380,7 @@ fn render(data: &PageData) -> Markup {
     }
 }
 
-fn value_details(data: &PageData, row: &ValueRow) -> Markup {
+fn value_details(data: &PageData, row: &ValueRow) -> Html {
     let path = &data.namespace.path;
     let verb = if data.namespace.effective.direct == Some(true) { "set" } else { "draft" };
     let tags: Vec<String> = row.tags.iter().map(ToString::to_string).collect();
@@ -398,7 +398,7 @@ fn value_details(data: &PageData, row: &ValueRow) -> Markup {
     }
 }
 
-fn layers_table(layers: &[LayerRow]) -> Markup {
+fn layers_table(layers: &[LayerRow]) -> Html {
     let columns: [Column<'_, LayerRow>; 3] = [
         ("Namespace", &|layer| namespace_link(&layer.namespace)),
         ("Result", &|layer| match layer.effect {
@@ -413,7 +413,7 @@ fn layers_table(layers: &[LayerRow]) -> Markup {
     table("layers", "Inheritance, this namespace first", "none", layers, &columns)
 }
 
-fn history_table(data: &PageData) -> Markup {
+fn history_table(data: &PageData) -> Html {
     let mut versions = Vec::new();
     for (index, (row, value)) in data.versions.iter().take(VERSIONS).enumerate() {
         let older_value = data.versions.get(index + 1).and_then(|(_, value)| value.as_ref());
@@ -435,7 +435,7 @@ fn history_table(data: &PageData) -> Markup {
 }
 
 /// Shows the difference to the previous version, or the value itself if that difference is only one line.
-fn value_or_difference(key: &ConfigKey, version: &Version<'_>) -> Markup {
+fn value_or_difference(key: &ConfigKey, version: &Version<'_>) -> Html {
     let after = version.after.map(Side::from);
     let preview = config_display::preview(key, version.before.map(Side::from), after);
     if preview.len() == 1 { value(after) } else { diff(DISPLAY_BYTES_MAX, &preview) }
@@ -460,7 +460,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<(NamespacePath, P
 }
 
 /// Renders the values that differ between two releases of a namespace, below the form that chooses the releases.
-fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<ComparedRow>)) -> Markup {
+fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<ComparedRow>)) -> Html {
     // Without `from`, a release is compared with the one before it.
     let to = page.url.param("to").parse::<u32>().ok();
     let default_from = to.map(|release| release.saturating_sub(1));
@@ -499,7 +499,7 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
 }
 
 /// Renders the newer value of a key, and how it differs from the older one.
-fn new_value_cell(row: &ComparedRow) -> Markup {
+fn new_value_cell(row: &ComparedRow) -> Html {
     let before = row.before.as_ref().map(Side::from);
     let after = row.after.as_ref().map(Side::from);
     html! { div .diff-new { (value(after)) } (difference(DISPLAY_BYTES_MAX, &row.key, before, after)) }

@@ -328,7 +328,7 @@ impl Endpoint {
             config.password(password);
         }
 
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = Arc::new(holdfast_tls::provider());
         let verifier = self.verifier(&provider).map_err(|error| TargetError::Roots(Box::new(error)))?;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has them").dangerous().with_custom_certificate_verifier(verifier);
@@ -455,7 +455,7 @@ impl ServerCertVerifier for Verifier {
         let algorithms = &self.provider.signature_verification_algorithms;
         // With the key alone, because rustls does not read version 1, which the recipe in PostgreSQL's manual makes.
         let key = Certificate::from_der(certificate)
-            .and_then(|parsed| parsed.tbs_certificate.subject_public_key_info.to_der());
+            .and_then(|parsed| parsed.tbs_certificate().subject_public_key_info().to_der());
         let key = key.map_err(|_| CertificateError::BadEncoding)?;
         crypto::verify_tls13_signature_with_raw_key(message, &key.into(), signature, algorithms)
     }

@@ -315,7 +315,7 @@ async fn pagination_is_consistent_under_concurrent_writes() {
     let url = pinned_url(listener.local_addr().expect("bound"));
     // Each page is one connection.
     let between = async {
-        for value in 1.. {
+        for value in 1..=1000 {
             let (mut reader, _) = listener.accept().await.expect("a reader");
             let mut server = TcpStream::connect(api.address).await.expect("it listens");
             let _passed = copy_bidirectional(&mut reader, &mut server).await;
