@@ -108,8 +108,11 @@ fn primary_goes_on_alone_and_is_not_replaced_by_a_stale_standby() -> Outcome {
     cluster.wait_writing(&[roles.primary, roles.third()])?;
     println!("no commit for {} ms after the loss of the standby", cluster.writer.longest_pause(cut_at));
     assert_contains(&cluster.hosts.cli(&["status"])?.stdout, &["would not survive the loss of its host"]);
+
+    // The incident of the broken link may include it.
     cluster.wait("the incident", || {
-        cluster.hosts.cli(&["incidents"]).ok().filter(|it| it.stdout.contains("shop/prod"))
+        let mut shown = ["1", "2"].into_iter().flat_map(|number| cluster.run(&["incidents", "show", number]));
+        shown.find(|incident| incident.contains("would not survive the loss of its host"))
     })?;
 
     cluster.hosts.kill(roles.primary)?;
@@ -196,6 +199,11 @@ fn standby_that_is_removed_while_the_primary_is_lost_can_still_take_over() -> Ou
     cluster.wait("the advice", || {
         cluster.hosts.cli(&["status"]).ok().filter(|it| it.stdout.contains("holdfast db promote db"))
     })?;
+
+    // The manifest no longer declares the standby, and it still counts.
+    cluster.run(&["quotas", "set", "--app", "shop", "--memory", "2000Mi", "--volume-space", "10Gi"])?;
+    assert_contains(&cluster.run(&["quotas", "--app", "shop"])?, &["1120Mi of 2000Mi", "2Gi of 10Gi"]);
+
     cluster.guarded(&["db", "promote", "db"])?.executed()?;
     cluster.wait_writing(&[roles.standby, roles.third()])?;
     cluster.check_rows()

@@ -101,14 +101,6 @@ fn quota_counts_an_outdated_standby_and_the_snapshots_of_a_former_primary() -> O
     cluster.run(&["db", "shell", "--superuser", "-c", rename, "--", "--dbname=postgres"])?;
     cluster.hosts.deploy(&manifest(18, "standby = 'manual'\nmemory = '256Mi'\nsettings.work_mem = '2MB'"))?;
     assert_contains(&cluster.run(&["quotas", "--app", "shop"])?, &["864Mi of 2000Mi"]);
-
-    // It is not removed either, and so it goes on counting.
-    cluster.wait("the primary to count as failed", || {
-        cluster.run(&["ps"]).ok().filter(|it| it.contains("has failed"))
-    })?;
-    cluster.hosts.deploy(&manifest(18, "memory = '256Mi'\nsettings.work_mem = '2MB'"))?;
-    assert!(cluster.roles().is_some());
-    assert_contains(&cluster.run(&["quotas", "--app", "shop"])?, &["864Mi of 2000Mi", "3Gi of 10Gi"]);
     Ok(())
 }
 
