@@ -64,12 +64,12 @@ impl<'a> Visitor<'a> {
     }
 
     pub fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        self.api.bare(method, &self.path(path)).header("cookie", &self.cookie)
+        self.api.bare(method, &self.path(path)).header("cookie", self.cookie.as_bytes())
     }
 
     /// A call of the API from one of its pages.
     pub fn api(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
-        let request = self.api.bare(method, path).header("cookie", &self.cookie);
+        let request = self.api.bare(method, path).header("cookie", self.cookie.as_bytes());
         request.header(routes::CSRF, &self.csrf).header("sec-fetch-site", "same-origin")
     }
 
