@@ -79,11 +79,13 @@ fn read_library(name: &str) -> Option<Bytes> {
     let prefixes = [2, 6].into_iter().filter_map(|depth| program.ancestors().nth(depth));
     let prefixes = prefixes.chain([std::path::Path::new("/usr")]);
     let mut files = prefixes.filter_map(|prefix| std::fs::read(prefix.join(LIBRARY_DIR).join(name)).ok());
-    let is_pinned = |content: &Vec<u8>| {
-        let digest = holdfast_types::Digest::from_sha256(Sha256::digest(content).into());
-        pin.split(' ').next_back() == Some(digest.hex())
-    };
-    files.find(is_pinned).map(Bytes::from)
+    files.find(|content| matches_pin(content, pin)).map(Bytes::from)
+}
+
+/// Whether a file has the SHA-256 with which its line of `libraries.txt` ends.
+fn matches_pin(content: &[u8], pin: &str) -> bool {
+    let digest = holdfast_types::Digest::from_sha256(Sha256::digest(content).into());
+    pin.split(' ').next_back() == Some(digest.hex())
 }
 
 /// The elements that load these files.
