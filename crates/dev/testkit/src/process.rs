@@ -204,9 +204,18 @@ impl Process {
         lines[lines.len().saturating_sub(12)..].join("\n")
     }
 
-    /// Whether SIGSTOP has taken effect. A SIGCONT that is sent earlier is lost.
+    /// Whether SIGSTOP has taken effect in all threads. A SIGCONT that is sent earlier is lost.
+    ///
+    /// The kernel hands the signal to one thread, and the others go on until that thread gets a core.
     pub fn is_stopped(&self) -> bool {
-        std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).is_ok_and(|stat| stat.contains(") T "))
+        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid())) else { return false };
+        for thread in threads.flatten() {
+            let stat = std::fs::read_to_string(thread.path().join("stat"));
+            if stat.is_ok_and(|stat| !stat.contains(") T ")) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Kills and reaps it.

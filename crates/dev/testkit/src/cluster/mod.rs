@@ -447,9 +447,13 @@ impl Cluster {
         assert_eq!(ended.code(), Some(0), "unclean exit: {}", self.log_tail(index));
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After SIGSTOP it returns only when the member can no longer answer.
     pub fn signal(&self, index: usize, signal: i32) {
-        kill(self.pid(index), signal);
+        let process = self.members[index].process.as_ref().expect("it runs");
+        kill(process.pid(), signal);
+        if signal == libc::SIGSTOP {
+            wait_some("all threads of a member to stop", || process.is_stopped().then_some(()));
+        }
     }
 
     /// The process id of a running member.
