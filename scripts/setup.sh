@@ -319,6 +319,10 @@ if is_for long && [ ! -x target/tools/patroni/bin/patroni ]; then
     /usr/bin/python3 -m venv target/tools/patroni
     target/tools/patroni/bin/pip install --quiet 'patroni[etcd3,psycopg3]==4.1.6'
 fi
+# The peers of the benchmarks of compression and logins.
+if is_for long && [ ! -x target/tools/caddy/bin/oauth2-proxy ]; then
+    micromamba create --quiet --yes --prefix "$PWD/target/tools/caddy" --channel conda-forge caddy=2.11.2 oauth2-proxy=7.15.1 >/dev/null
+fi
 # Debian 12 has no Valkey.
 if is_for long && [ ! -x target/tools/valkey/bin/valkey-server ]; then
     micromamba create --quiet --yes --prefix "$PWD/target/tools/valkey" --channel conda-forge valkey-server=9.1 >/dev/null

@@ -157,7 +157,7 @@ fn requests(platform: &Platform, dir: &Path, authority: &Authority) -> Value {
         let before = cpu();
         let done = loads::in_turns(ports.into_iter().map(load));
         let after = cpu();
-        let [own, peer] = [0, 1].map(|nth| (after[nth] - before[nth]) / done[nth].0);
+        let [own, peer] = [0, 1].map(|nth| (after[nth] - before[nth]) / done[nth].requests);
         own / peer
     };
     json!({ "ratio to HAProxy": median((0..ROUNDS).map(ratio).collect()) })

@@ -49,8 +49,16 @@ impl Load {
     }
 }
 
-/// Runs the loads round-robin, pausing all but one. Returns each load's request count and run time.
-pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<(f64, Duration)> {
+/// What a load has done.
+pub struct Done {
+    pub requests: f64,
+    pub time: Duration,
+    /// The bytes of all bodies, as they were sent. Only `h2load` counts them.
+    pub body_bytes: Option<f64>,
+}
+
+/// Runs the loads round-robin, pausing all but one.
+pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<Done> {
     let stop = |child: &Child| holdfast_testkit::kill(child.id(), libc::SIGSTOP);
     let mut all: Vec<_> = loads.map(Load::start).inspect(stop).map(|child| (child, Duration::ZERO)).collect();
     let mut is_any_running = true;
@@ -66,18 +74,22 @@ pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<(f64, Duration)> {
             }
         }
     }
-    all.into_iter().map(|(child, time)| (requests_of(child), time)).collect()
+    all.into_iter().map(|(child, time)| outcome_of(child, time)).collect()
 }
 
-/// The number of requests of a load, all of which must have succeeded.
-fn requests_of(load: Child) -> f64 {
+/// Reads the output of a load, all of whose requests must have succeeded.
+fn outcome_of(load: Child, time: Duration) -> Done {
     let output = load.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let before = |word: &str| text.split_once(word)?.0.rsplit([' ', '\n']).next()?.parse::<f64>().ok();
+    let before = |word: &str| text.split_once(word)?.0.rsplit([' ', '\n', '(']).next()?.parse::<f64>().ok();
     let failed = ["Non-2xx", "Socket errors"].iter().any(|word| text.contains(word))
-        || [" failed", " 4xx", " 5xx"].iter().any(|word| before(word).is_some_and(|count| count > 0.0));
+        || [" failed", " 3xx", " 4xx", " 5xx"]
+            .iter()
+            .any(|word| before(word).is_some_and(|count| count > 0.0));
     assert!(!failed, "{text}");
-    before(" requests in").or_else(|| before(" succeeded")).filter(|count| *count > 0.0).expect(&text)
+
+    let requests = before(" requests in").or_else(|| before(" succeeded")).filter(|count| *count > 0.0);
+    Done { requests: requests.expect(&text), time, body_bytes: before(") data") }
 }
 
 /// The entry point of the process that [`Load::handshakes`] starts.

@@ -1,16 +1,17 @@
 //! Compares the edge with Debian's HAProxy and nginx. The proxies are pinned to the last core; the load
 //! (`wrk`, `h2load`, rustls) and the backend (nginx) share the first. Measures CPU time per request,
 //! throughput, latency at half load, and memory. Reports medians of [`ROUNDS`] interleaved rounds. Writes
-//! `edge.json`. An argument selects the rows whose names contain it.
+//! `edge.json`. The peer for compression and logins is Caddy. An argument selects the rows whose names contain it.
 //!
 //! With `HOLDFAST_BEFORE=PROGRAM`, the peer is the edge of that older Holdfast build.
 
+mod front_door;
 mod loads;
 mod proxies;
 mod silent;
 
 use holdfast_testkit::{Authority, Target};
-use loads::Load;
+use loads::{Done, Load};
 use proxies::{Backend, HOST, Kind, Proxy};
 use serde_json::{Map, Value, json};
 use std::{fs, path::Path};
@@ -25,6 +26,8 @@ struct Case {
     is_http: bool,
     /// Whether each request has a connection of its own.
     connects: bool,
+    /// Whether the proxies send bodies of different lengths.
+    counts_bytes: bool,
     load: fn(&Proxy) -> Load,
 }
 
@@ -32,6 +35,7 @@ const HTTP1: Case = Case {
     name: "http/1.1 requests",
     is_http: true,
     connects: false,
+    counts_bytes: false,
     load: |proxy| Load::h2load(&["--h1"], &https(proxy)),
 };
 const CASES: [Case; 6] = [
@@ -39,12 +43,14 @@ const CASES: [Case; 6] = [
         name: "connections by server name",
         is_http: false,
         connects: true,
+        counts_bytes: false,
         load: |proxy| Load::handshakes(proxy.by_name, &proxy.authority),
     },
     Case {
         name: "tcp connections",
         is_http: false,
         connects: true,
+        counts_bytes: false,
         // Without the space, `wrk` ignores the header.
         load: |proxy| Load::wrk(&["-H", "Connection: close"], &tcp(proxy, "")),
     },
@@ -52,12 +58,14 @@ const CASES: [Case; 6] = [
         name: "kept-alive requests through tcp",
         is_http: false,
         connects: false,
+        counts_bytes: false,
         load: |proxy| Load::wrk(&[], &tcp(proxy, "")),
     },
     Case {
         name: "megabytes through tcp",
         is_http: false,
         connects: false,
+        counts_bytes: false,
         load: |proxy| Load::wrk(&[], &tcp(proxy, "megabyte")),
     },
     HTTP1,
@@ -65,16 +73,17 @@ const CASES: [Case; 6] = [
 ];
 
 impl Case {
-    /// One round. For each proxy: its CPU time for a request in microseconds, and its requests per second.
-    fn measure(&self, proxies: &[Proxy]) -> Vec<[f64; 2]> {
+    /// One round. For each proxy: its CPU time for a request in microseconds, its requests per second, and the bytes of a body.
+    fn measure(&self, proxies: &[Proxy]) -> Vec<[f64; 3]> {
         let before: Vec<_> = proxies.iter().map(Proxy::cpu_micros).collect();
         let opened = connections_opened();
         let done = loads::in_turns(proxies.iter().map(self.load));
-        let requests: f64 = done.iter().map(|(requests, _)| requests).sum();
+        let requests: f64 = done.iter().map(|done| done.requests).sum();
         assert_eq!(connections_opened() - opened >= requests, self.connects, "{}", self.name);
         let each = proxies.iter().zip(before).zip(done);
-        each.map(|((proxy, before), (requests, time))| {
-            [(proxy.cpu_micros() - before) / requests, requests / time.as_secs_f64()]
+        each.map(|((proxy, before), Done { requests, time, body_bytes })| {
+            let cpu = proxy.cpu_micros() - before;
+            [cpu / requests, requests / time.as_secs_f64(), body_bytes.unwrap_or(0.0) / requests]
         })
         .collect()
     }
@@ -87,6 +96,9 @@ impl Case {
         };
         let mut row = compared(proxies, "CPU µs", &figure(0));
         row.extend(medians(proxies, "per second", &figure(1)));
+        if self.counts_bytes {
+            row.extend(medians(proxies, "bytes", &figure(2)));
+        }
         row
     }
 }
@@ -207,6 +219,12 @@ fn main() {
         }
     }
     all.into_iter().for_each(Proxy::stop);
+    for case in front_door::CASES.iter().filter(|case| is_selected(case.name)) {
+        let pair = [Kind::Holdfast, Kind::Caddy]
+            .map(|kind| Proxy::start(kind, &dir.join(case.name), &backend, &authority));
+        add(case.name, case.row(&pair));
+        pair.into_iter().for_each(Proxy::stop);
+    }
     if is_selected("silent") {
         let edge = Proxy::start(Kind::Small, dir, &backend, &authority);
         add("silent connections to a tcp route", silent::row(&edge, edge.tcp, &authority));

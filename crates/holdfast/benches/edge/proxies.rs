@@ -1,5 +1,6 @@
-//! The backend and the three proxies, configured alike: same routes, certificate and headers, no logs.
+//! The backend and the proxies, configured alike: same routes, certificate and headers, no logs.
 
+use crate::front_door::{self, PRIVATE_SITE};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use holdfast_api::{ClientError, LeaseAnswer};
 use holdfast_testkit::{Authority, Platform, Process, Role, Stamp, Target, free_ports, get_blocking};
@@ -55,12 +56,12 @@ fn nginx(dir: &Path, is_proxy: bool, http: &str) -> Command {
 fn folder(dir: &Path, name: &str, authority: &Authority) -> PathBuf {
     let dir = dir.join(name);
     fs::create_dir_all(&dir).expect("a directory");
-    authority.write_leaf(&[HOST, SITE], &dir).expect("a certificate");
+    authority.write_leaf(&[HOST, SITE, PRIVATE_SITE], &dir).expect("a certificate");
     fs::set_permissions(dir.join("key.pem"), fs::Permissions::from_mode(0o600)).expect("a file");
     dir
 }
 
-/// nginx, which serves 2 bytes at `/` and 1 MB at `/megabyte`.
+/// nginx, which serves 2 bytes at `/`, 1 MB at `/megabyte`, and 100 KB at `/page.html`.
 pub struct Backend {
     pub plain: u16,
     tls: u16,
@@ -72,6 +73,7 @@ impl Backend {
         let dir = folder(dir, "backend", authority);
         let [plain, tls] = free_ports().expect("ports");
         fs::write(dir.join("megabyte"), vec![b'x'; 1_000_000]).expect("a file");
+        fs::write(dir.join("page.html"), front_door::page()).expect("a file");
         let server = format!(
             "server {{ listen 127.0.0.1:{plain}; listen 127.0.0.1:{tls} ssl; root .; location = / {{ return 200 ok; }} }}"
         );
@@ -93,11 +95,13 @@ pub enum Kind {
     Before,
     /// An edge with [`FEW_SLOTS`].
     Small,
+    /// Caddy, with oauth2-proxy for its login.
+    Caddy,
 }
 
 impl Kind {
     pub fn name(self) -> &'static str {
-        ["holdfast", "haproxy", "nginx", "before", "small"][self as usize]
+        ["holdfast", "haproxy", "nginx", "before", "small", "caddy"][self as usize]
     }
 }
 
@@ -110,13 +114,20 @@ pub struct Proxy {
     /// The file with the certificate of its CA, in DER.
     pub authority: PathBuf,
     process: Process,
+    /// The oauth2-proxy beside Caddy. Its CPU time counts as that of the proxy.
+    helper: Option<Process>,
 }
 
 impl Proxy {
     pub fn start(kind: Kind, dir: &Path, backend: &Backend, authority: &Authority) -> Self {
         let dir = folder(dir, kind.name(), authority);
         let [mut by_name, tcp, https] = free_ports().expect("ports");
+        let mut helper = None;
         let mut command = match kind {
+            Kind::Caddy => {
+                helper = Some(front_door::start_oauth2_proxy(&dir, tcp));
+                front_door::caddy(&dir, backend.plain, tcp, https)
+            }
             Kind::Holdfast | Kind::Before | Kind::Small => {
                 by_name = https;
                 holdfast(kind, &dir, backend, tcp, https)
@@ -129,7 +140,7 @@ impl Proxy {
         let answer = || get_blocking(&target, "/", START).ok().filter(|answer| answer.status == 200);
         process.wait_until("an answer", START, answer).expect("the proxy serves");
         fs::write(dir.join("ca.der"), authority.der()).expect("a file");
-        Self { kind, by_name, tcp, https, authority: dir.join("ca.der"), process }
+        Self { kind, by_name, tcp, https, authority: dir.join("ca.der"), process, helper }
     }
 
     /// Stops it with SIGTERM; the edge must exit with 0.
@@ -145,7 +156,10 @@ impl Proxy {
 
     /// The proxy's CPU time so far, user plus system.
     pub fn cpu_micros(&self) -> f64 {
-        Stamp::of(self.process.pid()).expect("it runs").cpu_time().as_micros() as f64
+        let processes = self.helper.iter().chain([&self.process]);
+        processes
+            .map(|process| Stamp::of(process.pid()).expect("it runs").cpu_time().as_micros() as f64)
+            .sum()
     }
 
     /// The proxy's anonymous memory in MB. Excludes the pages of the binary, which all roles share.
@@ -241,12 +255,15 @@ fn holdfast(kind: Kind, dir: &Path, backend: &Backend, tcp: u16, https: u16) -> 
     let [chain, key] =
         ["cert.pem", "key.pem"].map(|name| fs::read_to_string(dir.join(name)).expect("a file"));
     let fingerprint: Digest = format!("sha256:{}", "0".repeat(64)).parse().expect("a digest");
-    let plan = EdgePlan {
+    let mut plan = EdgePlan {
         generation: Generation::new(1),
         routes: (1..).map(RouteId::from_u128).zip(routes).collect(),
         certificates: [(SITE.parse().expect("a name"), fingerprint.clone())].into(),
         ..EdgePlan::default()
     };
+    if !matches!(kind, Kind::Before) {
+        front_door::add_to_plan(&mut plan);
+    }
     store(&data, Fixed(plan, CertifiedKey { fingerprint, chain, key }));
     let mut command = pinned(&program.to_string_lossy(), true);
     command
@@ -267,13 +284,14 @@ fn store(data: &Path, link: Fixed) {
         listen_tcp_address,
         ..holdfast_edge::Config::new(data)
     };
+    let line = format!("\nholdfast_edge_certificates {}\n", link.0.certificates.len());
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         let edge = holdfast_edge::Edge::start(config, Arc::new(holdfast_os::RealDisk), Some(Arc::new(link)))
             .expect("an edge");
         let handle = edge.handle();
         let stop = CancellationToken::new();
         let running = tokio::spawn(edge.run(stop.clone()));
-        let has_it = || handle.metrics().contains("\nholdfast_edge_certificates 1\n").then_some(());
+        let has_it = || handle.metrics().contains(&line).then_some(());
         holdfast_testkit::wait_for("the certificate", START, has_it).expect("stored");
         stop.cancel();
         running.await.expect("it stops");
@@ -293,6 +311,10 @@ impl holdfast_edge::ControlLink for Fixed {
         _: Lease,
         _: Option<holdfast_api::graphs::Traffic>,
     ) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
+        std::future::pending().boxed()
+    }
+
+    fn renew_ticket(&self, _: String) -> BoxFuture<'_, Result<String, ClientError>> {
         std::future::pending().boxed()
     }
 

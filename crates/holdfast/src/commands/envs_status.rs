@@ -139,6 +139,13 @@ fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
         }
     }
 
+    if let Some(maintenance) = &status.maintenance {
+        lines.push(super::maintenance::describe(maintenance, now));
+    }
+    if let Some(wake) = &status.last_wake {
+        lines.push(format!("It was last woken {} ago, by {}.", ago(wake.at, now), wake.cause));
+    }
+
     if let Some(expiry) = status.expires {
         let time_left = expiry.since(now).roughly();
         lines.push(format!("This preview expires in {time_left}, at {}.", output::time(expiry)));

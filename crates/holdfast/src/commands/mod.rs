@@ -37,6 +37,7 @@ mod init_from_compose;
 mod join_token;
 mod login;
 mod logs;
+mod maintenance;
 mod memory_caps;
 mod microvms;
 mod moves;
@@ -203,6 +204,10 @@ pub enum Daily {
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
+    /// Close your site to visitors for a while, and still see it yourself
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Change, 85))]
+    Maintenance(OptionalVerb<maintenance::MaintenanceVerb>),
     /// Restart your app or one process, one instance at a time
     #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     #[command(add = Listing::daily(Group::Change, 60))]
@@ -538,6 +543,7 @@ fn may_follow_deploy(command: &Daily) -> bool {
             | Daily::Db(_)
             | Daily::Git(_)
             | Daily::Rollback(_)
+            | Daily::Maintenance(_)
             | Daily::Move(_)
             | Daily::Restart { .. }
             | Daily::Scale { .. }
@@ -582,6 +588,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Memory(OptionalVerb { verb }) => memory_caps::run(context, verb).await,
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
         Daily::Start { processes } => stop_start::start(context, processes).await,
+        Daily::Maintenance(OptionalVerb { verb }) => maintenance::run(context, verb).await,
         Daily::Restart { process } => scale_restart::restart(context, process).await,
         Daily::Rollback(args) => apply_deploy_rollback::rollback(context, args).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,

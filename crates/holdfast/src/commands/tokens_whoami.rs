@@ -24,7 +24,7 @@ pub enum TokensVerb {
     Create {
         /// The name of the new token
         name: Name,
-        /// The role: owner, admin, operator, developer, viewer or auditor
+        /// The role: owner, admin, operator, developer, viewer, auditor or visitor
         #[arg(long)]
         role: TokenRole,
         #[command(flatten)]
@@ -47,7 +47,7 @@ pub enum TokensVerb {
         /// The id of the token, as `holdfast tokens list` shows it
         #[arg(id = "token_id", value_name = "TOKEN")]
         token: IdArg<TokenId>,
-        /// The role: owner, admin, operator, developer, viewer or auditor
+        /// The role: owner, admin, operator, developer, viewer, auditor or visitor
         #[arg(long)]
         role: TokenRole,
         #[command(flatten)]
@@ -116,6 +116,8 @@ const fn abilities(role: TokenRole, on: &RoleScope) -> &'static str {
         (TokenRole::Operator, RoleScope::Cluster) => "operate nodes and servers, set quotas",
         (TokenRole::Auditor, RoleScope::Cluster) => "read nodes, servers, users, tokens and the audit log",
         (TokenRole::Developer | TokenRole::Viewer, RoleScope::Cluster) => "read the status of the servers",
+        (TokenRole::Visitor, RoleScope::Cluster | RoleScope::Namespace(..)) => "nothing",
+        (TokenRole::Visitor, _) => "visit the sites that have a login",
         (TokenRole::Owner | TokenRole::Admin, _) => "read, change, delete; manage users and tokens",
         (TokenRole::Operator, _) => "read, change, delete",
         (TokenRole::Developer, RoleScope::Previews(..)) => "create, read, change, delete",

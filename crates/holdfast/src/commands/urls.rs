@@ -66,7 +66,9 @@ fn concerns(context: &Context, status: &EnvStatus) -> Vec<String> {
     match status.verdict.health {
         _ if output::is_verbose() => verdict_lines(context, status),
         EnvHealth::Healthy | EnvHealth::Asleep => Vec::new(),
-        EnvHealth::Stopped => vec![context.advice_about(Some(&status.app), &status.verdict.summary)],
+        EnvHealth::Stopped | EnvHealth::Maintenance => {
+            vec![context.advice_about(Some(&status.app), &status.verdict.summary)]
+        }
         EnvHealth::Deploying => {
             let lines = status.verdict.lines.iter();
             let routes = lines.filter(|line| matches!(line.fault, Some(EnvFault::RoutePending { .. })));

@@ -8,7 +8,9 @@ use crate::{
     password,
 };
 use clap::Subcommand;
-use holdfast_api::{GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, routes};
+use holdfast_api::{
+    GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, TokenRole, routes,
+};
 use holdfast_types::Name;
 
 #[derive(Debug, Subcommand)]
@@ -24,7 +26,7 @@ pub enum UsersVerb {
     Create {
         /// The name of the user
         name: Name,
-        /// The role: owner, admin, operator, developer, viewer or auditor
+        /// The role: owner, admin, operator, developer, viewer, auditor or visitor
         #[arg(long)]
         role: holdfast_api::TokenRole,
         #[command(flatten)]
@@ -41,7 +43,7 @@ pub enum UsersVerb {
     Grant {
         /// The name of the user
         name: Name,
-        /// The role: owner, admin, operator, developer, viewer or auditor
+        /// The role: owner, admin, operator, developer, viewer, auditor or visitor
         #[arg(long)]
         role: holdfast_api::TokenRole,
         #[command(flatten)]
@@ -78,7 +80,7 @@ pub enum UsersVerb {
     Set {
         /// The name of the user
         name: Name,
-        /// The new role: owner, admin, operator, developer, viewer or auditor
+        /// The new role: owner, admin, operator, developer, viewer, auditor or visitor
         #[arg(long)]
         role: Option<holdfast_api::TokenRole>,
         /// Prompt for a new password, or read it as one line from standard input
@@ -128,9 +130,11 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
         UsersVerb::Grant { name, role, on } => {
             let request = GrantRequest { role: Some(role), on: on.required_scopes(context, global).await? };
             let done = context.write(routes::MEMBER_GRANT, &[&name], &request).await?;
-            context.form.note(&format!(
-                "Earlier logins do not gain the role. To use it, {name} logs in again: holdfast login {name} --replace"
-            ));
+            if role != TokenRole::Visitor {
+                context.form.note(&format!(
+                    "Earlier logins do not gain the role. To use it, {name} logs in again: holdfast login {name} --replace"
+                ));
+            }
             done
         }
         UsersVerb::Revoke { name, on } => {

@@ -390,6 +390,26 @@ fn preview_takes_from_production_only_what_it_asks_for() {
     assert!(bare.sleeps() && !preview("[environments.preview]\nsleep_after = false").sleeps());
 }
 
+#[test]
+fn one_line_gives_all_previews_or_all_http_routes_a_login() {
+    let routes = "routes = [
+            { host = 'shop.example', process = 'web' },
+            { host = 'shop.example', path = '/docs', process = 'web', login = false },
+            { host = 'www.shop.example', redirect_to = 'shop.example' },
+            { listen = 15432, process = 'web' },
+        ]
+        processes.web.ports = [80]";
+    let logins = |manifest: Manifest| Vec::from_iter(manifest.routes.iter().map(|route| route.login));
+    assert_eq!(logins(good(&app(&format!("login = true\n{routes}")), "prod")), [true, false, false, false]);
+
+    let text = app(&format!("{routes}\n[environments.preview]\nlogin = true"));
+    assert_eq!(logins(good(&text, "prod")), [false; 4]);
+    let preview = holdfast_manifest::parse("m", &text, Target::Preview("pr-1"), &|_| Ok(String::new()));
+    assert_eq!(logins(preview.expect("valid").0), [true, false]);
+
+    assert_errors(&format!("login = 'yes'\n{routes}"), &["3: login: expected true or false"]);
+}
+
 const DATABASE: &str = "[databases.db]\nengine = 'postgres'\nversion = 18\n";
 
 #[test]

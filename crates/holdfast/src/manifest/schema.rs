@@ -26,6 +26,9 @@ pub fn file_schema() -> Value {
     allow_form(&mut keys["image"], json!({ "type": "string" }), "A string is its `ref`.");
     allow_form(&mut keys["sleep_after"], json!({ "const": false }), "`false` keeps it awake.");
 
+    let login = "The `login` of each HTTP route that has none of its own. Absent means `false`.";
+    keys["login"] = json!({ "description": login, "type": "boolean" });
+
     for kind in ["processes", "tasks"] {
         add_short_forms(&mut keys[kind]["additionalProperties"]["properties"]);
     }

@@ -11,6 +11,7 @@ mod change_workflow;
 mod clicks;
 mod config;
 mod deletions;
+mod front_door;
 mod git;
 mod navigation;
 mod oidc_login;

@@ -66,6 +66,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         pressure: None,
         running: Vec::new(),
         asleep: Default::default(),
+        wakes: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: Default::default(),

@@ -4,7 +4,7 @@ mod faults;
 mod hosts;
 
 use crate::support::{CliExt as _, eventually, new_platform, temp_dir, wait_until};
-use holdfast_testkit::{Database, PlainResponse, Platform, Role, get_from_host};
+use holdfast_testkit::{Database, PlainResponse, Platform, Programs, Role, get_from_host};
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
@@ -215,6 +215,67 @@ generate = ["PASSWORD"]
     platform.run(&["volumes", "backup", "data", "--app", "shop"]);
     platform.run(&["volumes", "verify", "data", "--app", "shop"]);
     assert_eq!(wakes_while_asleep(), Some(before));
+}
+
+#[test]
+fn crawlers_monitors_and_maintenance_wake_nothing() {
+    let dir = temp_dir();
+    let files = [
+        ("/www/robots.txt", "Disallow: /private\n", 0o644),
+        ("/www/health", "awake", 0o644),
+        ("/www/page", "text", 0o644),
+    ];
+    let image = dir.path().join("image");
+    Programs { programs: &["/bin/true"], files: &files, ..Programs::default() }
+        .build(&image, "1")
+        .expect("an image");
+    let mut platform = new_platform(dir.path());
+    platform.start().expect("server, agent and edge");
+    let fixture = Fixture { platform, dir };
+    fixture.deploy(&format!(
+        r#"app = "wiki"
+        image = "oci:{}:1"
+        sleep_after = "1s"
+        deploy.stable = "200ms"
+        processes.web = {{ memory = "32Mi", ports = [8000], command = ["httpd", "-f", "-p", "8000", "-h", "/www"], stop_grace = "100ms" }}
+        routes = [{{ process = "web", while_asleep = [{{ path = "/health", status = 202 }}] }}]"#,
+        image.display()
+    ));
+    let platform = &fixture.platform;
+    fixture.wait_health("wiki", "asleep");
+    assert_eq!(ask_wiki(platform, "/health"), (202, String::new()));
+
+    // The edge has no answer yet, so this request wakes the app. A monitor that never pauses lets it fall asleep again.
+    let robots = (200, files[0].1.to_owned());
+    assert_eq!(ask_wiki(platform, "/robots.txt"), robots);
+    wait_until("the edge to answer for the app", || {
+        let answer = ask_wiki(platform, "/health");
+        assert!(answer.0 == 202 || answer == (200, "awake".to_owned()), "{answer:?}");
+        answer.0 == 202
+    });
+    let status = fixture.wait_health("wiki", "asleep");
+    assert!(status.contains("last woken") && status.contains("GET wiki.localhost/robots.txt"), "{status}");
+
+    let before = count_of_wakes(platform);
+    assert_eq!(ask_wiki(platform, "/robots.txt"), robots);
+    platform.run(&["maintenance", "on", "--app", "wiki"]);
+    assert_eq!(ask_wiki(platform, "/page").0, 503);
+    platform.run(&["maintenance", "off", "--app", "wiki"]);
+    assert_eq!(count_of_wakes(platform), before);
+
+    assert_eq!(ask_wiki(platform, "/page").0, 200);
+    assert_ne!(count_of_wakes(platform), before);
+}
+
+fn ask_wiki(platform: &Platform, path: &str) -> (u16, String) {
+    let answer =
+        get_from_host(platform.http_port(), "wiki.localhost", path, REQUEST_TIMEOUT).expect("an answer");
+    (answer.status, String::from_utf8_lossy(&answer.body).into_owned())
+}
+
+fn count_of_wakes(platform: &Platform) -> String {
+    let page = platform.agent_metrics_page().expect("metrics");
+    page.lines().find(|line| line.starts_with("holdfast_agent_wakes_total")).expect(&page).to_owned()
 }
 
 #[test]

@@ -20,7 +20,7 @@ use holdfast_types::{
     DurationMs,
     plan::InstanceSpec,
     run::Attached,
-    sleep::{WAKE_TIMEOUT, WakeAnswer},
+    sleep::{WAKE_TIMEOUT, WakeAnswer, WakeCause},
 };
 use std::{
     io,
@@ -77,7 +77,7 @@ impl Sessions {
                     return Problem::new(Code::StreamLimit, over.to_string()).with_hint("close one").into();
                 }
             }
-            let mut hold = shared.sleepers.hold(spec.env_id);
+            let mut hold = shared.sleepers.hold(spec.env_id, WakeCause::Session);
             match timeout(WAKE_TIMEOUT.into(), hold.answer_after(WakeAnswer::Waking)).await {
                 _ if shared.runtime.has_processes(grant.instance) => {}
                 Ok(WakeAnswer::PoolFull) => return pool_full(),

@@ -33,8 +33,8 @@ pub struct ActiveTable {
     pub ejections: AtomicU64,
     /// Notified when another table is in effect. Only [`crate::host_health::watch`] waits for it.
     pub table_replaced: Notify,
-    /// Notified at the same time, for all requests that wait for the end of a pause.
-    resumed: Notify,
+    /// Notified at the same time, for all requests and streams that wait for another table.
+    next_table: Notify,
 }
 
 impl ActiveTable {
@@ -49,7 +49,7 @@ impl ActiveTable {
             started: Instant::now(),
             ejections: AtomicU64::new(0),
             table_replaced: Notify::new(),
-            resumed: Notify::new(),
+            next_table: Notify::new(),
         }
     }
 
@@ -78,18 +78,23 @@ impl ActiveTable {
         backends.forget_unused(plan, &table.instances().collect());
         self.changed.notify_one();
         self.table_replaced.notify_one();
-        self.resumed.notify_waiters();
+        self.next_table.notify_waiters();
         table.left_out.clone()
+    }
+
+    /// Ends when another table comes into effect after this call.
+    pub fn next_table(&self) -> impl Future<Output = ()> + '_ {
+        self.next_table.notified()
     }
 
     /// Waits until the table in effect does not pause a route. It holds no table meanwhile.
     pub async fn until_resumed(&self, route: RouteId) {
         loop {
-            let resumed = self.resumed.notified();
+            let next_table = self.next_table();
             if !self.table().by_id(route).is_some_and(|route| route.is_paused) {
                 return;
             }
-            resumed.await;
+            next_table.await;
         }
     }
 

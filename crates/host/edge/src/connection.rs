@@ -28,7 +28,7 @@ use crate::{
     waker::Hold,
 };
 use holdfast_os::ConnectionUsage;
-use holdfast_types::{HostName, RouteId, limits, manifest::ProxyProtocol, proxy_header};
+use holdfast_types::{HostName, RouteId, limits, manifest::ProxyProtocol, proxy_header, sleep::WakeCause};
 use socket2::SockRef;
 use std::{
     cell::RefCell,
@@ -187,7 +187,7 @@ async fn dispatch(
     drop(table);
 
     let mut hold = Hold::default();
-    let connected = connect_when_awake(shared, route_id, &mut hold, hello.as_ref()).await;
+    let connected = connect_when_awake(shared, route_id, peer, &mut hold, hello.as_ref()).await;
     let counter = if connected.is_ok() { &counters.carried } else { &counters.closed };
     counter.fetch_add(1, Relaxed);
     match connected {
@@ -343,6 +343,7 @@ fn outcome_of_bad_hello(error: client_hello::Error) -> Outcome {
 async fn connect_when_awake(
     shared: &EdgeState,
     route: RouteId,
+    peer: &Peer,
     hold: &mut Hold,
     hello: Option<&Hello>,
 ) -> Result<Connected, Outcome> {
@@ -350,7 +351,11 @@ async fn connect_when_awake(
         // Held until the connection is counted as open: `acked_means_unused` depends on it.
         let table = shared.active.table();
         let route = table.by_id(route).ok_or(Outcome::NoRoute)?;
-        if !hold.try_enter(route.waker.as_ref()) {
+        let is_awake = hold.try_enter(route.waker.as_ref(), || WakeCause::Connection {
+            route: route.matches.to_string(),
+            client: peer.from.ip().to_string(),
+        });
+        if !is_awake {
             drop(table);
             Box::pin(hold.wait()).await.map_err(|_| Outcome::NoBackend)?;
             continue;

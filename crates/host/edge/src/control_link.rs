@@ -32,6 +32,9 @@ pub trait ControlLink: Send + Sync + 'static {
         fingerprints: Vec<Digest>,
     ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>>;
 
+    /// Exchanges the ticket of a visitor for one that expires later.
+    fn renew_ticket(&self, ticket: String) -> BoxFuture<'_, Result<String, ClientError>>;
+
     /// The URLs of the servers, the preferred one first.
     fn servers(&self) -> Vec<String> {
         Vec::new()
@@ -56,6 +59,10 @@ impl ControlLink for holdfast_api::NodeClient {
         fingerprints: Vec<Digest>,
     ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
         async move { Self::certificates(self, &fingerprints).await }.boxed()
+    }
+
+    fn renew_ticket(&self, ticket: String) -> BoxFuture<'_, Result<String, ClientError>> {
+        Self::renew_ticket(self, ticket).boxed()
     }
 
     fn servers(&self) -> Vec<String> {

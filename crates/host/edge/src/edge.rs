@@ -6,6 +6,7 @@ use crate::{
     backend_connect::BACKEND_CONNECT,
     body_buffer::Room,
     certificates::{Certificates, store::CertificateStore},
+    compression::{Compression, ENCODERS_MAX},
     config::Config,
     connection_labels::Source,
     console::Console,
@@ -18,6 +19,7 @@ use crate::{
     plan_store,
     request_shares::{self, Streams},
     reserved_ports::Ports,
+    sessions::{Renewals, Sessions},
     signal::{RaiseOnDrop, Signal},
     state::EdgeState,
     udp,
@@ -64,6 +66,7 @@ pub struct Edge {
     tls: Option<TcpListener>,
     link: Option<Arc<dyn ControlLink>>,
     certificates: CertificateStore,
+    renewals: Renewals,
     /// `None` for an edge that serves no metrics.
     metrics_token: Option<TokenFile>,
 }
@@ -104,6 +107,7 @@ impl Edge {
         own_ports.extend(tls_address.map(|address| address.port()));
         own_ports.extend(config.metrics.map(|address| address.port()));
 
+        let (sessions, renewals) = Sessions::new();
         let shared = Arc::new(EdgeState {
             active: ActiveTable::new(),
             meter: Meter::default(),
@@ -111,6 +115,8 @@ impl Edge {
             udp_sessions: ConnectionPool::new("UDP sessions", config.max_connections.min(udp::SESSIONS_MAX)),
             streams: Streams::new(config.max_connections),
             buffer_space: Room::new(config.data_dir.clone(), config.buffer_bytes),
+            compression: Compression::new(ENCODERS_MAX),
+            sessions,
             connections: TaskTracker::new(),
             worker_turn: AtomicUsize::new(0),
             acceptors: TaskTracker::new(),
@@ -130,7 +136,7 @@ impl Edge {
             config,
         });
         let follower = Follower::new(Arc::clone(&shared), plans);
-        Ok(Self { shared, follower, tls, link, certificates: certificate_store, metrics_token })
+        Ok(Self { shared, follower, tls, link, certificates: certificate_store, renewals, metrics_token })
     }
 
     /// A view of this edge that outlives [`Edge::run`].
@@ -143,7 +149,7 @@ impl Edge {
     ///
     /// The lease is still renewed during that wait, so that the control plane knows which instances have connections.
     pub async fn run(self, shutdown: CancellationToken) {
-        let Self { shared, mut follower, tls, link, certificates, metrics_token } = self;
+        let Self { shared, mut follower, tls, link, certificates, renewals, metrics_token } = self;
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         // These guards end all tasks, even if this future is dropped.
@@ -173,6 +179,7 @@ impl Edge {
                 plan_follower::renew_lease(Arc::clone(&shared), Arc::clone(&link), Arc::clone(&reopen));
             tasks.spawn(stop.clone().run_until_cancelled_owned(renew));
             tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.run(Arc::clone(&link))));
+            tasks.spawn(stop.clone().run_until_cancelled_owned(renewals.run(Arc::clone(&link))));
             tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run(link, reopen)));
         }
 

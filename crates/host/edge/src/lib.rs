@@ -12,10 +12,14 @@
 //!   plan ([`active_table`]). The lease lists instances that still have open connections, other than WebSockets and event
 //!   streams.
 //! - The backends of a host that does not answer are tried last, whatever the plan says ([`host_health`]).
-//! - A new plan closes no open connection and no listener that it still contains.
+//! - A new plan closes no listener that it still contains, and no open connection but the streams of visitors whom it no
+//!   longer admits.
+//! - A route with a login serves only [`visitors`] of the plan in effect. An edge checks their [`sessions`] by itself, and
+//!   cannot make one.
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).
 //! - Only a trusted proxy can name another client, and no instance is one ([`trusted_proxies`]).
-//! - A request to an environment that may sleep is sent only while its agent keeps that awake ([`waker`]).
+//! - A request to an environment that may sleep is sent only while its agent keeps that awake ([`waker`]), unless its
+//!   path is one that must not wake it.
 //! - What an instance answers is counted and reported, and never changes where requests go ([`answers`]).
 //! - No connection depends on the control plane ([`plan_follower`]).
 //!
@@ -37,6 +41,7 @@ mod certificates;
 mod client_hello;
 mod client_timeouts;
 mod closed_routes;
+mod compression;
 mod config;
 mod connection;
 mod connection_labels;
@@ -59,8 +64,10 @@ mod public_addresses;
 mod relay;
 mod request_shares;
 mod reserved_ports;
+mod robots;
 mod route_counters;
 mod routing_table;
+mod sessions;
 mod signal;
 mod state;
 mod sticky_sessions;
@@ -68,6 +75,7 @@ mod target_ejection;
 mod traffic;
 mod trusted_proxies;
 mod udp;
+mod visitors;
 mod waker;
 
 pub use config::Config;

@@ -158,6 +158,10 @@ fn write_http(page: &mut Page, shared: &EdgeState, table: &Table, routes_max: us
         "Lines of access logs that were not delivered.",
         shared.access_log.dropped(),
     );
+    let compression = &shared.compression;
+    page.counter("http_compressed_total", "Responses that were compressed.", read(&compression.compressed));
+    let help = "Responses that stayed uncompressed, because the edge was busy.";
+    page.counter("http_compression_skipped_total", help, read(&compression.skipped));
     let refused =
         REFUSALS.iter().zip(&shared.meter.refused).map(|(status, count)| (status, count.load(Relaxed)));
     page.by("http_unrouted_total", "counter", "Requests that got no route, by status.", "status", refused);
@@ -177,6 +181,20 @@ fn write_http(page: &mut Page, shared: &EdgeState, table: &Table, routes_max: us
                 "http_requests_total",
                 &[("route", id), ("host", host), ("class", class)],
                 count.load(Relaxed),
+            );
+        }
+    }
+
+    let help = "Requests of an HTTP route that the edge has answered in place of the app, by the reason.";
+    page.head("http_edge_answers_total", "counter", help);
+    for (id, host, counters) in &routes {
+        for (reason, count) in
+            [("maintenance", &counters.maintenance_pages), ("asleep", &counters.sleep_answers)]
+        {
+            page.line(
+                "http_edge_answers_total",
+                &[("route", id), ("host", host), ("reason", reason)],
+                read(count),
             );
         }
     }

@@ -414,6 +414,7 @@ fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
         pressure: None,
         running: Vec::new(),
         asleep: Default::default(),
+        wakes: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: BTreeMap::new(),

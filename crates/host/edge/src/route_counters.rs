@@ -1,6 +1,6 @@
 //! What an edge counts and learns about a route, across plans.
 
-use crate::{answers::RouteAnswers, password_guesses::Guesses, relay::Side};
+use crate::{answers::RouteAnswers, password_guesses::Guesses, relay::Side, robots::RobotsAnswers};
 use holdfast_os::metrics::Histogram;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -39,12 +39,18 @@ pub struct RouteCounters {
     pub in_progress: AtomicU32,
     /// Responses with a status of 1xx to 5xx.
     pub responses: [AtomicU64; 5],
+    /// Requests that got the maintenance page. They are not among the responses.
+    pub maintenance_pages: AtomicU64,
+    /// Requests that the edge has answered for a sleeping app. They are not among the responses.
+    pub sleep_answers: AtomicU64,
     /// The time from the head of a request to that of its response.
     pub latency: Histogram,
     /// What its instances have answered lately.
     pub answers: Mutex<RouteAnswers>,
     /// The recent guesses at its password.
     pub guesses: Mutex<Guesses>,
+    /// What its app has last answered for `/robots.txt`.
+    pub robots: Mutex<RobotsAnswers>,
 }
 
 impl RouteCounters {

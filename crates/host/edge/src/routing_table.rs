@@ -10,12 +10,13 @@
 
 use crate::{
     backend::Backends, reserved_ports::Reserved, route_counters::RouteCounters, target_ejection::Target,
-    waker::Waker,
+    visitors::Visitors, waker::Waker,
 };
 use holdfast_os::{ClientAddress, SharedPool};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     limits::HOLDFAST_UDP_PORTS,
+    maintenance::MaintenancePlan,
     manifest::{HttpOptions, HttpVersion, PasswordHash, ProxyProtocol, RouteMode, RouteRules},
     plan::{Backend, EdgePlan, EdgeRoute, RouteMatch},
     plan_lineage::PlanVersion,
@@ -24,7 +25,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
     net::IpAddr,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 use tokio::sync::Notify;
 
@@ -37,6 +38,10 @@ pub struct Table {
     pub name: PlanVersion,
     /// Parts of the plan that are not used.
     pub left_out: Vec<LeftOut>,
+    /// See [`EdgePlan::has_1_1_defaults`].
+    pub has_1_1_defaults: bool,
+    /// Who may visit the routes that have a login.
+    pub visitors: Visitors,
     routes: BTreeMap<RouteId, Arc<Route>>,
     tls: HashMap<HostName, Arc<Route>>,
     /// TCP and UDP routes.
@@ -73,6 +78,11 @@ impl Paths {
         self.0.iter().find(|(prefix, _)| matches_in_any_case(prefix, path)).map(|(_, route)| &**route)
     }
 
+    /// All routes, those with the longest prefix first.
+    pub fn iter(&self) -> impl Iterator<Item = &Route> {
+        self.0.iter().map(|(_, route)| &**route)
+    }
+
     /// Whether some route serves only some clients.
     pub fn is_restricted(&self) -> bool {
         self.0.iter().any(|(_, route)| route.rules.is_restricted())
@@ -106,6 +116,8 @@ pub struct Route {
     pub rules: RouteRules,
     /// The hash for `basic_auth` in its rules. Without one, such a route is closed.
     pub password: Option<PasswordHash>,
+    /// Present while its environment is in maintenance.
+    pub maintenance: Option<MaintenancePlan>,
     /// Whether a user has stopped its process.
     pub is_stopped: bool,
     /// Whether its requests wait for a later plan, because its environment moves.
@@ -120,6 +132,16 @@ pub struct Route {
     pub counters: Arc<RouteCounters>,
     /// For an HTTP route: the upper half of its `max_connections`; see [`crate::request_shares`].
     pub requests: SharedPool<ClientAddress>,
+}
+
+impl Route {
+    /// The prefix of the paths that an HTTP route matches; `/` for any other route.
+    pub fn prefix(&self) -> &str {
+        match &self.matches {
+            RouteMatch::Http { path, .. } => path.as_str(),
+            RouteMatch::Tls { .. } | RouteMatch::Tcp { .. } | RouteMatch::Udp { .. } => "/",
+        }
+    }
 }
 
 /// The instances of a route's environment, as the edge recognises them among clients. Empty for an open route.
@@ -206,6 +228,8 @@ impl Table {
             generation: Generation::ZERO,
             name: PlanVersion::default(),
             left_out: Vec::new(),
+            has_1_1_defaults: false,
+            visitors: Visitors::default(),
             routes: BTreeMap::new(),
             http: HashMap::new(),
             wildcards: HashMap::new(),
@@ -227,6 +251,8 @@ impl Table {
         table.generation = plan.generation;
         table.name = plan.name();
         table.reserved.clone_from(&reserved.names);
+        table.has_1_1_defaults = plan.has_1_1_defaults;
+        table.visitors = plan.login.as_ref().map(Visitors::of).unwrap_or_default();
 
         let mut taken = BTreeSet::new();
         for (id, route) in &plan.routes {
@@ -258,16 +284,22 @@ impl Table {
                 }
             }
 
+            let waker = backends.waker(route);
+            if let Some(waker) = &waker {
+                waker.may_send_requests.store(plan.has_1_1_defaults, Relaxed);
+            }
+
             table.insert(Arc::new(Route {
                 id: *id,
                 env: route.env,
                 matches: route.matches.clone(),
-                options: route.http,
+                options: HttpOptions { compress: route.http.compress && plan.has_1_1_defaults, ..route.http },
                 rules: route.rules.clone(),
                 password: route.password.clone(),
+                maintenance: plan.maintenance.get(&route.env).cloned(),
                 is_stopped: route.is_stopped,
                 is_paused: route.is_paused,
-                waker: backends.waker(route),
+                waker,
                 own_instances: OwnInstances::of(route),
                 backends: own_backends,
                 counters: backends.route(*id),

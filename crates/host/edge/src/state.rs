@@ -2,8 +2,8 @@
 
 use crate::{
     access_log::AccessLog, active_table::ActiveTable, body_buffer::Room, certificates::Certificates,
-    config::Config, console::Console, local_instances::LocalInstances, meter::Meter, request_shares::Streams,
-    reserved_ports::Ports, signal::Signal,
+    compression::Compression, config::Config, console::Console, local_instances::LocalInstances,
+    meter::Meter, request_shares::Streams, reserved_ports::Ports, sessions::Sessions, signal::Signal,
 };
 use holdfast_os::{ConnectionPool, SimRandom};
 use parking_lot::Mutex;
@@ -40,6 +40,8 @@ pub(crate) struct EdgeState {
     pub udp_sessions: ConnectionPool,
     pub streams: Streams,
     pub buffer_space: Arc<Room>,
+    pub compression: Compression,
+    pub sessions: Sessions,
     pub connections: TaskTracker,
     /// Counts connections, to choose the worker of each.
     pub worker_turn: AtomicUsize,

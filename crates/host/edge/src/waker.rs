@@ -11,11 +11,18 @@ use futures_util::future::join_all;
 use holdfast_types::{
     DurationMs, EnvId,
     limits::WAKE_PORT,
-    sleep::{WAKE_TIMEOUT, WakeAnswer, wake_socket},
+    sleep::{REQUEST_MARK, WAKE_TIMEOUT, WakeAnswer, WakeCause, WakeRequest, wake_socket},
 };
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     sync::Notify,
@@ -68,7 +75,16 @@ pub struct Waker {
     hosts: Vec<Arc<Host>>,
     usage: Mutex<Usage>,
     changed: Notify,
+    /// Whether all agents understand a [`WakeRequest`].
+    pub may_send_requests: AtomicBool,
+    /// When the agents were last asked whether the environment sleeps, and whether it did.
+    last_query: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
+
+/// A connection to an agent, on this machine or another.
+trait AgentStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> AgentStream for T {}
 
 #[derive(Debug, Default)]
 struct Usage {
@@ -88,16 +104,52 @@ impl Usage {
 
 impl Waker {
     pub fn new(env: EnvId, hosts: Vec<Arc<Host>>) -> Self {
-        Self { env, hosts, usage: Mutex::default(), changed: Notify::new() }
+        Self {
+            env,
+            hosts,
+            usage: Mutex::default(),
+            changed: Notify::new(),
+            may_send_requests: AtomicBool::new(false),
+            last_query: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Counts a request.
-    fn enter(self: &Arc<Self>) -> Status {
+    /// Whether the agents say that the environment sleeps or is still waking. That neither wakes it nor keeps it awake.
+    /// An answer that is at most `age_max` old is used again.
+    pub async fn is_asleep(&self, age_max: Duration) -> bool {
+        let wanted_at = Instant::now();
+        if self.status() == Status::Awake {
+            return false;
+        }
+
+        let mut last_query = self.last_query.lock().await;
+        if let Some((asked_at, is_asleep)) = *last_query
+            && asked_at + age_max >= wanted_at
+        {
+            return is_asleep;
+        }
+
+        let asked_at = Instant::now();
+        let answers = join_all(self.hosts.iter().map(|host| timeout(AGENT_TIMEOUT, self.query(host)))).await;
+        let is_asleep =
+            answers.iter().all(|answer| matches!(answer, Ok(Ok(WakeAnswer::Asleep | WakeAnswer::Waking))));
+        *last_query = Some((asked_at, is_asleep));
+        is_asleep
+    }
+
+    async fn query(&self, host: &Host) -> io::Result<WakeAnswer> {
+        let mut agent = connect(host).await?;
+        agent.write_all(&encode(&WakeRequest::Query { env: self.env })).await?;
+        Ok(WakeAnswer::from_byte(agent.read_u8().await?).ok_or(io::ErrorKind::InvalidData)?)
+    }
+
+    /// Counts a request. `cause` is called only for the first of them.
+    fn enter(self: &Arc<Self>, cause: impl FnOnce() -> WakeCause) -> Status {
         let mut usage = self.usage.lock();
         usage.open += 1;
         if usage.statuses.is_empty() {
             usage.statuses = vec![Status::Waking; self.hosts.len()];
-            tokio::spawn(Arc::clone(self).keep_awake());
+            tokio::spawn(Arc::clone(self).keep_awake(cause().bounded()));
         }
         usage.status()
     }
@@ -112,9 +164,15 @@ impl Waker {
         self.usage.lock().status()
     }
 
-    async fn keep_awake(self: Arc<Self>) {
+    async fn keep_awake(self: Arc<Self>, cause: WakeCause) {
+        let request = if self.may_send_requests.load(Relaxed) {
+            encode(&WakeRequest::Hold { env: self.env, cause })
+        } else {
+            self.env.as_u128().to_be_bytes().to_vec()
+        };
+
         tokio::select! {
-            _ = join_all((0..self.hosts.len()).map(|index| self.hold_on(index))) => {}
+            _ = join_all((0..self.hosts.len()).map(|index| self.hold_on(index, &request))) => {}
             () = self.idle() => {}
         }
     }
@@ -133,33 +191,23 @@ impl Waker {
     }
 
     /// Keeps a connection to the agent of one host.
-    async fn hold_on(&self, index: usize) {
-        while let Err(error) = self.connect(index).await {
+    async fn hold_on(&self, index: usize, request: &[u8]) {
+        while let Err(error) = self.follow(index, request).await {
             tracing::debug!(env = %self.env, %error, "the agent of a sleeping app does not answer");
             self.set_status(index, Status::NoAgent);
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn connect(&self, index: usize) -> io::Result<()> {
-        let host = &self.hosts[index];
-        if !host.is_remote() {
-            let agent = agent_socket::connect(&wake_socket(host.prefix)).await?;
-            return self.follow(index, agent).await;
-        }
-        let agent = timeout(AGENT_TIMEOUT, dial((host.address(), WAKE_PORT).into(), true)).await??;
-        SockRef::from(&agent).set_tcp_keepalive(&KEEPALIVE)?;
-        self.follow(index, agent).await
-    }
-
-    /// Names the environment, and notes the answers until the connection fails.
-    async fn follow(&self, index: usize, mut agent: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-        agent.write_u128(self.env.as_u128()).await?;
+    /// Asks for a hold, and notes the answers until the connection fails.
+    async fn follow(&self, index: usize, request: &[u8]) -> io::Result<()> {
+        let mut agent = connect(&self.hosts[index]).await?;
+        agent.write_all(request).await?;
         let mut byte = timeout(AGENT_TIMEOUT, agent.read_u8()).await??;
         loop {
             let status = match WakeAnswer::from_byte(byte).ok_or(io::ErrorKind::InvalidData)? {
                 WakeAnswer::Awake => Status::Awake,
-                WakeAnswer::Waking => Status::Waking,
+                WakeAnswer::Waking | WakeAnswer::Asleep => Status::Waking,
                 WakeAnswer::PoolFull => Status::PoolFull,
             };
             self.set_status(index, status);
@@ -175,6 +223,26 @@ impl Waker {
     }
 }
 
+async fn connect(host: &Host) -> io::Result<Box<dyn AgentStream>> {
+    if !host.is_remote() {
+        return Ok(Box::new(agent_socket::connect(&wake_socket(host.prefix)).await?));
+    }
+
+    let sends_first = true;
+    let agent = timeout(AGENT_TIMEOUT, dial((host.address(), WAKE_PORT).into(), sends_first)).await??;
+    SockRef::from(&agent).set_tcp_keepalive(&KEEPALIVE)?;
+    Ok(Box::new(agent))
+}
+
+/// The bytes of a request, as [`holdfast_types::sleep`] describes them.
+fn encode(request: &WakeRequest) -> Vec<u8> {
+    let json = serde_json::to_vec(request).expect("a request is plain data");
+    let mut bytes = REQUEST_MARK.to_be_bytes().to_vec();
+    bytes.extend((json.len() as u16).to_be_bytes());
+    bytes.extend(json);
+    bytes
+}
+
 /// What one request or connection has of the [`Waker`] of its route. It keeps the environment awake until it is dropped.
 #[derive(Debug, Default)]
 pub struct Hold {
@@ -187,8 +255,9 @@ pub struct Hold {
 
 impl Hold {
     /// Holds the waker that the route has now. Returns whether instances may be tried; otherwise call [`Hold::wait`].
-    pub fn try_enter(&mut self, waker: Option<&Arc<Waker>>) -> bool {
-        let status = waker.map(Waker::enter);
+    /// `cause` describes the request, in case it wakes the environment.
+    pub fn try_enter(&mut self, waker: Option<&Arc<Waker>>, cause: impl FnOnce() -> WakeCause) -> bool {
+        let status = waker.map(|waker| waker.enter(cause));
         if let Some(before) = std::mem::replace(&mut self.waker, waker.cloned()) {
             before.leave();
         }
@@ -227,7 +296,9 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.try_enter(None);
+        if let Some(waker) = &self.waker {
+            waker.leave();
+        }
     }
 }
 
@@ -277,7 +348,7 @@ mod tests {
 
         let waker = Arc::new(Waker::new(ENV, vec![host]));
         let mut hold = Hold::default();
-        hold.try_enter(Some(&waker));
+        hold.try_enter(Some(&waker), || WakeCause::Visitor);
 
         let (mut edge, _) = impostor.accept().await.expect("a connection");
         let _closed_already = edge.write_u8(WakeAnswer::PoolFull as u8).await;
@@ -293,7 +364,7 @@ mod tests {
 
         let waker = Arc::new(Waker::new(ENV, vec![host]));
         let mut hold = Hold::default();
-        hold.try_enter(Some(&waker));
+        hold.try_enter(Some(&waker), || WakeCause::Visitor);
 
         let (mut edge, _) = agent.accept().await.expect("a connection");
         assert_eq!(edge.read_u128().await.expect("an environment"), ENV.as_u128());

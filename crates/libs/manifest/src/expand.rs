@@ -121,6 +121,7 @@ pub(super) fn expand<'a>(
         merge(&mut root, overlay);
     }
     remove_if_false(&mut root, "sleep_after");
+    expand_login(&mut root, report);
 
     // A task gets the volumes of the process that it is `like`. Look those processes up before `inherit`, which removes
     // the `like` keys.
@@ -165,6 +166,22 @@ pub(super) fn expand<'a>(
         }
     }
     (root, builds)
+}
+
+/// Passes `login` from the top of the manifest to each HTTP route that leads to a process and has no `login` of its own.
+fn expand_login(root: &mut Value<'_>, report: &mut Report<'_>) {
+    let Some(login) = take(root, "login") else { return };
+    if !login.get_ref().is_bool() {
+        report.add_problem(&login.span(), "expected true or false".to_owned());
+        return;
+    }
+
+    for route in elements(get(root, "routes")) {
+        let has_own_rule = ["login", "redirect_to"].iter().any(|key| route.get_ref().get(*key).is_some());
+        if is_http(route) && !has_own_rule {
+            insert(route, "login", login.clone());
+        }
+    }
 }
 
 /// Removes a key whose value is `false`, which means the same as no value.

@@ -34,6 +34,7 @@ mod slot;
 mod tasks;
 mod threads;
 mod ticks;
+pub mod visit_tickets;
 
 pub use crate::failpoint::Failpoint;
 #[cfg(target_os = "linux")]

@@ -58,6 +58,12 @@ pub struct RouteRow {
     /// The user name that clients must give, and the name of the secret with their password; absent means none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basic_auth: Option<BasicAuth>,
+    /// Whether visitors must log in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub login: bool,
+    /// With `login`: the paths that need none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_paths: Vec<PathPrefix>,
     /// How connections are matched to it.
     pub mode: RouteMode,
     /// The host name of an `http` or `tls` route.
@@ -164,6 +170,14 @@ impl RouteRow {
         let target = match &self.basic_auth {
             Some(BasicAuth { user, secret }) => format!("{target}, for {user} with the password in {secret}"),
             None => target,
+        };
+        let target = match (self.login, &self.public_paths[..]) {
+            (false, _) => target,
+            (true, []) => format!("{target}, after a login"),
+            (true, [one]) => format!("{target}, after a login except for {one}"),
+            (true, [first, more @ ..]) => {
+                format!("{target}, after a login except for {first} and {} more", more.len())
+            }
         };
         match &self.allow_from[..] {
             [] => target,

@@ -50,6 +50,12 @@ pub struct EnvStatus {
     /// The time at which the environment is deleted, if it is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
+    /// Present while the environment is in maintenance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<crate::MaintenanceStatus>,
+    /// What has woken the environment last, if it may sleep. Its host forgets that when its agent restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_wake: Option<holdfast_types::sleep::Wake>,
     /// The release that it runs or is deploying.
     pub release: Option<ReleaseRow>,
     /// The newest deploy of the environment, whether or not it has ended.

@@ -46,6 +46,7 @@ pub mod local_socket;
 mod log_filter;
 mod log_merge;
 mod logs;
+mod maintenance;
 pub mod memory_caps;
 mod microvms;
 mod moves;
@@ -81,6 +82,7 @@ mod tokens;
 mod undelete;
 pub mod upgrades;
 mod users;
+mod visits;
 pub mod volume_copy;
 mod volumes;
 mod webhooks;
@@ -153,6 +155,7 @@ pub use logs::{
     LogContent, LogEnding, LogEvent, LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery,
     RemoteLogsAsk, log_lines,
 };
+pub use maintenance::{MaintenanceLinks, MaintenanceStatus};
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use moves::{
     DrainMoveRequest, DrainPlanQuery, MovePauseRequest, MovePlan, MoveQuery, MoveRequest, MoveRow, MoveState,
@@ -206,6 +209,7 @@ pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
     PersonRow,
 };
+pub use visits::{Visit, VisitQuery, VisitTicket};
 pub use volumes::{
     BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, NodeBackupStore,
     VolumeAttachRequest, VolumeAttachment, VolumeDeleteRequest, VolumeGrowRequest, VolumeProblem,

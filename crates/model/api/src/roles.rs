@@ -42,12 +42,21 @@ pub enum TokenRole {
     Viewer,
     /// Reads events, requests, the audit log, users and tokens.
     Auditor,
+    /// Visits the routes that have a login, and reads nothing.
+    Visitor,
 }
 
 impl TokenRole {
     /// All roles, the most privileged first.
-    pub const ALL: [Self; 6] =
-        [Self::Owner, Self::Admin, Self::Operator, Self::Developer, Self::Viewer, Self::Auditor];
+    pub const ALL: [Self; 7] = [
+        Self::Owner,
+        Self::Admin,
+        Self::Operator,
+        Self::Developer,
+        Self::Viewer,
+        Self::Auditor,
+        Self::Visitor,
+    ];
 
     /// The name of the role in the API and on the command line.
     pub const fn as_str(self) -> &'static str {
@@ -58,6 +67,7 @@ impl TokenRole {
             Self::Developer => "developer",
             Self::Viewer => "viewer",
             Self::Auditor => "auditor",
+            Self::Visitor => "visitor",
         }
     }
 }

@@ -14,8 +14,17 @@ use serde_json::{Value, json};
 /// The digits that are shown of the hash of a file.
 const HASH_DIGITS: usize = 12;
 /// The keys of a route that are in none of its tables. Before one of these, `.http` is the end of the route's path.
-const ROUTE_KEYS: [&str; 7] =
-    ["process", "redirect_to", "allow_from", "port", "mode", "listen", "proxy_protocol"];
+const ROUTE_KEYS: [&str; 9] = [
+    "process",
+    "redirect_to",
+    "allow_from",
+    "login",
+    "public_paths",
+    "port",
+    "mode",
+    "listen",
+    "proxy_protocol",
+];
 
 /// The changes to one process, task, route or volume, or to one other table of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +69,9 @@ fn locate(path: &str) -> (Kind, &str, &str) {
         "processes" => (Kind::Process, name, key),
         "tasks" => (Kind::Task, name, key),
         "volumes" => (Kind::Volume, name, key),
+        "routes" if let Some(end) = rest.rfind(".while_asleep./") => {
+            (Kind::Route, &rest[..end], &rest[end + 1..])
+        }
         "routes" => {
             // A route is named by its host, which has dots, so the key is found from the end.
             let (mut name, key) = rest.rsplit_once('.').unwrap_or((rest, ""));
@@ -251,6 +263,7 @@ impl Field<'_> {
     fn lost_protection(&self) -> Option<String> {
         match self.key {
             "basic_auth.user" => Some("it had a password".to_owned()),
+            "login" => Some("it had a login".to_owned()),
             "allow_from" => Some(format!("it was open only to {}", self.before?)),
             _ => None,
         }

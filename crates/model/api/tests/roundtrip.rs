@@ -121,6 +121,8 @@ impl Seed {
             process: self.maybe(self.name.clone()),
             port: self.maybe(self.name.clone()),
             basic_auth: None,
+            login: self.some,
+            public_paths: self.maybe("/hooks".parse().expect("valid")).into_iter().collect(),
             redirect_to: self.maybe(self.text.clone()),
             allow_from: self.maybe(self.text.clone()).into_iter().collect(),
             mode: if self.some { RouteMode::Tls } else { RouteMode::Tcp },
@@ -211,6 +213,7 @@ proptest! {
         same(EnvStatus {
             id: EnvId::from_u128(seed.bits), org: seed.name.clone(), app: seed.name.clone(), env: seed.name.clone(),
             release: seed.maybe(seed.release()), deploy: seed.maybe(seed.deploy()), expires: None,
+            maintenance: None, last_wake: None,
             serving: None, web_port: None, depends_on: [(seed.name.clone(), vec![seed.name.clone()])].into(),
             processes: vec![ProcessStatus {
                 process: seed.name.clone(), desired: seed.small(), stopped: seed.some, placed: 1, ready: 2, current: 3, starting: 4,

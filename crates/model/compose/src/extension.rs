@@ -192,8 +192,8 @@ impl Translator<'_> {
             match name.as_str() {
                 // These keys were merged when the routes and the volumes were translated.
                 "routes" | "volumes" => {}
-                // This key is a plain value, so it goes at the top of the manifest and not into a table of its own.
-                "sleep_after" => {
+                // These keys are plain values, so they go at the top of the manifest and not into tables of their own.
+                "sleep_after" | "login" => {
                     let mut table = Table::new(TOP, Vec::new(), &node.at);
                     let top_level_path = [];
                     if let Some(value) = self.manifest_value(node, &top_level_path) {
@@ -210,8 +210,7 @@ impl Translator<'_> {
     fn extend_table(&mut self, name: &str, node: &Node, tables: &mut Vec<Table>) {
         let Some(heading) = HEADINGS.into_iter().find(|heading| heading.trim_matches(['[', ']']) == name)
         else {
-            let expected =
-                "routes, volumes, tasks, network, deploy, config, secrets, environments or sleep_after";
+            let expected = "routes, volumes, tasks, network, deploy, config, secrets, environments, login or sleep_after";
             self.refuse(
                 &node.at,
                 format!("`{name}` is unknown in x-holdfast at the top; expected {expected}"),

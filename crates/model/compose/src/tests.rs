@@ -475,3 +475,13 @@ fn sleep_after_and_keep_awake_reach_the_manifest() {
     let text = run(&[("compose.yaml", compose.as_str())], &[]).expect("valid").text;
     check(&text, &["sleep_after = \"15m\"", "keep_awake = true"]);
 }
+
+#[test]
+fn login_and_answers_during_sleep_reach_the_manifest() {
+    let route =
+        "{ public_paths: [/hooks], while_asleep: [{ path: /up, status: 204 }], http: { compress: false } }";
+    let compose = web(&format!("expose: [8000]\n    x-holdfast: {{ routes: [{route}] }}"))
+        + "\nx-holdfast: { login: true }";
+    let text = run(&[("compose.yaml", compose.as_str())], &[]).expect("valid").text;
+    check(&text, &["login = true", "\"/hooks\"", "status = 204", "compress = false"]);
+}

@@ -307,7 +307,12 @@ fn upload(
         few => few.iter().map(HostPattern::as_str).collect::<Vec<_>>().join(", "),
     };
     let event = CertificateEvent::Uploaded { org, certificate: certificate.clone() };
-    let summary = format!("uploaded a certificate for {name_list}, valid until {not_after}");
+    let mut summary = format!("uploaded a certificate for {name_list}, valid until {not_after}");
+    if let Some(console) = state.certificates.console.as_ref().filter(|console| names.contains(console)) {
+        summary.push_str(&format!(
+            "; the console at {console} will not use it, because it takes certificates only from ACME"
+        ));
+    }
     Ok(done(vec![Event::Certificate(event)], summary))
 }
 

@@ -112,13 +112,25 @@ pub enum Role {
     Developer,
     /// Reads what is done and by whom.
     Auditor,
+    /// Visits the routes that have a login, and reads nothing.
+    Visitor,
 }
 
 impl Role {
     /// Roles that may work on the machines.
     pub const OPERATORS: [Self; 3] = [Self::Owner, Self::Admin, Self::Operator];
     /// The roles of users and programs, from most to fewest permissions.
-    pub const PEOPLE: [Self; 6] =
+    pub const PEOPLE: [Self; 7] = [
+        Self::Owner,
+        Self::Admin,
+        Self::Operator,
+        Self::Developer,
+        Self::Viewer,
+        Self::Auditor,
+        Self::Visitor,
+    ];
+    /// Those of them that may read what is in their scope.
+    pub const READERS: [Self; 6] =
         [Self::Owner, Self::Admin, Self::Operator, Self::Developer, Self::Viewer, Self::Auditor];
 
     /// Whether this role has every permission of another role of users.
@@ -584,6 +596,8 @@ pub enum Event {
     SecondFactor(SecondFactorEvent),
     /// An incident has begun, changed or ended.
     Incident(crate::incidents::IncidentEvent),
+    /// An environment was closed to its visitors, or opened again.
+    Maintenance(crate::maintenance::MaintenanceEvent),
 }
 
 impl Event {
@@ -686,6 +700,7 @@ impl Event {
             Self::Undelete(event) => event.describe(),
             Self::SecondFactor(event) => event.describe(),
             Self::Incident(event) => event.describe(),
+            Self::Maintenance(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),

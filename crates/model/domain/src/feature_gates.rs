@@ -57,8 +57,24 @@
 //! - `EdgePlan.deposed`: the same.
 //! - `ArchiveReport.sequel`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
 //! - `Origin::Backup.sequels`: it follows from that field.
+//! - `Event::Maintenance`: [`Event::feature`]. A server asks the gate too, before it makes the key of the link.
+//! - `Role::Visitor`: [`Event::feature`] asks for it in each event that has a role.
+//! - `Route.login`: [`Event::feature`] asks for it in a new release. Only a release gives a route its rules and options.
+//! - `Route.public_paths`: the same.
+//! - `Route.while_asleep`: the same.
+//! - `RouteRules.login`: the same.
+//! - `RouteRules.public_paths`: the same.
+//! - `RouteRules.while_asleep`: the same.
+//! - `HttpOptions.compress`: the same. Edges compress nothing while the gate is closed, because no route could turn it off.
+//! - `EdgePlan.has_1_1_defaults`: `node_plans.rs` leaves it out while the gate is closed.
+//! - `EdgePlan.login`: only a route with a login sets it.
+//! - `EdgePlan.maintenance`: only `Event::Maintenance` sets it.
 
-use crate::{decide::Rejection, event::Event, state::State};
+use crate::{
+    decide::Rejection,
+    event::{Event, Role},
+    state::State,
+};
 use holdfast_types::{manifest, upgrade::ProgramVersion};
 
 /// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
@@ -100,6 +116,20 @@ impl Event {
             Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
             Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),
             Self::ReleaseCreated { manifest, .. } if manifest.volumes.iter().any(is_volume_new_in_1_1) => {
+                Some(Feature::V1_1)
+            }
+            Self::Maintenance(_) => Some(Feature::V1_1),
+            Self::ReleaseCreated { manifest, .. }
+                if manifest.routes.iter().any(manifest::Route::is_new_in_1_1) =>
+            {
+                Some(Feature::V1_1)
+            }
+            Self::RouteRulesSet { rules, .. } if rules.is_new_in_1_1() => Some(Feature::V1_1),
+            Self::RouteHttpOptionsSet { http, .. } if !http.compress => Some(Feature::V1_1),
+            Self::TokenCreated { role: Role::Visitor, .. }
+            | Self::UserAdded { role: Role::Visitor, .. }
+            | Self::UserRoleChanged { role: Role::Visitor, .. } => Some(Feature::V1_1),
+            Self::RolesSet { roles, .. } if roles.values().any(|role| *role == Role::Visitor) => {
                 Some(Feature::V1_1)
             }
             _ => None,

@@ -18,3 +18,4 @@ pub fn insert_request(requests: &mut Requests, request: RequestId, decided: Deci
 pub fn move_horizon(requests: &mut Requests, to: Timestamp) {
     requests.move_horizon(to);
 }
+pub use crate::routes::visitor_shares::{Claim, Claims};

@@ -54,6 +54,7 @@ mod instances;
 pub mod internals;
 mod lifetimes;
 mod log_backups;
+pub mod maintenance;
 pub mod memory_caps;
 pub mod microvms;
 mod network;

@@ -1,6 +1,7 @@
 //! Plans for agents and edges, derived from the state: the same state gives the same plan.
 
 use crate::{
+    feature_gates::Feature,
     routes::backends::{backend_protocol, declared, routed},
     secret_versions::Delivery,
     state::{Instance, InstanceState, Release, Route, State},
@@ -251,7 +252,8 @@ pub fn plan_version(state: &State, identity: &str, generation: Generation) -> Pl
 /// What the edge of one node is to route: that of a disabled one nothing.
 pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
     if !state.is_disabled(id) {
-        return edge_plan(state, identity);
+        let plan = edge_plan(state, identity);
+        return EdgePlan { login: state.login_plan(), maintenance: state.maintenance_plans(), ..plan };
     }
     let PlanVersion { cluster, epoch, generation, .. } = plan_version(state, identity, state.edge_generation);
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), ..EdgePlan::default() }
@@ -259,7 +261,7 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
 
 /// Whether a new HTTP route would take requests from one that serves them now: from a shorter path, or a wildcard. Edges
 /// get it with its first backend. A route that has served stays without backends: its requests are not another app's.
-/// A redirect needs no backend, and allowed ranges and passwords wait for none.
+/// A redirect needs no backend, and allowed ranges, passwords and logins wait for none.
 fn would_shadow(state: &State, route: &Route) -> bool {
     let Some(process) = &route.process else { return false };
     if !matches!(route.matches, RouteMatch::Http { .. }) || route.rules.is_restricted() {
@@ -272,6 +274,8 @@ fn would_shadow(state: &State, route: &Route) -> bool {
 }
 
 /// Builds the routing plan that all edge proxies share. `identity` identifies this cluster's log.
+///
+/// It lacks the visitors and the maintenance pages, which only [`edge_plan_of`] adds: readers of a status need neither.
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {
@@ -335,6 +339,10 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         certificates,
         challenges,
         deposed,
+        // The generation of a plan without routes does not change when the gate opens, so its content must not either.
+        has_1_1_defaults: state.supports(Feature::V1_1) && !state.routes.is_empty(),
+        login: None,
+        maintenance: BTreeMap::new(),
     }
 }
 

@@ -348,7 +348,7 @@ impl State {
     /// Whether an actor may read a namespace of configuration, by a role or by a grant to its connection.
     pub fn may_read_namespace(&self, actor: Actor, org: OrgId, path: &NamespacePath) -> bool {
         let reader = self.lender(actor, &Privilege::Namespace(path.clone()));
-        actor == Actor::System || self.has_role(reader, &Role::PEOPLE, self.named_namespace_scope(org, path))
+        actor == Actor::System || self.has_role(reader, &Role::READERS, self.named_namespace_scope(org, path))
     }
 
     /// Whether an actor may deploy every environment of an org, also those that do not exist yet.

@@ -196,6 +196,7 @@ impl State {
         self.follow_kept_resources(envelope);
         self.follow_job_memory(envelope);
         self.follow_app_names(envelope);
+        self.follow_visitors(envelope);
         self.apply_overlay(envelope);
     }
 

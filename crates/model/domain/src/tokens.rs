@@ -225,6 +225,13 @@ pub struct TokenSweep {
 }
 
 impl State {
+    /// Whether a token of a user is invalid, because that user no longer has its role anywhere.
+    pub fn exceeds_its_user(&self, token: &Token) -> bool {
+        let Some(Holder::Person(id)) = token.holder else { return false };
+        let user = self.people.get(&id).filter(|person| person.is_present());
+        !user.is_some_and(|person| person.granted.roles.values().any(|role| role.covers(token.role)))
+    }
+
     /// Forgets tokens that ended long ago. Called when a token is created.
     fn sweep_tokens(&mut self) {
         let now = self.at;

@@ -1,5 +1,5 @@
-//! The cookies of the web console. Servers set them; edges keep them from apps, because browsers send a cookie to every
-//! port of its host (RFC 6265, 8.5).
+//! Holdfast's own cookies. Edges keep all of them from apps, also those of the web console, because browsers send a
+//! cookie to every port of its host (RFC 6265, 8.5).
 
 /// The cookie of a session.
 pub const SESSION: &str = "holdfast";
@@ -7,6 +7,8 @@ pub const SESSION: &str = "holdfast";
 pub const DEVICE: &str = "holdfast-device";
 /// The cookie of a login that is in progress at a provider.
 pub const LOGIN: &str = "holdfast-login";
+/// The beginning of the names of all cookies that edges set.
+pub const EDGE_PREFIX: &str = "holdfast-visit-";
 /// The cookies' prefix over TLS. Browsers accept such a cookie only from its own host, and only over TLS.
 pub const HOST_PREFIX: &str = "__Host-";
 
@@ -15,13 +17,14 @@ pub fn pairs(header: &[u8]) -> impl Iterator<Item = &[u8]> {
     header.split(|byte| *byte == b';').map(<[u8]>::trim_ascii)
 }
 
-/// Whether a pair, or the value of a `Set-Cookie` header, is one of the console's cookies.
+/// Whether a pair, or the value of a `Set-Cookie` header, is one of Holdfast's cookies.
 pub fn is_reserved(cookie: &[u8]) -> bool {
     // Browsers send a cookie with an empty name as its value alone.
     let mut parts = cookie.split(|byte| *byte == b'=').map(<[u8]>::trim_ascii);
     let name = parts.find(|part| !part.is_empty()).unwrap_or_default();
     let name = name.strip_prefix(HOST_PREFIX.as_bytes()).unwrap_or(name);
-    [SESSION, DEVICE, LOGIN].iter().any(|reserved| reserved.as_bytes() == name)
+    name.starts_with(EDGE_PREFIX.as_bytes())
+        || [SESSION, DEVICE, LOGIN].iter().any(|reserved| reserved.as_bytes() == name)
 }
 
 #[cfg(test)]
@@ -30,9 +33,13 @@ mod tests {
 
     #[test]
     fn only_the_exact_names_are_reserved() {
-        for cookie in
-            ["holdfast=a", "__Host-holdfast=a; Secure", " holdfast-device = a", "__Host-holdfast-login="]
-        {
+        for cookie in [
+            "holdfast=a",
+            "__Host-holdfast=a; Secure",
+            " holdfast-device = a",
+            "__Host-holdfast-login=",
+            "holdfast-visit-1=a",
+        ] {
             assert!(is_reserved(cookie.as_bytes()), "{cookie}");
         }
         for cookie in ["", "a=holdfast", "myholdfast=a", "holdfast-theme=dark", "__Host-id=a; holdfast=a"] {

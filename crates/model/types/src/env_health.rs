@@ -13,6 +13,8 @@ pub enum EnvHealth {
     Asleep,
     /// A user has stopped the environment, and it needs no attention.
     Stopped,
+    /// A user has closed the environment to visitors for a while, and no fault is known.
+    Maintenance,
     /// A change is under way, and nothing has gone wrong.
     Deploying,
     /// The environment serves, but something is broken.
@@ -25,9 +27,9 @@ pub enum EnvHealth {
 }
 
 impl EnvHealth {
-    /// Whether requests are answered, and no fault is known.
+    /// Whether the app answers the requests that reach it, and no fault is known.
     pub const fn is_well(self) -> bool {
-        matches!(self, Self::Healthy | Self::Asleep)
+        matches!(self, Self::Healthy | Self::Asleep | Self::Maintenance)
     }
 }
 
@@ -37,6 +39,7 @@ impl std::fmt::Display for EnvHealth {
             Self::Healthy => "healthy",
             Self::Asleep => "asleep",
             Self::Stopped => "stopped",
+            Self::Maintenance => "maintenance",
             Self::Deploying => "deploying",
             Self::Degraded => "degraded",
             Self::Unknown => "unknown",

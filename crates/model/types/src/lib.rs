@@ -29,6 +29,7 @@ mod instance_note;
 mod label;
 pub mod limits;
 #[warn(missing_docs)]
+pub mod maintenance;
 pub mod manifest;
 mod member_role;
 pub mod memory_caps;
@@ -59,6 +60,7 @@ mod text_values;
 mod time;
 pub mod upgrade;
 mod usage;
+pub mod visit;
 pub mod volume;
 pub mod volume_move;
 pub mod wait;

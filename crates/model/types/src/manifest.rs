@@ -35,7 +35,7 @@ pub use placement::Placement;
 pub use restart::Restart;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
 pub use route_references::{RouteUrl, RouteUrls, has_route_reference, port_reference};
-pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules};
+pub use route_rules::{ClientKind, ClientRange, RedirectTarget, RouteRules, SleepAnswer, is_below_any};
 pub use schedule::Schedule;
 pub use secrets::SecretFormat;
 pub use string_values::{EnvLabel, StatusCodes};

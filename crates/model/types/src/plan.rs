@@ -261,6 +261,16 @@ pub struct EdgePlan {
     /// The primaries that their standbys have replaced, and that may still run. Edges reset the connections to them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub deposed: BTreeSet<InstanceId>,
+    /// Whether edges may do by default what version 1.0 does not: compress responses, answer for `/robots.txt`, and send
+    /// a [`WakeRequest`](crate::sleep::WakeRequest).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_1_1_defaults: bool,
+    /// Present if a route has `login`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login: Option<crate::visit::LoginPlan>,
+    /// The environments that are in maintenance.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub maintenance: BTreeMap<EnvId, crate::maintenance::MaintenancePlan>,
 }
 
 /// An ACME challenge. Edges answer it as HTTP-01 (RFC 8555, 8.3) and as TLS-ALPN-01 (RFC 8737).
@@ -557,6 +567,9 @@ pub struct Lease {
     /// The environments that are asleep. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub asleep: BTreeMap<EnvId, SleepState>,
+    /// What has woken environments last. Agents only, for those that have changed, and from time to time for all.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wakes: BTreeMap<EnvId, crate::sleep::Wake>,
     /// Notes about instances: the progress of an image pull, workers killed for memory, an ignored stop
     /// signal. At most [`crate::limits::INSTANCE_NOTES`] lines for each. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -4,10 +4,22 @@
 //! An edge sends requests to such an environment only while it has a *hold*: a connection to the agent. The edge sends the
 //! id of the environment as a big-endian `u128`. The agent sends one [`WakeAnswer`] at once, and another whenever the
 //! answer changes. The environment stays awake until the edge closes the connection.
+//!
+//! Since version 1.1 an edge sends [`REQUEST_MARK`] in place of the id, and then a [`WakeRequest`]: its length as a
+//! big-endian `u16`, and its JSON.
 
-use crate::{ByteSize, DurationMs, EnvId, InstanceId, Name};
+use crate::{ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+/// Announces a [`WakeRequest`]. No environment has this id.
+pub const REQUEST_MARK: u128 = u128::MAX;
+/// The characters of each text in a [`WakeCause`].
+const CAUSE_CHARS_MAX: usize = 120;
 
 /// How long an instance may take to become ready when its environment wakes. After that it counts as down.
 pub const WAKE_TIMEOUT: DurationMs = DurationMs::from_secs(120);
@@ -71,6 +83,99 @@ pub enum SleepState {
     PoolFull,
 }
 
+/// What an edge asks of an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WakeRequest {
+    /// Wakes an environment, and keeps it awake while the connection is open.
+    Hold { env: EnvId, cause: WakeCause },
+    /// Asks for one [`WakeAnswer`], and changes nothing.
+    Query { env: EnvId },
+}
+
+/// The last time that an environment woke.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Wake {
+    /// The time by the clock of its host.
+    pub at: Timestamp,
+    /// What has woken it.
+    pub cause: WakeCause,
+}
+
+/// What has woken an environment. As text it continues the words "woken by".
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum WakeCause {
+    /// An HTTP request.
+    Request {
+        /// The method, such as `GET`.
+        method: String,
+        /// The host and the path, without the query.
+        target: String,
+        /// The address of the client.
+        client: String,
+        /// The header `User-Agent`; empty if there was none.
+        user_agent: String,
+    },
+    /// A connection to a TLS or TCP route.
+    Connection {
+        /// The host name or port of the route.
+        route: String,
+        /// The address of the client.
+        client: String,
+    },
+    /// A request or a connection whose details are not known, or not shown.
+    Visitor,
+    /// `exec`, `shell` or `port-forward`.
+    Session,
+    /// A deploy, or a run of a task.
+    Deploy,
+}
+
+impl WakeCause {
+    /// Shortens the texts that a client has chosen, and replaces what a terminal could take for a command.
+    #[must_use]
+    pub fn bounded(self) -> Self {
+        match self {
+            Self::Request { method, target, client, user_agent } => Self::Request {
+                method: printable(&method),
+                target: printable(&target),
+                client: printable(&client),
+                user_agent: printable(&user_agent),
+            },
+            Self::Connection { route, client } => {
+                Self::Connection { route: printable(&route), client: printable(&client) }
+            }
+            other => other,
+        }
+    }
+}
+
+fn printable(text: &str) -> String {
+    let mut shown = String::new();
+    for character in text.chars().take(CAUSE_CHARS_MAX) {
+        shown.push(if character == ' ' || character.is_ascii_graphic() { character } else { '?' });
+    }
+    shown
+}
+
+impl fmt::Display for WakeCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Request { method, target, client, user_agent } if user_agent.is_empty() => {
+                write!(f, "{method} {target} from {client}")
+            }
+            Self::Request { method, target, client, user_agent } => {
+                write!(f, "{method} {target} from {client} ({user_agent:?})")
+            }
+            Self::Connection { route, client } => write!(f, "a connection to {route} from {client}"),
+            Self::Visitor => f.write_str("a visitor"),
+            Self::Session => f.write_str("exec, shell or port-forward"),
+            Self::Deploy => f.write_str("a deploy or a task"),
+        }
+    }
+}
+
 /// What an agent tells an edge about the environment that it holds. Each answer is one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -81,12 +186,16 @@ pub enum WakeAnswer {
     Awake = b'a',
     /// The pool has no room for the environment now.
     PoolFull = b'f',
+    /// The environment sleeps, or is falling asleep. Only a [`WakeRequest::Query`] gets this answer.
+    Asleep = b's',
 }
 
 impl WakeAnswer {
     /// The answer that a byte stands for, if any.
     pub fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Waking, Self::Awake, Self::PoolFull].into_iter().find(|answer| *answer as u8 == byte)
+        [Self::Waking, Self::Awake, Self::PoolFull, Self::Asleep]
+            .into_iter()
+            .find(|answer| *answer as u8 == byte)
     }
 }
 

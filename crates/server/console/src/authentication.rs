@@ -16,7 +16,7 @@ use axum::{
 };
 use holdfast_api::{Code, Whoami, routes};
 use holdfast_server_http::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
-use holdfast_types::Name;
+use holdfast_types::{HostName, Name, visit};
 use std::sync::Mutex;
 
 impl FromRequestParts<Console> for PageContext {
@@ -36,11 +36,11 @@ impl FromRequestParts<Console> for PageContext {
 
         let browser = Browser { http, headers: &headers, connection: &parts.extensions };
         let Some(csrf) = session_path::token(&parts.headers) else {
-            return Err(login::redirect_for_csrf_token(parts));
+            return Err(login::redirect_for_csrf_token(parts, &login_prompt(&url)));
         };
         let Some(session) = browser.session() else {
             let prefix = if browser.has_session_cookie() { "Your session has ended. " } else { "" };
-            return Err(login::redirect_to_login(parts, &format!("{prefix}Log in to see this page.")));
+            return Err(login::redirect_to_login(parts, &format!("{prefix}{}", login_prompt(&url))));
         };
 
         let actor = session.owner();
@@ -73,6 +73,14 @@ impl FromRequestParts<Console> for PageContext {
             included: Mutex::default(),
             freshness: Mutex::default(),
         })
+    }
+}
+
+/// Says what a login is for. The visitor of a site has come here without asking for the console.
+fn login_prompt(url: &PageUrl) -> String {
+    match url.param("host").parse::<HostName>() {
+        Ok(host) if url.path == visit::CONSOLE_PATH => format!("Log in to visit {host}."),
+        _ => "Log in to see this page.".to_owned(),
     }
 }
 

@@ -108,7 +108,7 @@ impl Tone {
     pub(crate) const fn of(health: EnvHealth) -> Self {
         match health {
             EnvHealth::Healthy => Self::Ok,
-            EnvHealth::Stopped | EnvHealth::Asleep => Self::Idle,
+            EnvHealth::Stopped | EnvHealth::Asleep | EnvHealth::Maintenance => Self::Idle,
             EnvHealth::Deploying => Self::Busy,
             EnvHealth::Degraded | EnvHealth::Unknown => Self::Warn,
             EnvHealth::Down => Self::Bad,

@@ -30,6 +30,7 @@ mod session_path;
 mod session_router;
 mod submit;
 mod submit_results;
+mod visit;
 
 use axum::{
     Router,
@@ -79,6 +80,7 @@ pub fn router(http: Http, api: Router) -> Router {
         .route("/login/{provider}/callback", get(login::finish))
         .route("/logout", post(login::logout))
         .route("/org", post(login::select_org))
+        .route(holdfast_types::visit::CONSOLE_PATH, get(visit::show))
         .route("/instances/{id}/log", get(pages::app::logs::show))
         .route(
             "/apps/{app}/{env}/shell/socket",

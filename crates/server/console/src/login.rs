@@ -45,8 +45,8 @@ pub(crate) fn redirect_to_login(parts: &Parts, why: &str) -> Response {
 
 /// Redirects a request without a CSRF token, as from a bookmark, to the login page. If the script of that page has the
 /// token, it goes back at once.
-pub(crate) fn redirect_for_csrf_token(parts: &Parts) -> Response {
-    to_login(parts, "Log in to see this page.", "&resume")
+pub(crate) fn redirect_for_csrf_token(parts: &Parts, why: &str) -> Response {
+    to_login(parts, why, "&resume")
 }
 
 fn to_login(parts: &Parts, why: &str, flag: &str) -> Response {
@@ -167,8 +167,12 @@ fn login_page(
                     aria-describedby="about-token";
             }
             p #about-token .note {
-                "Create one with " code { "holdfast tokens create NAME --role ROLE" } ". "
-                code { "holdfast up" } " prints the first."
+                @if to.starts_with(holdfast_types::visit::CONSOLE_PATH) {
+                    "Use this form only if you were given a token in place of a password."
+                } @else {
+                    "Create one with " code { "holdfast tokens create NAME --role ROLE" } ". "
+                    code { "holdfast up" } " prints the first."
+                }
             }
             button #with-token { "Log in with the token" }
         }

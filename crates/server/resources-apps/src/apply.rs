@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_api::{
-    ApplyRequest, HIDDEN_FILE, PlanAnswer, PlanQuery, ReleaseManifest, memory_caps::with_unused,
+    ApplyRequest, HIDDEN_FILE, PlanAnswer, PlanQuery, Problem, ReleaseManifest, memory_caps::with_unused,
 };
 use holdfast_domain::{
     Author, Command, Context, DeployCommand, Draft, Ports, Rejection, State, memory_caps::shortage_after,
@@ -97,6 +97,11 @@ pub(crate) async fn prepare(
     // A manifest without a draft needs no check here, because the decision refuses it later.
     if let Ok(draft) = state.draft(org, &request.env, &request.manifest, &images, ports::now(http).edges) {
         undone_changes::check_routes(&state, &Applier::new(&state, author, org, &request), &draft.manifest)?;
+    }
+
+    // The first plan with a login must have the key of tickets, or the first visitors would be turned away.
+    if request.manifest.routes.iter().any(|route| route.login) {
+        http.core.ensure_cluster_key().await.map_err(Problem::from)?;
     }
 
     let expires = request.expires;

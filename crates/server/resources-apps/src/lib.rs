@@ -19,6 +19,7 @@ mod instance_state;
 pub mod instances;
 mod keeping;
 mod logs;
+mod maintenance;
 pub mod manifest_diff;
 mod memory_caps;
 mod microvms;
@@ -36,6 +37,7 @@ mod tasks;
 mod undelete;
 mod undone_changes;
 mod variables;
+mod visits;
 pub mod volumes;
 
 pub use holdfast_server_http::handlers;
@@ -61,6 +63,11 @@ handlers! {
     MEMORY_FIT: write(memory_caps::fit),
     STOP: write(environments::stop),
     START: write(environments::start),
+    MAINTENANCE_ON: write(maintenance::start),
+    MAINTENANCE_OFF: write(maintenance::end),
+    MAINTENANCE_LINKS: read(maintenance::links),
+    VISIT: read(visits::log_in),
+    NODE_VISIT_RENEW: custom(visits::renew),
     SCHEDULE_PAUSE: write(tasks::pause_schedule),
     SCHEDULE_RESUME: write(tasks::resume_schedule),
     RESTART: write(environments::restart),

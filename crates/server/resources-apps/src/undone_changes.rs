@@ -228,5 +228,7 @@ const fn effect(opening: Opening) -> &'static str {
         Opening::PasswordReplaced => "it gets another user or password",
         Opening::RangesRemoved => "it loses allow_from",
         Opening::RangesWidened => "allow_from admits more addresses",
+        Opening::LoginRemoved => "it loses its login",
+        Opening::PathsOpened => "more of its paths need no login",
     }
 }

@@ -80,6 +80,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         pressure: None,
         running: Vec::new(),
         asleep: Default::default(),
+        wakes: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: BTreeMap::new(),

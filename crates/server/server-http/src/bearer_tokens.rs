@@ -9,10 +9,7 @@ use crate::{
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_api::Code;
-use holdfast_domain::{
-    Role, State,
-    state::{Holder, Token},
-};
+use holdfast_domain::{Role, State, state::Token};
 use holdfast_server_core::Secret;
 use holdfast_types::{Timestamp, TokenId};
 
@@ -64,12 +61,9 @@ pub(crate) fn bearer_of(state: &State, id: TokenId, now: Timestamp) -> Result<Ca
 
 /// The owner of a token. A token of a user is invalid once its role exceeds that of the user.
 pub(crate) fn of_token(state: &State, token: &Token) -> Result<Principal> {
-    if let Some(Holder::Person(id)) = token.holder {
-        let holder = state.people.get(&id).filter(|person| person.is_present());
-        if !holder.is_some_and(|person| person.granted.roles.values().any(|role| role.covers(token.role))) {
-            let detail = "the token is invalid: its role exceeds its user's current role";
-            return Err(refused(Code::Forbidden, detail));
-        }
+    if state.exceeds_its_user(token) {
+        let detail = "the token is invalid: its role exceeds its user's current role";
+        return Err(refused(Code::Forbidden, detail));
     }
 
     match (token.role, token.org, token.node) {

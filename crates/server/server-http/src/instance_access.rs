@@ -284,6 +284,7 @@ impl<'a> Targets<'a> {
             | Command::Image(_)
             | Command::Incident(_)
             | Command::Instance(_)
+            | Command::Maintenance(_)
             | Command::Microvm(_)
             | Command::Node(_)
             | Command::Overlay(_)

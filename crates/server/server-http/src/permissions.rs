@@ -14,7 +14,7 @@ pub use holdfast_server_services::roles_to_api::to_api;
 
 use Permission::{
     Arrange, Configure, Deploy, Enlarge, Exec, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs,
-    ReadServer, Review,
+    ReadServer, Review, Visit,
 };
 use holdfast_api::{
     RoleRow, TokenRole,
@@ -39,7 +39,8 @@ impl PermissionRoles for Permission {
     fn roles(self) -> &'static [Role] {
         use Role::{Admin, Auditor, Developer, Operator, Owner, Viewer};
         match self {
-            Read | Own | Review => &Role::PEOPLE,
+            Own | Visit => &Role::PEOPLE,
+            Read | Review => &Role::READERS,
             ReadLogs => &[Owner, Admin, Operator, Developer, Viewer],
             ReadServer => &[Owner, Admin, Operator, Auditor],
             ReadAccess => &[Owner, Admin, Auditor],
@@ -82,6 +83,7 @@ pub const fn from_api(role: TokenRole) -> Role {
         TokenRole::Developer => Role::Developer,
         TokenRole::Viewer => Role::Viewer,
         TokenRole::Auditor => Role::Auditor,
+        TokenRole::Visitor => Role::Visitor,
     }
 }
 
@@ -138,8 +140,8 @@ pub fn access() -> String {
          `node` is a node's credential, valid for that node only. `all` needs no credential.\n\
          The role must be held on the scope that the path names, or on one that contains it; with `any`, the answer has only\n\
          what is within the caller's scopes ([roles.md](roles.md)).\n\n\
-         | method | path | what | scope | owner | admin | operator | developer | viewer | auditor | node | all |\n\
-         |---|---|---|---|---|---|---|---|---|---|---|---|\n",
+         | method | path | what | scope | owner | admin | operator | developer | viewer | auditor | visitor | node | all |\n\
+         |---|---|---|---|---|---|---|---|---|---|---|---|---|\n",
     );
     for row in routes::ALL {
         let people =
@@ -160,9 +162,10 @@ mod tests {
     fn roles_have_expected_permissions() {
         let has = |role| Permission::ALL.into_iter().filter(|each| each.is_of(role)).collect::<Vec<_>>();
         assert_eq!(has(Role::Owner), Permission::ALL);
-        assert_eq!(has(Role::Developer), [Read, ReadLogs, Deploy, Own, Configure, Review, Exec]);
-        assert_eq!(has(Role::Viewer), [Read, ReadLogs, Own, Review]);
-        assert_eq!(has(Role::Auditor), [Read, ReadServer, ReadAccess, Own, Review]);
+        assert_eq!(has(Role::Developer), [Read, ReadLogs, Deploy, Own, Configure, Review, Exec, Visit]);
+        assert_eq!(has(Role::Viewer), [Read, ReadLogs, Own, Review, Visit]);
+        assert_eq!(has(Role::Auditor), [Read, ReadServer, ReadAccess, Own, Review, Visit]);
+        assert_eq!(has(Role::Visitor), [Own, Visit]);
         assert_eq!(Permission::Configure.roles(), holdfast_domain::state::WRITERS, "as the domain has it");
         for machine in [Role::Join, Role::Node, Role::MemberJoin] {
             assert_eq!(has(machine), []);

@@ -12,6 +12,7 @@ pub const fn to_api(role: Role) -> Option<TokenRole> {
         Role::Developer => TokenRole::Developer,
         Role::Viewer => TokenRole::Viewer,
         Role::Auditor => TokenRole::Auditor,
+        Role::Visitor => TokenRole::Visitor,
         Role::Join | Role::Node | Role::MemberJoin => return None,
     })
 }

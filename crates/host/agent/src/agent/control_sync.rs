@@ -231,6 +231,7 @@ impl AgentState {
         reconciled.wait_for(|done| *done).await.expect("the sender lives in self");
 
         let mut last_image_report: Option<(StoredImages, Instant)> = None;
+        let mut reported_wakes = BTreeMap::new();
         let mut backoff = Backoff::link();
         loop {
             // A lease lists the images only if they have changed, or were last reported a while ago.
@@ -240,7 +241,14 @@ impl AgentState {
             });
             let new_images = if is_reported { None } else { Some(images) };
 
-            let lease = self.lease(new_images.clone());
+            // So it is with wakes. All of them go with the images, because a new leader knows none.
+            let all_wakes = self.shared.sleepers.last_wakes();
+            let mut wakes = all_wakes.clone();
+            if is_reported {
+                wakes.retain(|env, wake| reported_wakes.get(env) != Some(wake));
+            }
+
+            let lease = Lease { wakes, ..self.lease(new_images.clone()) };
             let host = *self.host_usage.lock();
             let pause = match self.link.renew(&lease, host).await {
                 Ok(answer) => {
@@ -255,6 +263,7 @@ impl AgentState {
                     if let Some(images) = new_images {
                         last_image_report = Some((images, Instant::now()));
                     }
+                    reported_wakes = all_wakes;
                     answer.pause()
                 }
                 Err(error) => {
@@ -284,6 +293,7 @@ impl AgentState {
             pressure: *self.pressure.borrow(),
             running: self.running(),
             asleep: self.shared.sleepers.asleep(),
+            wakes: BTreeMap::new(),
             notes: self.notes(),
             usage: self.usage(),
             // The caps are read after `generation`, so they come from that generation's plan or a newer one.

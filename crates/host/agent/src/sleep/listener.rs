@@ -3,8 +3,11 @@
 
 use super::Sleepers;
 use holdfast_types::{
-    Backoff, DurationMs, EnvId, access_log::node_network, limits::WAKE_PORT, plan::NodePlan,
-    sleep::wake_socket,
+    Backoff, DurationMs, EnvId,
+    access_log::node_network,
+    limits::WAKE_PORT,
+    plan::NodePlan,
+    sleep::{REQUEST_MARK, WakeCause, WakeRequest, wake_socket},
 };
 use socket2::{SockRef, TcpKeepalive};
 use std::{
@@ -25,6 +28,8 @@ use tokio::{
 const HOLDS_MAX: usize = 4096;
 /// How long an edge may take to name its environment.
 const HOLD_READ_TIMEOUT: DurationMs = DurationMs::from_secs(5);
+/// The bytes of a request. Its texts are short.
+const REQUEST_BYTES_MAX: usize = 2048;
 /// The wait after a connection could not be accepted, as when no file descriptor is left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The holds of an edge whose host has died end after half a minute.
@@ -130,8 +135,11 @@ fn admit(
 }
 
 async fn serve(sleepers: Arc<Sleepers>, mut edge: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    let env = timeout(HOLD_READ_TIMEOUT.into(), edge.read_u128()).await??;
-    let mut hold = sleepers.hold(EnvId::from_u128(env));
+    let mut hold = match timeout(HOLD_READ_TIMEOUT.into(), read_request(&mut edge)).await?? {
+        WakeRequest::Hold { env, cause } => sleepers.hold(env, cause.bounded()),
+        WakeRequest::Query { env } => return edge.write_u8(sleepers.query(env) as u8).await,
+    };
+
     let mut answer = hold.answer();
     loop {
         edge.write_u8(answer as u8).await?;
@@ -140,4 +148,20 @@ async fn serve(sleepers: Arc<Sleepers>, mut edge: impl AsyncRead + AsyncWrite + 
             _closed = edge.read_u8() => return Ok(()),
         }
     }
+}
+
+/// Reads what an edge asks for, also in the form of version 1.0.
+async fn read_request(edge: &mut (impl AsyncRead + Unpin)) -> io::Result<WakeRequest> {
+    let first = edge.read_u128().await?;
+    if first != REQUEST_MARK {
+        return Ok(WakeRequest::Hold { env: EnvId::from_u128(first), cause: WakeCause::Visitor });
+    }
+
+    let length = usize::from(edge.read_u16().await?);
+    if length > REQUEST_BYTES_MAX {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut json = vec![0; length];
+    edge.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
 }

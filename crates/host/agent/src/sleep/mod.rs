@@ -14,13 +14,13 @@ mod sleeper;
 pub(crate) use sleeper::Sleeper;
 
 use holdfast_os::{
-    since_boot,
+    Clock as _, SystemClock, since_boot,
     sleep_pool::{Activity, Grant, Phase, SleepPool},
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, Timestamp,
     plan::{Change, Desired, NodePlan, Reason},
-    sleep::{SleepState, WakeAnswer},
+    sleep::{SleepState, Wake, WakeAnswer, WakeCause},
 };
 use parking_lot::Mutex;
 use sleeper::{Member, Stage};
@@ -68,6 +68,9 @@ struct Env {
     /// None if the plan does not let the environment sleep.
     grant: Option<Grant>,
     holds: usize,
+    /// What the oldest of the present holds is for.
+    held_for: Option<WakeCause>,
+    last_wake: Option<Wake>,
     members: BTreeMap<InstanceId, Member>,
 }
 
@@ -90,6 +93,28 @@ impl Env {
 
     fn admits(&self, id: InstanceId) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.admitted.contains(&id))
+    }
+
+    /// Follows a decision of the pool, and remembers the cause if the environment wakes by it.
+    fn set_grant(&mut self, grant: Option<Grant>) {
+        let was_asleep = self.grant.as_ref().is_some_and(|old| old.phase != Phase::Awake);
+        if was_asleep && grant.as_ref().is_some_and(|new| new.phase == Phase::Awake) {
+            let cause = self.held_for.clone().unwrap_or(WakeCause::Deploy);
+            self.last_wake = Some(Wake { at: SystemClock.now(), cause });
+        }
+        self.grant = grant;
+    }
+
+    fn add_hold(&mut self, cause: WakeCause) {
+        self.holds += 1;
+        self.held_for.get_or_insert(cause);
+    }
+
+    fn remove_hold(&mut self) {
+        self.holds -= 1;
+        if self.holds == 0 {
+            self.held_for = None;
+        }
     }
 
     /// Requests wait only for instances that served before the environment slept. New and failing ones are in no route.
@@ -125,7 +150,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.sleepers.change(self.env, |env| env.holds -= 1);
+        self.sleepers.change(self.env, Env::remove_hold);
     }
 }
 
@@ -144,7 +169,7 @@ impl Sleepers {
             return;
         }
 
-        let hold = self.hold(spec.env_id);
+        let hold = self.hold(spec.env_id, WakeCause::Deploy);
         self.state.lock().pool.adopt(spec.env_id, id, memory);
         self.change(spec.env_id, |env| {
             env.members.entry(id).or_insert_with(|| Member::new(spec, last)).has_memory = true
@@ -195,9 +220,25 @@ impl Sleepers {
         Some(Sleeper { sleepers: Arc::clone(self), env, id, seen })
     }
 
-    pub(crate) fn hold(self: &Arc<Self>, env: EnvId) -> Hold {
-        let seen = self.change(env, |env| env.holds += 1);
+    pub(crate) fn hold(self: &Arc<Self>, env: EnvId, cause: WakeCause) -> Hold {
+        let seen = self.change(env, |env| env.add_hold(cause));
         Hold { sleepers: Arc::clone(self), env, seen }
+    }
+
+    /// Says how an environment is, without waking it.
+    pub(crate) fn query(&self, env: EnvId) -> WakeAnswer {
+        let state = self.state.lock();
+        let Some(env) = state.envs.get(&env).map(watch::Sender::borrow) else { return WakeAnswer::Awake };
+        match &env.grant {
+            Some(grant) if grant.phase != Phase::Awake && !grant.is_refused => WakeAnswer::Asleep,
+            _ => env.answer(),
+        }
+    }
+
+    /// What has woken each environment last.
+    pub(crate) fn last_wakes(&self) -> BTreeMap<EnvId, Wake> {
+        let state = self.state.lock();
+        state.envs.iter().filter_map(|(id, env)| Some((*id, env.borrow().last_wake.clone()?))).collect()
     }
 
     /// Waits until sleepers have left the memory that the plan gives to other instances.
@@ -260,7 +301,7 @@ impl Sleepers {
             let grant = pool.grant(*id);
             if env.borrow().grant.as_ref() != grant {
                 counts.note(*id, env.borrow().grant.as_ref(), grant);
-                env.send_modify(|env| env.grant = grant.cloned());
+                env.send_modify(|env| env.set_grant(grant.cloned()));
                 self.changed.notify_one();
                 // One decision may call for the next, as when an environment without processes has made room.
                 next = Some(now());

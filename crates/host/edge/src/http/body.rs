@@ -3,9 +3,10 @@
 use super::{
     backend_pool::Borrowed,
     client_connection::Client,
+    compress::Compressing,
     error_pages::Refusal,
     exchange::Exchange,
-    http2, proxy,
+    headers, http2, proxy,
     read_ahead::{READ_AHEAD_MIN_BYTES, ReadAhead},
 };
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
     target_ejection::Lost,
 };
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
     Request, Version,
@@ -210,7 +212,10 @@ impl Uploading {
         self.is_coming = matches!(frame, Some(Ok(_)));
         self.is_received = frame.is_none();
         Poll::Ready(frame.map(|frame| {
-            let frame = frame?;
+            let mut frame = frame?;
+            if let Some(trailers) = frame.trailers_mut() {
+                headers::clean_trailers(trailers);
+            }
             let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
             self.room = self.room.checked_sub(bytes).ok_or(Refusal::TooLarge)?;
             Ok(frame)
@@ -321,6 +326,8 @@ pub enum Download {
     Stream(Box<Downloading>),
     /// The same, if it is large and its route buffers bodies.
     Ahead(ReadAhead),
+    /// One of these two, compressed.
+    Compressed(Box<Compressing>),
 }
 
 /// A response that comes from an instance.
@@ -334,6 +341,8 @@ pub struct Downloading {
     timer: Option<Pin<Box<Sleep>>>,
     /// Made when the edge first has to wait.
     host_lost: Option<Lost>,
+    /// Ends when its visitor is no longer admitted. A response that is soon over has none.
+    refused: Option<BoxFuture<'static, ()>>,
 }
 
 impl Download {
@@ -351,6 +360,10 @@ impl Download {
         let is_large = length.is_some_and(|length| large_lengths.contains(&length));
         let buffer_holders = exchange.buffer_holders;
 
+        let is_long = length.is_none_or(|length| length >= READ_AHEAD_MIN_BYTES);
+        let is_watched = exchange.is_stream || (is_long && exchange.pass.is_some());
+        let refused = if is_watched { Some(exchange.until_refused()) } else { None };
+
         let app = Box::new(Downloading {
             body,
             connection,
@@ -359,6 +372,7 @@ impl Download {
             waiting_since: None,
             timer: None,
             host_lost: None,
+            refused,
         });
         match buffer_holders {
             Some(holders) if is_large && version == Version::HTTP_11 => {
@@ -385,6 +399,12 @@ impl Download {
 impl Downloading {
     /// Polls the instance for the next frame of the response body.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+        if self.refused.as_mut().is_some_and(|refused| refused.as_mut().poll(context).is_ready()) {
+            self.refused = Some(Box::pin(std::future::ready(())));
+            self.exchange.note_refusal(Refusal::NoLongerAdmitted);
+            return Poll::Ready(Some(Err(Refusal::NoLongerAdmitted)));
+        }
+
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             // No frame is ready. Give up if the instance's host is lost, or if the response is idle for too long.
             let Borrowed { target, chosen_at, .. } = &self.connection;
@@ -419,10 +439,16 @@ impl Downloading {
 
         if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
             self.exchange.response_bytes += data.len() as u64;
+            if let Some(recorder) = &mut self.exchange.recorder {
+                recorder.add(data);
+            }
         }
         let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream();
         if is_last {
             self.connection.give_back();
+            if let Some(recorder) = &mut self.exchange.recorder {
+                recorder.finish();
+            }
         }
         Poll::Ready(frame.map(Ok))
     }
@@ -460,6 +486,7 @@ impl Body for Download {
             Self::Page(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Stream(stream) => stream.poll(context),
             Self::Ahead(ahead) => ahead.poll(context),
+            Self::Compressed(compressing) => compressing.poll(context),
         }
     }
 
@@ -468,6 +495,7 @@ impl Body for Download {
             Self::Page(text) => text.is_none(),
             Self::Stream(stream) => stream.body.is_end_stream(),
             Self::Ahead(ahead) => ahead.left == Some(0),
+            Self::Compressed(compressing) => compressing.is_end_stream(),
         }
     }
 
@@ -476,6 +504,7 @@ impl Body for Download {
             Self::Page(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Self::Stream(stream) => stream.body.size_hint(),
             Self::Ahead(ahead) => ahead.left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            Self::Compressed(_) => SizeHint::default(),
         }
     }
 }

@@ -4,9 +4,14 @@ use super::{body::Download, headers::REQUEST_ID, request_validation::Ambiguous};
 use crate::password_guesses::GUESS_WINDOW_MS;
 use hyper::{
     Response, StatusCode,
-    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
+    header::{
+        ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, REFERRER_POLICY, RETRY_AFTER, WWW_AUTHENTICATE,
+    },
     http::request::Parts,
 };
+
+/// The media type of pages.
+pub const HTML: &str = "text/html; charset=utf-8";
 
 /// Why a request gets no response of an app.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,6 +28,23 @@ pub enum Refusal {
     TooManyGuesses,
     #[error("This app is closed until its owner sets its password.")]
     NoPassword,
+    #[error(
+        "This app needs a login. In a browser, open or reload its page. A script sends a token with the role visitor in \
+         the header Holdfast-Token."
+    )]
+    LoginRequired,
+    #[error("This token does not open this app. It must be valid, and have the role visitor for the app.")]
+    InvalidToken,
+    #[error("This app has a login, so the pages of other sites cannot use it. Open it in a tab of its own.")]
+    CrossOrigin,
+    #[error(
+        "This app is closed, because its login is not available. Its owner sees the reason in its status."
+    )]
+    NoLogin,
+    #[error("This link is not that of the present maintenance. Get that one with: holdfast maintenance")]
+    InvalidLink,
+    #[error("The visitor has lost the role, the session has expired, or a login or a maintenance has begun.")]
+    NoLongerAdmitted,
     #[error("This app is stopped until its owner starts it again.")]
     Stopped,
     #[error("This server is not a forward proxy.")]
@@ -52,10 +74,12 @@ impl Refusal {
         match self {
             Self::Malformed(_) => StatusCode::BAD_REQUEST,
             Self::NoRoute => StatusCode::NOT_FOUND,
-            Self::NotAllowed => StatusCode::FORBIDDEN,
-            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::NotAllowed | Self::CrossOrigin | Self::InvalidLink | Self::NoLongerAdmitted => {
+                StatusCode::FORBIDDEN
+            }
+            Self::Unauthorized | Self::LoginRequired | Self::InvalidToken => StatusCode::UNAUTHORIZED,
             Self::TooManyGuesses => StatusCode::TOO_MANY_REQUESTS,
-            Self::NoPassword | Self::Stopped => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NoPassword | Self::NoLogin | Self::Stopped => StatusCode::SERVICE_UNAVAILABLE,
             Self::Connect => StatusCode::NOT_IMPLEMENTED,
             Self::SlowClient => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
@@ -94,15 +118,10 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
     let status = refusal.status();
     let shown = id.to_str().unwrap_or_default();
     let mut response = match form {
-        Form::Html => page(
-            "text/html; charset=utf-8",
-            format!(
-                "<!doctype html>\n<html lang=\"en\"><meta name=\"viewport\" content=\"width=device-width\">\
-                 <meta name=\"color-scheme\" content=\"light dark\"><title>{status}</title>\n\
-                 <body style=\"font:1rem/1.5 system-ui;max-width:36rem;margin:15vh auto;padding:1rem\">\
-                 <main><h1>{status}</h1><p>{refusal}</p><p>Request ID: <code>{shown}</code></p></main></html>\n"
-            ),
-        ),
+        Form::Html => {
+            let content = format!("<p>{refusal}</p><p>Request ID: <code>{shown}</code></p>");
+            page(HTML, document(&status.to_string(), &content))
+        }
         Form::Text => text(format!("{status}\n{refusal}\nRequest ID: {shown}\n")),
         Form::Empty => Response::new(Download::Page(None)),
     };
@@ -116,10 +135,41 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
         let challenge = HeaderValue::from_static("Basic realm=\"Restricted\", charset=\"UTF-8\"");
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     }
+    if refusal == Refusal::LoginRequired || refusal == Refusal::InvalidToken {
+        response
+            .headers_mut()
+            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"Holdfast\""));
+    }
     if refusal == Refusal::TooManyGuesses {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(GUESS_WINDOW_MS / 1000));
     }
     response
+}
+
+/// A page with one paragraph of plain text. `link` is a label and a URL.
+pub fn html(title: &'static str, text: &str, link: Option<(&'static str, &str)>) -> Response<Download> {
+    let mut content = format!("<p>{}</p>", escaped(text));
+    if let Some((label, url)) = link {
+        content.push_str(&format!("<p><a href=\"{}\">{label}</a></p>", escaped(url)));
+    }
+
+    // The address of the page may have a ticket, which the app must not get as the referrer.
+    let mut response = page(HTML, document(title, &content));
+    response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    response
+}
+
+fn document(title: &str, content: &str) -> String {
+    format!(
+        "<!doctype html>\n<html lang=\"en\"><meta name=\"viewport\" content=\"width=device-width\">\
+         <meta name=\"color-scheme\" content=\"light dark\"><title>{title}</title>\n\
+         <body style=\"font:1rem/1.5 system-ui;max-width:36rem;margin:15vh auto;padding:1rem\">\
+         <main><h1>{title}</h1>{content}</main></html>\n"
+    )
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 /// A plain text.
@@ -127,7 +177,8 @@ pub fn text(text: String) -> Response<Download> {
     page("text/plain; charset=utf-8", text)
 }
 
-fn page(content_type: &'static str, text: String) -> Response<Download> {
+/// A response of this media type, which no cache keeps.
+pub fn page(content_type: &'static str, text: String) -> Response<Download> {
     let mut response = Response::new(Download::Page(Some(text.into())));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -3,9 +3,12 @@
 use super::{
     body::UploadHandle,
     client_connection::{Client, InProgress},
+    compress::Offer,
     error_pages::Refusal,
     headers::Origin,
+    pass::Pass,
     route_rules::Rewrite,
+    sleep_answers::{Passive, Recorder},
 };
 use crate::{
     answers::{Answer, PathHash},
@@ -13,11 +16,12 @@ use crate::{
     instance_counters::{Awaited, OpenConnection},
     request_shares::{self, Shares},
     route_counters::RouteCounters,
-    routing_table::Route,
+    routing_table::{Route, Table},
     target_ejection::Target,
     trusted_proxies,
     waker::Hold,
 };
+use futures_util::future::BoxFuture;
 use holdfast_types::{
     EnvId, RouteId,
     answers::HttpOutcome,
@@ -55,6 +59,16 @@ pub struct Exchange {
     pub rewrite: Option<Rewrite>,
     /// Whether the request has the password of its route, which the app does not get.
     pub has_password: bool,
+    /// What it has shown to a login or a maintenance.
+    pub pass: Option<Box<Pass>>,
+    /// Present if its response may be compressed.
+    pub compression: Option<Offer>,
+    /// Present if it must not wake its app.
+    pub passive: Option<Box<Passive>>,
+    /// Present if its response is kept for the time in which its app sleeps.
+    pub recorder: Option<Box<Recorder>>,
+    /// Whether its response is a WebSocket or another stream that may have no end.
+    pub is_stream: bool,
     pub started: Instant,
     /// The body of the request, if it has one.
     pub upload: Option<UploadHandle>,
@@ -66,6 +80,7 @@ pub struct Exchange {
     pub shares: Option<Shares>,
     /// Keeps its environment awake.
     pub hold: Hold,
+    env: EnvId,
     route: RouteId,
     path: PathHash,
     counters: Arc<RouteCounters>,
@@ -82,6 +97,8 @@ struct LogLine {
     env: EnvId,
     request: String,
     sender: String,
+    /// The name of the visitor, if it has logged in.
+    user: Option<String>,
     /// Why the edge has answered by itself, or has cut the response off.
     error: Mutex<Option<String>>,
 }
@@ -97,16 +114,20 @@ impl LogLine {
             env: route.env,
             request: format!("{} \"{method} {target} {:?}\"", origin.authority, head.version),
             sender: format!("\"{referer}\" \"{agent}\""),
+            user: None,
             error: Mutex::new(None),
         })
     }
 
     fn write(&self, client: &Client, id: &HeaderValue, status: u16, response_bytes: u64, elapsed: Duration) {
-        let Self { target, env, request, sender, error } = self;
+        let Self { target, env, request, sender, user, error } = self;
         let seconds = elapsed.as_secs_f64();
         let id = id.to_str().unwrap_or_default();
         let mut line =
             format!("{} {request} {status} {response_bytes} {sender} {seconds:.3}s {id}", client.address);
+        if let Some(user) = user {
+            line.push_str(&format!(" user={user}"));
+        }
         if let Some(error) = &*error.lock() {
             line.push_str(&format!(" error=\"{}\"", escaped(error.as_bytes())));
         }
@@ -141,6 +162,7 @@ impl Exchange {
     pub fn new(
         request: InProgress,
         id: HeaderValue,
+        table: &Table,
         route: &Route,
         head: &Parts,
         origin: &Origin,
@@ -176,12 +198,18 @@ impl Exchange {
             id,
             options: route.options,
             has_password: route.rules.basic_auth.is_some(),
+            pass: None,
+            compression: Offer::of(route, head),
+            passive: Passive::of(route, head, origin),
+            recorder: Recorder::of(table, route, head, origin),
+            is_stream: false,
             started: Instant::now(),
             upload: None,
             buffer_holders,
             response_bytes: 0,
             shares: None,
             hold: Hold::default(),
+            env: route.env,
             route: route.id,
             path: PathHash::of(head.method.as_str(), head.uri.path()),
             counters: Arc::clone(&route.counters),
@@ -203,6 +231,23 @@ impl Exchange {
         self.route
     }
 
+    /// Takes what the request has shown at the front door.
+    pub fn set_pass(&mut self, pass: Box<Pass>) {
+        if pass.is_personal() {
+            self.recorder = None;
+        }
+        if let Some(log) = &mut self.log {
+            log.user = pass.visit.as_ref().map(|visit| visit.visitor.planned.name.clone());
+        }
+        self.pass = Some(pass);
+    }
+
+    /// Ends when the request would no longer be admitted.
+    pub fn until_refused(&self) -> BoxFuture<'static, ()> {
+        let pass = self.pass.as_deref().cloned().unwrap_or_default();
+        pass.until_invalid(Arc::clone(&self.request.client.shared), self.env, self.route)
+    }
+
     /// Counts it as open at an instance. The caller holds the table that has the instance.
     pub fn mark_open(&mut self, target: &Arc<Target>) {
         self.open = Some(OpenConnection::new(Arc::clone(&target.counters), Awaited::Request));
@@ -216,6 +261,12 @@ impl Exchange {
         self.status = Some(status);
         self.counters.latency.observe(self.started.elapsed());
         self.counters.count_response(status.as_u16());
+    }
+
+    /// Records that the edge has answered in place of a sleeping app. That is no failure, whatever the status is.
+    pub fn record_sleep_answer(&mut self, status: StatusCode) {
+        self.status = Some(status);
+        self.counters.sleep_answers.fetch_add(1, Relaxed);
     }
 
     /// Counts the status that an instance has sent, or the edge's refusal if the app is the cause of that.
@@ -274,6 +325,7 @@ impl Exchange {
                 open.stop_awaiting();
             }
             self.buffer_holders = None;
+            self.is_stream = true;
         }
     }
 

@@ -10,8 +10,8 @@ use hyper::{
     HeaderMap, Method, Request, Uri, Version,
     body::Body,
     header::{
-        CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue, SET_COOKIE, TE,
-        TRANSFER_ENCODING, UPGRADE,
+        CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, COOKIE, FORWARDED, HOST, HeaderName, HeaderValue,
+        SET_COOKIE, TE, TRANSFER_ENCODING, UPGRADE,
     },
     http::uri::{Authority, Scheme},
 };
@@ -19,6 +19,13 @@ use std::{net::IpAddr, sync::Arc};
 
 /// The header with the id of a request.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// The headers with the name of a visitor who has logged in.
+pub const USER_HEADERS: [HeaderName; 2] =
+    [HeaderName::from_static("holdfast-user"), HeaderName::from_static("x-forwarded-user")];
+/// The header with the id of that visitor. Unlike a name, an id is never given to another user.
+pub const USER_ID: HeaderName = HeaderName::from_static("holdfast-user-id");
+/// The header in which a script sends a token for visiting.
+pub const TOKEN: HeaderName = HeaderName::from_static("holdfast-token");
 
 /// The authority of requests, with the headers that tell apps about it and about the client.
 pub struct Origin {
@@ -28,6 +35,7 @@ pub struct Origin {
     pub host: Option<HostName>,
     /// The port, if the client named one.
     pub port: Option<u16>,
+    scheme: behind_proxy::Scheme,
     host_header: HeaderValue,
     forwarded: [(HeaderName, HeaderValue); 5],
 }
@@ -56,7 +64,7 @@ impl Origin {
     /// The authority is not valid.
     pub fn new(client: IpAddr, scheme: behind_proxy::Scheme, authority: &str) -> Result<Self, Ambiguous> {
         let (host, port) = request_validation::split_authority(authority)?;
-        let (scheme, default_port) =
+        let (scheme_name, default_port) =
             if scheme == behind_proxy::Scheme::Https { ("https", 443) } else { ("http", 80) };
         let node = match client {
             IpAddr::V4(address) => address.to_string(),
@@ -64,14 +72,39 @@ impl Origin {
         };
 
         let forwarded = [
-            (FORWARDED, checked_value(&format!("for={node};host=\"{authority}\";proto={scheme}"))),
+            (FORWARDED, checked_value(&format!("for={node};host=\"{authority}\";proto={scheme_name}"))),
             checked_header("x-forwarded-for", &client.to_string()),
-            checked_header("x-forwarded-proto", scheme),
+            checked_header("x-forwarded-proto", scheme_name),
             checked_header("x-forwarded-host", authority),
             checked_header("x-forwarded-port", &port.unwrap_or(default_port).to_string()),
         ];
         let parsed = authority.parse().map_err(|_| "The host is not valid.")?;
-        Ok(Self { authority: parsed, host, port, host_header: checked_value(authority), forwarded })
+        Ok(Self { authority: parsed, host, port, scheme, host_header: checked_value(authority), forwarded })
+    }
+
+    /// Whether the browser has used HTTPS. Behind a proxy that does not say, every public name is taken to have it.
+    pub fn is_secure(&self) -> bool {
+        match self.scheme {
+            behind_proxy::Scheme::Https => true,
+            behind_proxy::Scheme::Http => false,
+            behind_proxy::Scheme::Unknown => !self.host.as_ref().is_some_and(HostName::is_local),
+        }
+    }
+
+    /// The scheme, host and port, as a browser writes them in `Origin`.
+    pub fn url(&self) -> String {
+        let (scheme, usual_port) = if self.is_secure() { ("https", 443) } else { ("http", 80) };
+        let host = self.authority.host();
+        match self.port {
+            Some(port) if port != usual_port => format!("{scheme}://{host}:{port}"),
+            _ => format!("{scheme}://{host}"),
+        }
+    }
+
+    /// The scheme and the authority, as the app is told them.
+    pub fn as_sent(&self) -> String {
+        let scheme = if self.scheme == behind_proxy::Scheme::Https { "https" } else { "http" };
+        format!("{scheme}://{}", self.authority)
     }
 }
 
@@ -99,22 +132,58 @@ pub fn elements(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterat
     values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
+/// Whether `Cache-Control` has this directive, with or without a value.
+pub fn has_directive(headers: &HeaderMap, name: &str) -> bool {
+    elements(headers, CACHE_CONTROL).any(|directive| {
+        let own_name = directive.split(|byte| *byte == b'=').next().unwrap_or_default();
+        own_name.eq_ignore_ascii_case(name.as_bytes())
+    })
+}
+
 /// Whether a header is about one connection only (RFC 9110, 7.6.1).
 fn is_hop_by_hop(name: &str) -> bool {
     matches!(name, "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
 }
 
-/// Whether apps would take a header for a statement of the edge. CGI and WSGI read `_` as `-`, and `Proxy` as the
-/// variable `HTTP_PROXY`.
+/// Whether apps would take a header for a statement of the edge, or would get a credential that is meant for the edge.
+///
+/// CGI and WSGI read `_` as `-`, PHP reads `.` so too, and some servers any punctuation. They read `Proxy` as the variable
+/// `HTTP_PROXY`.
 fn is_reserved(name: &str) -> bool {
     if is_reserved_as_spelled(name) {
         return true;
     }
-    name.starts_with('x') && name.contains('_') && is_reserved_as_spelled(&name.replace('_', "-"))
+    let may_be_respelled =
+        (name.starts_with('x') || name.starts_with("holdfast")) && name.contains(is_separator);
+    may_be_respelled && is_reserved_as_spelled(&name.replace(is_separator, "-"))
+}
+
+/// Whether an app may read a character in the name of a header as a hyphen.
+const fn is_separator(character: char) -> bool {
+    character != '-' && !character.is_ascii_alphanumeric()
 }
 
 fn is_reserved_as_spelled(name: &str) -> bool {
-    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy" | "expect")
+    name.starts_with("x-forwarded-")
+        || matches!(name, "forwarded" | "x-real-ip" | "proxy" | "expect")
+        || matches!(name, "holdfast-user" | "holdfast-user-id" | "holdfast-token")
+}
+
+/// Removes the headers with which some frameworks let a client replace the path of its request, in any spelling.
+pub fn remove_path_overrides(headers: &mut HeaderMap) {
+    let mut unwanted: Vec<HeaderName> =
+        headers.keys().filter(|name| name.as_str().starts_with('x')).cloned().collect();
+    unwanted.retain(|name| {
+        matches!(&*name.as_str().replace(is_separator, "-"), "x-original-url" | "x-rewrite-url")
+    });
+    for name in unwanted {
+        headers.remove(name);
+    }
+}
+
+/// Removes from the trailers of a request what is removed from its head. Some frameworks merge the two.
+pub fn clean_trailers(trailers: &mut HeaderMap) {
+    remove(trailers, is_reserved);
 }
 
 /// Removes hop-by-hop headers, those that `Connection` names, and those for which `also` is true.
@@ -153,18 +222,18 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-/// Removes what the client says about itself and its connection, and the cookies of the web console.
+/// Removes what the client says about itself and its connection, and Holdfast's own cookies.
 pub fn clean_request(headers: &mut HeaderMap) {
     let wants_trailers = elements(headers, TE).any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
     remove(headers, is_reserved);
-    remove_console_cookies(headers);
+    remove_own_cookies(headers);
     if wants_trailers {
         // gRPC servers refuse requests without it.
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
 }
 
-fn remove_console_cookies(headers: &mut HeaderMap) {
+fn remove_own_cookies(headers: &mut HeaderMap) {
     if !cookie_pairs(headers).any(cookie::is_reserved) {
         return;
     }
@@ -177,7 +246,8 @@ fn remove_console_cookies(headers: &mut HeaderMap) {
     }
 }
 
-fn cookie_pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+/// The `NAME=VALUE` pairs of all `Cookie` headers.
+pub fn cookie_pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     headers.get_all(COOKIE).into_iter().flat_map(|value| cookie::pairs(value.as_bytes()))
 }
 
@@ -247,7 +317,7 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes what is about the connection to the backend, and cookies that would replace those of the web console. `Err`:
+/// Removes what is about the connection to the backend, and cookies that would replace Holdfast's own. `Err`:
 /// the body has a transfer coding that was not asked for.
 pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
     if headers.contains_key(TRANSFER_ENCODING) {

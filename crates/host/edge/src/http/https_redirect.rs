@@ -5,7 +5,7 @@ use crate::state::EdgeState;
 use holdfast_types::HostName;
 use hyper::{
     Response, StatusCode,
-    header::{HeaderValue, LOCATION},
+    header::{CACHE_CONTROL, HeaderValue, LOCATION},
     http::request::Parts,
 };
 
@@ -37,5 +37,13 @@ pub(super) fn redirect(location: &str) -> Result<Response<Download>, Refusal> {
     let mut response = Response::new(Download::Page(None));
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
     response.headers_mut().insert(LOCATION, location);
+    Ok(response)
+}
+
+/// A redirect to a page, which no cache keeps.
+pub(super) fn see_other(location: &str) -> Result<Response<Download>, Refusal> {
+    let mut response = redirect(location)?;
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }

@@ -1,9 +1,9 @@
 //! HTTP routes: ends TLS, and routes each request by its host and path.
 //!
 //! ```text
-//!   connection (here) ─► request: checked ─► proxy: route, limits ─► pool: a connection to an instance
-//!                                              │                        │
-//!                                            pages                 body, tunnel: streamed, with timeouts
+//!   connection (here) ─► request: checked ─► proxy: route, front door, limits ─► pool: a connection to an instance
+//!                                              │                                    │
+//!                                            pages                body, tunnel: streamed or compressed, with timeouts
 //! ```
 //!
 //! hyper reads and writes HTTP, but for HTTP/2 to clients ([`http2`]). The body of a request for an HTTP/1 app is
@@ -16,18 +16,26 @@ mod basic_auth;
 mod behind_proxy;
 mod body;
 mod client_connection;
+mod compress;
+mod edge_cookies;
 mod error_pages;
 mod exchange;
+mod fetch_metadata;
+mod front_door;
 mod head_limits;
 mod headers;
 mod http2;
 mod https_redirect;
 mod interim;
+mod login;
+mod maintenance;
+mod pass;
 mod probe;
 mod proxy;
 mod read_ahead;
 mod request_validation;
 mod route_rules;
+mod sleep_answers;
 mod socket;
 mod websocket_upgrade;
 

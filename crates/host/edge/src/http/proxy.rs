@@ -11,14 +11,15 @@
 
 use super::{
     backend_pool::Borrowed,
-    basic_auth,
     behind_proxy::Scheme,
     body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::{Exchange, log_refusal},
+    front_door::{self, Entry},
     headers::{self, Origin, REQUEST_ID},
     https_redirect, request_validation, route_rules,
+    sleep_answers::Recorder,
     websocket_upgrade::Tunnel,
 };
 use crate::{
@@ -34,14 +35,14 @@ use futures_util::future::BoxFuture;
 use holdfast_types::{
     HostName,
     manifest::{HttpOptions, HttpVersion},
-    sleep::WAKE_TIMEOUT,
+    sleep::{WAKE_TIMEOUT, WakeCause},
 };
 use hyper::{
     Method, Request, Response, StatusCode, Version,
     body::{Body, Incoming},
     header::{
-        AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, STRICT_TRANSPORT_SECURITY,
-        TRANSFER_ENCODING, UPGRADE,
+        AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue,
+        STRICT_TRANSPORT_SECURITY, TRANSFER_ENCODING, UPGRADE, USER_AGENT,
     },
     http::request::Parts,
     upgrade::OnUpgrade,
@@ -61,6 +62,8 @@ const CHALLENGES: &str = "/.well-known/acme-challenge/";
 const HEALTH: &str = "/.well-known/holdfast/health";
 /// How often one request is given to a connection.
 const ATTEMPTS: usize = 3;
+/// How long an agent's word counts that an app sleeps or is awake. So a flood of requests asks it only now and then.
+const SLEEP_STATUS_AGE_MAX: Duration = Duration::from_millis(250);
 
 /// Answers a request. The future is boxed, because hyper keeps room for one in each idle connection.
 pub fn handle(request: InProgress, incoming: Request<Source>) -> BoxFuture<'static, Response<Download>> {
@@ -123,7 +126,8 @@ enum Admitted {
     Routed(Box<Exchange>, Arc<Origin>),
 }
 
-/// Validates a request and finds its route. The edge answers health checks, ACME challenges and redirects itself.
+/// Validates a request and finds its route. The edge answers health checks, ACME challenges, redirects and the steps of
+/// a login itself.
 fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
     // A trusted proxy names the real client in the request's headers.
     if request.client.is_proxy {
@@ -182,6 +186,10 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
         return Err(Refusal::NoRoute);
     }
 
+    if let Some(answer) = front_door::own_path(client, &table, routes, &origin, host, head) {
+        return answer.map(Admitted::Answered);
+    }
+
     let route = routes.by_path(path);
     if let Some(route) = route
         && let Some(redirect) = route_rules::check(client, &origin, routes, route, head)?
@@ -200,24 +208,31 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     }
 
     // Redirect plain HTTP to HTTPS, unless the route has turned that off. A path without a route is redirected too.
-    let wants_https = route.is_none_or(|route| route.options.redirect);
+    let wants_https = route.is_none_or(|route| route.options.redirect || route.rules.login);
     if client.scheme == Scheme::Http && !host.is_local() && wants_https {
         return redirect_to_https(client, &origin, host, head);
     }
     let route = route.ok_or(Refusal::NoRoute)?;
 
     // This comes after the redirect to HTTPS, so that no browser is asked to send a password in the clear.
-    if let Err(refusal) = basic_auth::check(client, route, &head.headers) {
-        log_refusal(client, id, route, head, &origin, refusal);
-        return Err(refusal);
-    }
+    let pass = match front_door::check(client, &table, routes, route, &origin, head) {
+        Ok(Entry::Admitted(pass)) => pass,
+        Ok(Entry::Answered(response)) => return Ok(Admitted::Answered(response)),
+        Err(refusal) => {
+            log_refusal(client, id, route, head, &origin, refusal);
+            return Err(refusal);
+        }
+    };
     if route.is_stopped && route.backends.is_empty() {
         route.counters.count_response(Refusal::Stopped.status().as_u16());
         log_refusal(client, id, route, head, &origin, Refusal::Stopped);
         return Err(Refusal::Stopped);
     }
 
-    let exchange = Exchange::new(request, id.clone(), route, head, &origin);
+    let mut exchange = Exchange::new(request, id.clone(), &table, route, head, &origin);
+    if let Some(pass) = pass {
+        exchange.set_pass(pass);
+    }
     Ok(Admitted::Routed(exchange, origin))
 }
 
@@ -270,6 +285,12 @@ fn forward(
     if exchange.has_password {
         head.headers.remove(AUTHORIZATION);
     }
+    if exchange.recorder.is_some() {
+        Recorder::make_anonymous(&mut head.headers);
+    }
+    if let Some(pass) = &exchange.pass {
+        pass.request(&mut head.headers);
+    }
     if let Some(rewrite) = &exchange.rewrite {
         rewrite.request(&mut head);
     }
@@ -280,6 +301,11 @@ fn forward(
     exchange.upload = body.handle();
     let mut request = Request::from_parts(head, body);
     Box::pin(async move {
+        let is_last = false;
+        if let Some(response) = answer_if_asleep(&mut exchange, SLEEP_STATUS_AGE_MAX).await {
+            return set_connection_header(response, &client, version, is_last);
+        }
+
         let declared_length = request.body().size_hint().lower();
         let is_within_request_limits = exchange.shares.is_some();
         let result = if declared_length > limit {
@@ -292,10 +318,31 @@ fn forward(
                 Err(refusal) => Err(refusal),
             }
         };
-        let response = respond(exchange, result, upgrade, form);
-        let is_last = false;
+
+        // A request that does not keep its app awake may have met it while it fell asleep.
+        let mut sleep_answer = None;
+        if matches!(result, Err(Refusal::Unavailable | Refusal::BadGateway)) {
+            sleep_answer = answer_if_asleep(&mut exchange, Duration::ZERO).await;
+        }
+        let response = sleep_answer.unwrap_or_else(|| respond(exchange, result, upgrade, form));
         set_connection_header(response, &client, version, is_last)
     })
+}
+
+/// The edge's own answer to a request that must not wake its app, if the app sleeps. What the edge knows of that may be
+/// `age_max` old.
+async fn answer_if_asleep(exchange: &mut Exchange, age_max: Duration) -> Option<Response<Download>> {
+    let passive = exchange.passive.as_ref()?;
+    if !Box::pin(passive.waker.is_asleep(age_max)).await {
+        return None;
+    }
+
+    let mut response = passive.response();
+    exchange.record_sleep_answer(response.status());
+    if let Some(pass) = &exchange.pass {
+        pass.response(response.headers_mut());
+    }
+    Some(response)
 }
 
 /// Turns an instance's response, or a refusal, into the response for the client.
@@ -351,7 +398,7 @@ fn respond(
             });
             response.map(|_| Download::Page(None))
         }
-        (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
+        (Ok((response, connection)), _) => stream_response(response, connection, exchange),
     };
 
     if let Some(max_age) = hsts {
@@ -360,10 +407,30 @@ fn respond(
     response
 }
 
+/// Passes on the body of an instance's response, compressed if the request and the response allow that.
+fn stream_response(
+    response: Response<Incoming>,
+    connection: Borrowed,
+    exchange: Box<Exchange>,
+) -> Response<Download> {
+    let compression = exchange.compression.map(|offer| (offer, Arc::clone(&exchange.request.client)));
+    let mut response = response.map(|body| Download::stream(body, connection, exchange));
+    if let Some((offer, client)) = compression {
+        offer.apply(&client.shared.compression, &mut response);
+    }
+    response
+}
+
 /// Applies the route's rewrites to an instance's response, and notes whether the response is a stream.
 fn adapt_response(exchange: &mut Exchange, connection: &Borrowed, response: &mut Response<Incoming>) {
     if let Some(rewrite) = &exchange.rewrite {
         rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
+    }
+    if let Some(recorder) = &mut exchange.recorder {
+        recorder.begin(connection.target.counters.instance, response);
+    }
+    if let Some(pass) = &exchange.pass {
+        pass.response(response.headers_mut());
     }
     exchange.note_stream(response);
 }
@@ -421,7 +488,7 @@ async fn send(
     let mut may_repeat = upload.is_none() && request.method().is_safe();
 
     for _ in 0..ATTEMPTS {
-        let mut connection = borrow(exchange, &choice, version).await?;
+        let mut connection = borrow(exchange, origin, request, &choice, version).await?;
         let is_http2 = connection.version() == HttpVersion::Http2;
         let options = if is_http2 { for_http2(exchange.options, request) } else { exchange.options };
 
@@ -547,6 +614,8 @@ async fn wait_for_timeout(options: &HttpOptions, upload: Option<&Mutex<Progress>
 /// `version` overrides the HTTP version that the instance declares.
 async fn borrow(
     exchange: &mut Exchange,
+    origin: &Origin,
+    request: &mut Request<Upload>,
     choice: &Choice,
     version: Option<HttpVersion>,
 ) -> Result<Borrowed, Refusal> {
@@ -571,8 +640,9 @@ async fn borrow(
             continue;
         }
 
-        let waker = route.and_then(|route| route.waker.as_ref());
-        let is_awake = exchange.hold.try_enter(waker);
+        let waker =
+            if exchange.passive.is_some() { None } else { route.and_then(|route| route.waker.as_ref()) };
+        let is_awake = exchange.hold.try_enter(waker, || wake_cause(&client, origin, request));
         if !is_awake {
             drop(table);
             if let Err(error) = Box::pin(exchange.hold.wait()).await {
@@ -602,6 +672,22 @@ async fn borrow(
         };
         Box::pin(tokio::time::sleep(pause)).await;
     }
+}
+
+/// Describes a request that wakes its app. The query is left out, because it often has a secret.
+fn wake_cause(client: &Client, origin: &Origin, request: &Request<Upload>) -> WakeCause {
+    let stripped_prefix = header_text(request, route_rules::FORWARDED_PREFIX);
+    WakeCause::Request {
+        method: request.method().to_string(),
+        target: format!("{}{stripped_prefix}{}", origin.authority, request.uri().path()),
+        client: client.address.to_string(),
+        user_agent: header_text(request, USER_AGENT),
+    }
+}
+
+fn header_text(request: &Request<Upload>, name: HeaderName) -> String {
+    let value = request.headers().get(name);
+    value.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).unwrap_or_default()
 }
 
 /// Returns a pooled or new connection to the first backend that `choice` allows and that accepts a connection.

@@ -4,7 +4,7 @@
 
 use holdfast_types::HostName;
 use hyper::{
-    Method,
+    Method, Uri,
     header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING},
     http::request::Parts,
 };
@@ -109,6 +109,12 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
 /// Whether such an app finds the segment `..` in a path.
 pub fn has_parent_segment(path: &str) -> bool {
     (path.contains('%') || path.contains("..")) && segments(&decode(path)).any(|segment| segment == "..")
+}
+
+/// The first value of a parameter in the query, decoded.
+pub fn query_parameter(uri: &Uri, name: &str) -> Option<String> {
+    let value = uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+    Some(decode(value))
 }
 
 fn decode(path: &str) -> String {

@@ -77,12 +77,18 @@ fn check_restrictions(client: &Client, routes: &Paths, route: &Route, path: &str
         return Err(Refusal::NotAllowed);
     }
 
-    // Only the password of the route that serves the request is asked for.
+    // Only the password and the login of the route that serves the request are asked for.
     if let Some(other) = lenient_route
         && other.id != route.id
-        && other.rules.basic_auth.is_some()
     {
-        return Err(Refusal::Malformed("The path is ambiguous: in another spelling it needs a password."));
+        if other.rules.basic_auth.is_some() {
+            return Err(Refusal::Malformed(
+                "The path is ambiguous: in another spelling it needs a password.",
+            ));
+        }
+        if other.rules.login {
+            return Err(Refusal::Malformed("The path is ambiguous: in another spelling it needs a login."));
+        }
     }
 
     // An app that does not resolve dots stays in the closed path that they seem to leave.

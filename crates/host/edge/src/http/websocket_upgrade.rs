@@ -1,6 +1,6 @@
 //! Connections that have switched to another protocol, such as WebSocket.
 
-use super::{client_connection::Client, exchange::Exchange};
+use super::{client_connection::Client, error_pages::Refusal, exchange::Exchange};
 use crate::target_ejection::Lost;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -18,8 +18,8 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Copies bytes in both directions until both have ended, one fails, they are idle for too long, or the instance's
-    /// host is lost.
+    /// Copies bytes in both directions until both have ended, one fails, they are idle for too long, the instance's
+    /// host is lost, or the visitor is no longer admitted.
     pub async fn run(mut self: Box<Self>, client: &Client) {
         let (Ok(front), Ok(back)) = (self.client.await, self.backend.await) else { return };
         let mut front = TokioIo::new(front);
@@ -33,12 +33,14 @@ impl Tunnel {
                 quiet = if client.activity() == before { quiet + 1 } else { 0 };
             }
         };
+        let refused = self.exchange.until_refused();
         tokio::select! {
             copied = tokio::io::copy_bidirectional(&mut front, &mut back) => {
                 self.exchange.response_bytes = copied.map_or(0, |(_, down)| down);
             }
             () = idle => {}
             () = &mut self.host_lost => {}
+            () = refused => self.exchange.note_refusal(Refusal::NoLongerAdmitted),
         }
     }
 }

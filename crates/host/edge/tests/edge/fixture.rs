@@ -4,7 +4,10 @@
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use holdfast_api::{ClientError, LeaseAnswer, graphs::Traffic};
 use holdfast_edge::{Config, ControlLink, Edge, Handle, Plans};
-use holdfast_os::RealDisk;
+use holdfast_os::{
+    Clock as _, RealDisk, SystemClock,
+    visit_tickets::{self, TicketKey},
+};
 use holdfast_types::{
     Digest, EnvId, Generation, InstanceId, RouteId, Timestamp,
     plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, Lease, RouteMatch},
@@ -44,6 +47,11 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 /// The digest that [`Control`] gives its instance sources.
 pub fn sources_digest() -> Digest {
     Digest::from_sha256([7; 32])
+}
+
+/// The key with which [`Control`] signs tickets.
+pub fn ticket_key() -> TicketKey {
+    TicketKey::new(&[7; 32])
 }
 
 /// A control plane: serves its newest plan, and stores the leases it receives.
@@ -176,6 +184,15 @@ impl ControlLink for ToControl {
             })
         }
         .boxed()
+    }
+
+    fn renew_ticket(&self, ticket: String) -> BoxFuture<'_, Result<String, ClientError>> {
+        let key = ticket_key();
+        let session =
+            visit_tickets::verify(&key.public_key(), &ticket).expect("edges renew only valid tickets");
+        let renewed = key.sign(&session.renewed(SystemClock.now()));
+        let is_up = self.0.up.load(SeqCst);
+        async move { if is_up { Ok(renewed) } else { Err(unreachable("the control plane is away")) } }.boxed()
     }
 
     fn certificates(

@@ -7,6 +7,7 @@ mod exec;
 mod overlay;
 mod pushed_images;
 mod registries;
+mod visits;
 mod volume_copy;
 mod volumes;
 

@@ -24,7 +24,7 @@ use crate::{
         Act, List, One, Operation, Order,
         Permission::{
             Arrange, Configure, Deploy, Enlarge, Exec, Govern, Operate, Own, Read, ReadAccess, ReadLogs,
-            ReadServer, Review,
+            ReadServer, Review, Visit,
         },
         Stream, Text, Write, data_plane, get, guarded, list, log, nothing, one, operations, order, post,
         registry, session, start, stream, text, write,
@@ -105,6 +105,17 @@ operations! {
     STOP: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/stop", Deploy) => Nothing;
     /// Start a stopped environment or some of its processes
     START: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/start", Deploy) => Nothing;
+    /// Close an environment to its visitors, or change the page that they get
+    MAINTENANCE_ON: Write<holdfast_types::maintenance::Notice> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/maintenance/on", Deploy) => Nothing;
+    /// End the maintenance of an environment
+    MAINTENANCE_OFF: Order = order("/v1/orgs/{org}/apps/{app}/envs/{env}/maintenance/off", Deploy) => Nothing;
+    /// Get the links with which a team sees its app during maintenance
+    MAINTENANCE_LINKS: One<crate::MaintenanceLinks> =
+        get("/v1/orgs/{org}/apps/{app}/envs/{env}/maintenance/links", May(Deploy)).by_leader_first() => Nothing;
+    /// Log in at a route that has `login`
+    VISIT: One<crate::Visit> =
+        get("/v1/visit", May(Visit)).query(&["route", "host", "port", "state"]).by_leader_first().filtered() => Nothing;
     /// Pause the schedule of a task
     SCHEDULE_PAUSE: Write<crate::TaskSelection> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/schedules/pause", Deploy) => Nothing;
@@ -391,6 +402,8 @@ operations! {
     NODE_REGISTRY: One<NodeRegistry> = get("/v1/node/registry", Node).query(&["env", "registry"]) => Nothing;
     /// Certificates in the plan of the node's edge, with their keys
     NODE_CERTIFICATES: One<NodeCertificates> = get("/v1/node/certificates", Node).query(&["fingerprints"]) => Nothing;
+    /// Extend the session of a visitor who still has a role
+    NODE_VISIT_RENEW: Operation<crate::VisitTicket, crate::VisitTicket> = post("/v1/node/visits/renew", Node) => Nothing;
     /// Get the secrets of an instance on the node
     NODE_SECRETS: One<NodeSecrets> = get("/v1/node/secrets", Node).query(&["env", "version"]) => Nothing;
     /// Watch a namespace that the node's instances use
@@ -499,7 +512,7 @@ operations! {
     /// Get the server version
     VERSION: One<Version> = get("/v1/version", Open) => Nothing;
     /// Get the caller's identity
-    WHOAMI: One<Whoami> = get("/v1/whoami", May(Read)).by_local().filtered() => Nothing;
+    WHOAMI: One<Whoami> = get("/v1/whoami", May(Own)).by_local().filtered() => Nothing;
     /// Change the caller's password
     OWN_PASSWORD: Write<PasswordChange> = write("/v1/whoami/password", Own).filtered() => Nothing;
     /// List the caller's tokens

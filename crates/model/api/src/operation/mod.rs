@@ -118,11 +118,13 @@ pub enum Permission {
     Review,
     /// Run commands in instances and connect to their ports. It reveals their secrets, files and data.
     Exec,
+    /// Log in at the routes that have `login`.
+    Visit,
 }
 
 impl Permission {
     /// Every permission that a role can have.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Read,
         Self::ReadLogs,
         Self::ReadServer,
@@ -137,6 +139,7 @@ impl Permission {
         Self::Arrange,
         Self::Review,
         Self::Exec,
+        Self::Visit,
     ];
 }
 

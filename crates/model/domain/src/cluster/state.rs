@@ -40,7 +40,14 @@ impl State {
             Event::ClusterCreated { cluster } => self.cluster.clone_from(cluster),
             Event::DomainSet { domain } => self.app_domain = Some(domain.clone()),
             Event::RequestHorizonMoved { to } => self.requests.move_horizon(*to),
-            Event::FormatRaised { format } => self.format = self.format.max(*format),
+            Event::FormatRaised { format } => {
+                self.format = self.format.max(*format);
+
+                // Routes get the defaults of the new version.
+                if !self.routes.is_empty() {
+                    self.edge_generation = self.generation_of(envelope.id);
+                }
+            }
             Event::PrefixesAssigned { ranges, ipv4 } => self.apply_prefixes(envelope, *ranges, ipv4),
             Event::Overlay(OverlayEvent::AddressesChanged { hosts }) => self.apply_addresses(envelope, hosts),
             Event::BackupStepRecorded { note } => self.backups.apply(note, envelope),

@@ -32,6 +32,7 @@ pub enum Command {
     Image(crate::images::ImageCommand),
     Incident(crate::incidents::IncidentCommand),
     Instance(InstanceCommand),
+    Maintenance(crate::maintenance::MaintenanceCommand),
     Microvm(crate::microvms::MicrovmCommand),
     Node(NodeCommand),
     Overlay(crate::network::overlay::OverlayCommand),

@@ -268,6 +268,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Image(command) => crate::images::decide(state, command, context),
         Command::Incident(command) => crate::incidents::decide::decide(state, command, context),
         Command::Instance(command) => instances::decide(state, command, context),
+        Command::Maintenance(command) => crate::maintenance::decide(state, command),
         Command::Microvm(command) => crate::microvms::decide(state, command, context),
         Command::Node(command) => nodes::decide(state, command, context),
         Command::Overlay(command) => crate::network::overlay::decide(state, command),

@@ -14,7 +14,7 @@ use crate::{
     quotas::shares::Tenant,
     requests::Done,
     routes::{
-        decide::{RouteRequest, changed_routes, new_routes, reverted_routes},
+        decide::{RouteRequest, changed_routes, new_routes, restarted_routes, reverted_routes},
         ports::Ports,
     },
     runs::{RunRefusal, deploy_tasks},
@@ -98,7 +98,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
 
     if let Some(existing) = existing {
         // Applying the current release again starts no deploy.
-        if is_deployed(state, existing, release) {
+        if is_deployed(state, existing, release) && state.routes_closed_by_failure(env).is_empty() {
             done.deploy = existing.target();
             done.summary = if events.is_empty() {
                 format!("release {number} is already deployed{scale_note}")
@@ -364,9 +364,10 @@ fn rollback(
 
     let serving = env.serving.and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
     let rolling = env.rolling.and_then(|deploy| state.deploys.get(&deploy));
+    let is_as_declared = !env.is_unsettled() && state.routes_closed_by_failure(id).is_empty();
     let no_change_summary = match rolling {
         Some(rolling) if rolling.release == release => Some("already being deployed"),
-        None if serving == Some(release) && !env.is_unsettled() => Some("already serving"),
+        None if serving == Some(release) && is_as_declared => Some("already serving"),
         _ => None,
     };
     if let Some(summary) = no_change_summary {
@@ -477,7 +478,13 @@ fn cut_over(state: &State, id: DeployId) -> Result<Decision, Rejection> {
         return Ok(Decision::default());
     };
     let mut events = vec![Event::DeployCutOver { deploy: id }];
-    if let Some(release) = state.releases.get(&deploy.release) {
+    let Some(release) = state.releases.get(&deploy.release) else { return Ok(done(events, "cut over")) };
+
+    let serving = state.envs.get(&deploy.env).and_then(|env| state.deploys.get(&env.serving?));
+    let is_restart = matches!(deploy.kind, DeployKind::Restart | DeployKind::Secrets);
+    if is_restart && serving.is_some_and(|serving| serving.release == deploy.release) {
+        events.extend(restarted_routes(state, deploy.env, &release.manifest));
+    } else {
         events.extend(changed_routes(state, deploy.env, &release.manifest));
     }
     Ok(done(events, "cut over"))

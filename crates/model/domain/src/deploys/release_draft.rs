@@ -80,7 +80,8 @@ fn fill_mode(manifest: &Manifest, route: &mut Route) -> Option<String> {
     let has_http_keys = !route.path.is_root()
         || route.http != Default::default()
         || route.redirect_to.is_some()
-        || route.basic_auth.is_some();
+        || route.basic_auth.is_some()
+        || route.rules().is_new_in_1_1();
     let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
     let tls_key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
     route.mode = Some(route.mode());

@@ -144,6 +144,8 @@ pub struct Environment {
     pub stopped: Stopped,
     /// The tasks whose schedule a user has paused.
     pub paused_schedules: BTreeSet<Name>,
+    /// Present while a user has closed it to visitors.
+    pub maintenance: Option<crate::maintenance::Maintenance>,
     /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
     /// The project that it was last deployed from; none if no apply has named one.
@@ -195,6 +197,7 @@ impl State {
                     caps: BTreeMap::new(),
                     stopped: Stopped::default(),
                     paused_schedules: BTreeSet::new(),
+                    maintenance: None,
                     volume_releases: BTreeMap::new(),
                     project: None,
                     recent_changes: Arc::default(),
@@ -220,6 +223,7 @@ impl State {
             }
             Event::CapSet { process, cap, .. } => self.apply_cap(envelope, id, &process, cap),
             Event::Stop(event) => self.apply_stop(envelope, id, &event),
+            Event::Maintenance(event) => self.apply_maintenance(envelope, id, event),
             Event::ProjectSet { project, .. } => self.with_env(id, envelope, |env| {
                 env.project = Some(project);
                 env.sequence = envelope.sequence;

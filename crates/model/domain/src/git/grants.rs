@@ -140,7 +140,7 @@ impl State {
         let has_privilege = match privilege {
             Privilege::Namespace(path) => {
                 let scope = self.org_of(env).and_then(|org| self.named_namespace_scope(org, path));
-                self.has_role(actor, &Role::PEOPLE, scope)
+                self.has_role(actor, &Role::READERS, scope)
             }
             // The role on the whole app is all that it takes for a preview. What needs an operator is checked by the deploy.
             Privilege::Route(_) | Privilege::Image(_) | Privilege::Peer(_) => {

@@ -40,6 +40,11 @@ pub(super) fn closures(state: &State, observed: &Observed, route: &Route) -> Vec
         RouteMatch::Tls { .. } => {}
         RouteMatch::Http { host, .. } => {
             causes.extend(missing_password(state, route));
+            if route.rules.login
+                && let Err(error) = state.console_for(host)
+            {
+                causes.push(RouteClosure { cause: ClosureCause::NoConsole, detail: error.to_string() });
+            }
             if host.is_local() {
                 causes.extend(loopback_error(state, observed).map(closed_by_edge));
             } else if let Some(no_certificate) = certificates::lacking(state, observed, host)

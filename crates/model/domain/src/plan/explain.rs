@@ -494,7 +494,8 @@ fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
 /// Whether a route that is closed still answers some clients: over plain HTTP, or at another edge.
 fn closed_health(inventory: &Inventory<'_>, route: &Route, closures: &[RouteClosure]) -> EnvHealth {
     let causes: Vec<ClosureCause> = closures.iter().map(|closure| closure.cause).collect();
-    if causes.contains(&ClosureCause::ServerName) || causes.contains(&ClosureCause::NoPassword) {
+    let closing_causes = [ClosureCause::ServerName, ClosureCause::NoPassword, ClosureCause::NoConsole];
+    if closing_causes.iter().any(|cause| causes.contains(cause)) {
         return Down;
     }
     if causes.contains(&ClosureCause::CertificateOrdered) {

@@ -115,6 +115,9 @@ impl<'a> Verdicts<'a> {
         if self.observed.is_asleep(self.state, env) {
             health = health.max(EnvHealth::Asleep);
         }
+        if inventory.env.maintenance.is_some() && !is_stopped {
+            health = health.max(EnvHealth::Maintenance);
+        }
         Some(EnvVerdict { health, summary: summary(&inventory, health), reasons })
     }
 }
@@ -204,6 +207,10 @@ fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {
             };
             let start = inventory.state.start_command(inventory.env_id, &[]);
             format!("{name} is stopped. Start it with: {start}")
+        }
+        (EnvHealth::Maintenance, _) => {
+            let end = inventory.state.end_maintenance_command(inventory.env_id);
+            format!("{label} is in maintenance, so visitors get 503. End it with: {end}")
         }
         (EnvHealth::Healthy, None) => format!("{label} has no release yet"),
         (EnvHealth::Healthy, Some(release)) => {

@@ -5,14 +5,14 @@
 
 use super::{
     generated::Names,
-    owners,
+    login, owners,
     ports::{Ports, is_privileged},
     server_names,
 };
 use crate::{
     decide::{Context, Rejection},
     event::{DeployKind, Event},
-    state::State,
+    state::{Route, State},
 };
 use holdfast_types::{
     EnvId, Name, OrgId, RouteId,
@@ -45,21 +45,27 @@ pub(crate) fn new_routes(
     let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
     let names = Names::of(state, org, &manifest.app, env_name);
 
+    // A rollback or a restart goes on without a console. Its routes stay closed, and the verdict says why.
+    if kind == DeployKind::Apply {
+        login::check_console(state, manifest)?;
+    }
+
     let mut events = Vec::new();
     for (index, declared) in manifest.routes.iter().enumerate() {
         let Some(key) = declared.key() else { continue };
 
-        // If the environment already has this route, apply the manifest's address ranges and password right away.
+        // If the environment already has this route, apply the manifest's ranges, password and login right away.
         // Otherwise a new instance could serve clients that its release excludes.
         if let Some(&route) = state.route_keys.get(&key)
             && let Some(existing) = state.routes.get(&route)
             && existing.env == env
         {
-            let rules = RouteRules {
+            let mut rules = RouteRules {
                 allow_from: declared.allow_from.clone().or_else(|| existing.rules.allow_from.clone()),
                 basic_auth: declared.basic_auth.clone().or_else(|| existing.rules.basic_auth.clone()),
                 ..existing.rules.clone()
             };
+            rules.add_login_of(&declared.rules());
             if rules != existing.rules {
                 events.push(Event::RouteRulesSet { route, rules });
             }
@@ -164,6 +170,39 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
     events
 }
 
+/// What a restart of the `serving` release changes of the routes. It keeps the restrictions that a failed deploy has left,
+/// because a restart has no plan that could warn of their end.
+pub(crate) fn restarted_routes(state: &State, env: EnvId, serving: &Manifest) -> Vec<Event> {
+    let mut events = changed_routes(state, env, serving);
+    events.retain(|event| match event {
+        Event::RouteRulesSet { route, .. } | Event::RouteRemoved { route } => {
+            !state.routes[route].rules.is_restricted()
+        }
+        _ => true,
+    });
+    events
+}
+
+impl State {
+    /// The restricted routes whose rules are those of a failed deploy, and not those of the serving release.
+    pub fn routes_closed_by_failure(&self, id: EnvId) -> Vec<&Route> {
+        let at_rest = self.envs.get(&id).filter(|env| env.rolling.is_none());
+        let Some(serving) = at_rest.and_then(|env| self.release_of(env.serving)) else { return Vec::new() };
+
+        let mut routes: Vec<&Route> = self.routes_of(id).map(|(_, route)| route).collect();
+        routes.retain(|route| route.rules.is_restricted() && !route.is_declared_in(&serving.manifest));
+        routes
+    }
+}
+
+impl Route {
+    /// Whether a manifest has this route with these rules.
+    pub fn is_declared_in(&self, manifest: &Manifest) -> bool {
+        let mut declared = manifest.routes.iter();
+        declared.any(|other| other.key().as_ref() == Some(&self.matches) && other.rules() == self.rules)
+    }
+}
+
 /// Returns the events that revert an environment's routes to the `serving` manifest after a failed deploy.
 pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> Vec<Event> {
     let serving_routes: BTreeMap<RouteMatch, &Declared> =
@@ -174,11 +213,12 @@ pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> 
         if let Some(declared) = serving_routes.get(&current.matches) {
             // Instances of both releases may still be running, so keep a restriction that either of them has. If both
             // have a password, go back to the serving release's.
-            let rules = RouteRules {
+            let mut rules = RouteRules {
                 allow_from: current.rules.allow_from.clone().or_else(|| declared.allow_from.clone()),
                 basic_auth: declared.basic_auth.clone().or_else(|| current.rules.basic_auth.clone()),
                 ..current.rules.clone()
             };
+            rules.add_login_of(&declared.rules());
             if rules != current.rules {
                 events.push(Event::RouteRulesSet { route, rules });
             }

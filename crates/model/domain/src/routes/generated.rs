@@ -301,7 +301,11 @@ impl<'a> Names<'a> {
                 warnings.extend(self.handover_warning(&route));
                 manifest.routes.push(route);
             } else if let Some(first) = manifest.routes.iter_mut().find(|first| first.key() == key) {
-                // Drop the duplicate route, but keep its password so that the merged route stays protected.
+                // Drop the duplicate route, but keep its password and login so that the merged route stays protected.
+                let mut rules = first.rules();
+                rules.add_login_of(&route.rules());
+                first.login = rules.login;
+                first.public_paths = rules.public_paths;
                 if first.basic_auth.is_none() {
                     first.basic_auth = route.basic_auth;
                 }

@@ -1,6 +1,9 @@
 //! Whether one list of routes admits clients that another list keeps out.
 
-use holdfast_types::{manifest::Route, plan::RouteMatch};
+use holdfast_types::{
+    manifest::{Route, is_below_any},
+    plan::RouteMatch,
+};
 use std::collections::BTreeSet;
 
 /// The way in which a route comes to admit more clients.
@@ -16,6 +19,10 @@ pub enum Opening {
     RangesRemoved,
     /// Its `allow_from` gets other addresses.
     RangesWidened,
+    /// It loses `login`.
+    LoginRemoved,
+    /// Its `public_paths` get other paths.
+    PathsOpened,
 }
 
 /// How the routes `after` open what the routes `before` keep closed at one key; none if they do not.
@@ -103,6 +110,13 @@ fn lost_protection(old: &Route, new: &Route) -> Option<Opening> {
             }
         }
         (None, _) => {}
+    }
+
+    if old.login && !new.login {
+        return Some(Opening::LoginRemoved);
+    }
+    if old.login && new.public_paths.iter().any(|path| !is_below_any(path, &old.public_paths)) {
+        return Some(Opening::PathsOpened);
     }
 
     match (&old.basic_auth, &new.basic_auth) {

@@ -178,6 +178,12 @@ impl State {
         person.second_factor.is_none() && self.org_requiring_second_factor(person).is_some()
     }
 
+    /// Whether a login of a user still counts that was made with the password or identity which the event `proof` set.
+    pub fn accepts_login(&self, person: &Person, proof: EventId) -> bool {
+        let lacks_factor = proof == person.password && self.must_enrol(person);
+        person.proves(proof) && !lacks_factor
+    }
+
     pub(crate) fn apply_second_factor(&mut self, envelope: &Envelope, event: &SecondFactorEvent) {
         if let SecondFactorEvent::RequirementSet { org, required } = event {
             let Some(record) = self.orgs.get_mut(org) else { return };

@@ -491,9 +491,8 @@ fn every_event() -> Vec<Event> {
     events.extend(
         [NodeHealth::Reachable, NodeHealth::Offline].map(|health| Event::NodeHealthChanged { node, health }),
     );
-    events.extend(
-        Role::PEOPLE.into_iter().chain([Role::Join, Role::Node, Role::MemberJoin]).map(token_created),
-    );
+    let roles_of_1_0 = Role::PEOPLE.into_iter().filter(|role| *role != Role::Visitor);
+    events.extend(roles_of_1_0.chain([Role::Join, Role::Node, Role::MemberJoin]).map(token_created));
     let changed =
         |(nth, change)| Event::InstanceChanged { instance, report: nth as u64 + 1, seen: AT, change };
     events.extend(changes().into_iter().enumerate().map(changed));
@@ -529,6 +528,8 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::git::events_of_grants());
     events.extend(channels::events_of_1_1());
     events.push(crate::answers::event());
+    events.extend(crate::front_door::events());
+    events.push(token_created(Role::Visitor));
     events
 }
 

@@ -32,6 +32,7 @@ mod config;
 mod credential_origins;
 mod deletion;
 mod dependencies;
+mod front_door;
 mod generated_hosts;
 mod git;
 mod host_addresses;

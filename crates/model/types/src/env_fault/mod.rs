@@ -208,6 +208,8 @@ pub enum ClosureCause {
     ServerName,
     /// The secret with the password of the route is not set.
     NoPassword,
+    /// The route has a login, and the console has no host name that its visitors can reach.
+    NoConsole,
     /// The first certificate of the host is being ordered.
     CertificateOrdered,
     /// The certificate of the host has expired, or none is coming.

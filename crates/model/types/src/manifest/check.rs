@@ -263,6 +263,9 @@ impl Route {
             ("host", "a wildcard", self.host.as_ref().is_some_and(|host| host.exact().is_none())),
             ("path", "a path", !self.path.is_root()),
             ("basic_auth", "a password", self.basic_auth.is_some()),
+            ("login", "a login", self.login),
+            ("public_paths", "public paths", !self.public_paths.is_empty()),
+            ("while_asleep", "paths", !self.while_asleep.is_empty()),
             ("redirect_to", "a redirect", self.redirect_to.is_some()),
             ("http", "these options", self.http != HttpOptions::default()),
         ];

@@ -1,6 +1,9 @@
 //! Routes as a manifest declares them.
 
-use super::{BasicAuth, ClientRange, Manifest, Process, RedirectTarget, RouteRules, is_default, is_yes, yes};
+use super::{
+    BasicAuth, ClientRange, Manifest, Process, RedirectTarget, RouteRules, SleepAnswer, is_default, is_yes,
+    yes,
+};
 use crate::{
     ByteSize, DurationMs, HostName, HostPattern, Name, PathPrefix,
     manifest::route_default_limits::{
@@ -36,6 +39,15 @@ pub struct Route {
     /// For `http`: the user name and the secret with the password that clients must give; absent means none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basic_auth: Option<BasicAuth>,
+    /// For `http`: whether visitors must log in as users who have a role for this environment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub login: bool,
+    /// With `login`: the paths that need no login, each with all paths below it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub public_paths: BTreeSet<PathPrefix>,
+    /// For `http`: the paths that neither wake a sleeping app nor keep it awake.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub while_asleep: Vec<SleepAnswer>,
     /// The name or number of its port; absent means the process's only port, else the only TCP port that its image
     /// exposes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "name_or_number")]
@@ -78,6 +90,9 @@ impl Route {
             redirect_to: None,
             allow_from: None,
             basic_auth: None,
+            login: false,
+            public_paths: BTreeSet::new(),
+            while_asleep: Vec::new(),
             port: Some(port),
             mode: Some(mode),
             listen: None,
@@ -106,7 +121,15 @@ impl Route {
             allow_from: self.allow_from.clone(),
             basic_auth: self.basic_auth.clone(),
             redirect_to: self.redirect_to.clone(),
+            login: self.login,
+            public_paths: self.public_paths.clone(),
+            while_asleep: self.while_asleep.clone(),
         }
+    }
+
+    /// Whether it has a key that version 1.0 does not know.
+    pub fn is_new_in_1_1(&self) -> bool {
+        self.rules().is_new_in_1_1() || !self.http.compress
     }
 
     /// Whether it is an HTTP route that has no name yet. A release has none of these.
@@ -194,6 +217,10 @@ pub struct HttpOptions {
     /// Whether each request adds a line to the app's logs.
     #[serde(skip_serializing_if = "is_default")]
     pub access_log: bool,
+    /// Whether the edge compresses responses with zstd or gzip, unless the app has done so.
+    #[serde(skip_serializing_if = "is_yes", default = "yes")]
+    #[schemars(!skip_serializing_if)]
+    pub compress: bool,
 }
 
 impl Default for HttpOptions {
@@ -210,6 +237,7 @@ impl Default for HttpOptions {
             redirect: true,
             hsts: None,
             access_log: false,
+            compress: true,
         }
     }
 }

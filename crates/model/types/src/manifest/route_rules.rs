@@ -10,13 +10,18 @@ use crate::{
     network::IpPrefix,
     text_values::{as_text, plain_schema},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, net::IpAddr, num::NonZeroU16, str::FromStr};
 
 /// Ranges of one route. Every edge gets those of all routes.
 const RANGES_MAX: usize = 64;
+/// Entries in `public_paths`, and in `while_asleep`, of one route.
+const PATHS_MAX: usize = 32;
 
 /// What edges do with the clients of a route before they look for a backend.
+///
+/// Unknown fields are refused. So an edge of an older version reads no plan with a rule that it could not enforce.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RouteRules {
@@ -29,6 +34,25 @@ pub struct RouteRules {
     /// Where they are sent, if the route has no process.
     #[serde(skip_serializing_if = "is_default")]
     pub redirect_to: Option<RedirectTarget>,
+    /// Whether they must [log in](crate::visit).
+    #[serde(skip_serializing_if = "is_default")]
+    pub login: bool,
+    /// The paths that need no login.
+    #[serde(skip_serializing_if = "is_default")]
+    pub public_paths: BTreeSet<PathPrefix>,
+    /// The paths that do not wake the app.
+    #[serde(skip_serializing_if = "is_default")]
+    pub while_asleep: Vec<SleepAnswer>,
+}
+
+/// A path that neither wakes a sleeping app nor keeps it awake. An app that is awake answers it as usual.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SleepAnswer {
+    /// The path, with all paths below it.
+    pub path: PathPrefix,
+    /// The status that the edge answers with while the app sleeps: 200 to 299, or 400 to 599.
+    pub status: u16,
 }
 
 /// What an edge knows about the sender behind a client's address.
@@ -43,9 +67,35 @@ pub enum ClientKind {
 }
 
 impl RouteRules {
-    /// Whether it refuses some clients, by their address or for lack of a password.
+    /// Whether it refuses some clients, by their address or for lack of a password or a login.
     pub const fn is_restricted(&self) -> bool {
-        self.allow_from.is_some() || self.basic_auth.is_some()
+        self.allow_from.is_some() || self.basic_auth.is_some() || self.login
+    }
+
+    /// Whether it has a rule that version 1.0 does not know.
+    pub fn is_new_in_1_1(&self) -> bool {
+        self.login || !self.public_paths.is_empty() || !self.while_asleep.is_empty()
+    }
+
+    /// Takes on the login of `other`, if that has one. If both have one, a path stays public only if it is public in
+    /// both. This is for the time in which instances of two releases serve.
+    pub fn add_login_of(&mut self, other: &Self) {
+        if !other.login {
+            return;
+        }
+        if !self.login {
+            self.login = true;
+            self.public_paths.clone_from(&other.public_paths);
+            return;
+        }
+
+        let mut common = BTreeSet::new();
+        for path in self.public_paths.iter().chain(&other.public_paths) {
+            if is_below_any(path, &self.public_paths) && is_below_any(path, &other.public_paths) {
+                common.insert(path.clone());
+            }
+        }
+        self.public_paths = common;
     }
 
     /// Whether a client with this address is served. `kind` is called only if the address is in a range.
@@ -66,6 +116,11 @@ impl RouteRules {
             },
         }
     }
+}
+
+/// Whether one of `prefixes` matches all that `path` does.
+pub fn is_below_any(path: &PathPrefix, prefixes: &BTreeSet<PathPrefix>) -> bool {
+    prefixes.iter().any(|prefix| prefix.matches(path.as_str()))
 }
 
 /// A network of clients, or one address: `192.0.2.0/24`, `2001:db8::7`.
@@ -156,7 +211,7 @@ as_text!(RedirectTarget, "a host or a URL, as in \"shop.example\"");
 plain_schema!(RedirectTarget, "host or URL", "string");
 
 impl Route {
-    /// Checks a route's `allow_from`, `basic_auth`, `strip_path` and `redirect_to`. `path` is `routes[N]`.
+    /// Checks the keys of a route that become its [`RouteRules`], and `strip_path`. `path` is `routes[N]`.
     pub(super) fn check_rules(&self, path: &str) -> Result<(), ValidationError> {
         if self.allow_from.as_ref().is_some_and(|ranges| !(1..=RANGES_MAX).contains(&ranges.len())) {
             let problem = format!("expected 1 to {RANGES_MAX} ranges; leave it out to serve all clients");
@@ -171,6 +226,8 @@ impl Route {
                 );
             }
         }
+        self.check_login(path)?;
+        self.check_sleep_answers(path)?;
         if self.http.strip_path && self.path.is_root() {
             return invalid(
                 format!("{path}.http.strip_path"),
@@ -191,6 +248,58 @@ impl Route {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_login(&self, path: &str) -> Result<(), ValidationError> {
+        if self.login && self.redirect_to.is_some() {
+            return invalid(
+                format!("{path}.login"),
+                "a redirect has no login; put it on the route of the target",
+            );
+        }
+
+        // Public paths are allowed without a login, because an environment may turn the login of all its routes on.
+        self.check_paths(&format!("{path}.public_paths"), self.public_paths.iter().collect())
+    }
+
+    fn check_sleep_answers(&self, path: &str) -> Result<(), ValidationError> {
+        for (index, answer) in self.while_asleep.iter().enumerate() {
+            if !matches!(answer.status, 200..=299 | 400..=599) {
+                let problem = "expected 200 to 299, or 400 to 599";
+                return invalid(format!("{path}.while_asleep[{index}].status"), problem);
+            }
+            if self.while_asleep[..index].iter().any(|earlier| earlier.path == answer.path) {
+                let problem = format!("{} is listed twice; remove one of them", answer.path);
+                return invalid(format!("{path}.while_asleep[{index}].path"), problem);
+            }
+        }
+
+        let paths = self.while_asleep.iter().map(|answer| &answer.path).collect();
+        self.check_paths(&format!("{path}.while_asleep"), paths)
+    }
+
+    /// Checks a list of paths that are exceptions within this route. `key` is the list's place in the manifest.
+    fn check_paths(&self, key: &str, paths: Vec<&PathPrefix>) -> Result<(), ValidationError> {
+        if paths.len() > PATHS_MAX {
+            return invalid(key, format!("expected at most {PATHS_MAX} paths"));
+        }
+
+        let base = self.path.base();
+        for path in paths {
+            if *path == self.path {
+                return invalid(
+                    key,
+                    format!("{path} is the whole route; name a path below it, as in {base}/health"),
+                );
+            }
+            if !self.path.matches(path.as_str()) {
+                return invalid(
+                    key,
+                    format!("{path} is outside this route; write the whole path, as in {base}{path}"),
+                );
+            }
+        }
+        Ok(())
     }
 }
 
@@ -256,6 +365,23 @@ mod tests {
             (json!([{ "host": "a.test", "process": "web", "redirect_to": "b.test" }]), "routes[0].process"),
             (json!([{ "redirect_to": "b.test" }]), "routes[0].host"),
             (json!([{ "host": "a.test", "mode": "tls", "redirect_to": "b.test" }]), "routes[0].redirect_to"),
+            (json!([{ "process": "web", "login": true, "public_paths": ["/hooks"] }]), ""),
+            (json!([{ "host": "a.test", "redirect_to": "b.test", "login": true }]), "routes[0].login"),
+            (json!([{ "listen": 27015, "process": "web", "port": 80, "login": true }]), "routes[0].login"),
+            (json!([{ "process": "web", "login": true, "public_paths": ["/"] }]), "routes[0].public_paths"),
+            (
+                json!([{ "process": "web", "path": "/app", "public_paths": ["/hooks"] }]),
+                "routes[0].public_paths",
+            ),
+            (json!([{ "process": "web", "while_asleep": [{ "path": "/up", "status": 204 }] }]), ""),
+            (
+                json!([{ "process": "web", "while_asleep": [{ "path": "/", "status": 200 }] }]),
+                "routes[0].while_asleep",
+            ),
+            (
+                json!([{ "process": "web", "while_asleep": [{ "path": "/up", "status": 302 }] }]),
+                "routes[0].while_asleep[0].status",
+            ),
             (json!([{ "process": "web", "allow_from": [] }]), "routes[0].allow_from"),
             (json!([{ "process": "web", "http": { "strip_path": true } }]), "routes[0].http.strip_path"),
             (json!([{ "mode": "udp", "process": "web", "port": 80 }]), "routes[0].listen"),
@@ -263,6 +389,19 @@ mod tests {
         ] {
             assert_eq!(error_at(&routes), path, "{routes}");
         }
+    }
+
+    #[test]
+    fn two_logins_leave_public_only_what_both_do() {
+        let rules = |value: Value| serde_json::from_value::<RouteRules>(value).expect("valid");
+        let mut merged = rules(json!({ "public_paths": ["/old"] }));
+
+        merged.add_login_of(&rules(json!({ "login": true, "public_paths": ["/api", "/up"] })));
+        assert_eq!(merged, rules(json!({ "login": true, "public_paths": ["/api", "/up"] })));
+
+        merged.add_login_of(&rules(json!({ "login": true, "public_paths": ["/api/hooks", "/new"] })));
+        merged.add_login_of(&rules(json!({})));
+        assert_eq!(merged, rules(json!({ "login": true, "public_paths": ["/api/hooks"] })));
     }
 
     #[test]

@@ -40,6 +40,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/apps", apps::ACTIONS),
     ("/", app::ACTIONS),
     ("/", app::deploys::ACTIONS),
+    ("/", app::maintenance::ACTIONS),
     ("/", app::settings::ACTIONS),
     ("/", app::tasks::ACTIONS),
     ("/", app::variables::ACTIONS),
@@ -83,6 +84,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/apps/{app}/{env}/rollback", get(app::deploys::rollback))
         .route("/apps/{app}/{env}/git", get(app::git::show))
         .route("/apps/{app}/{env}/graphs", get(graphs::of_app))
+        .route("/apps/{app}/{env}/routes", get(app::route_forms::show).post(app::route_forms::plan))
         .route("/apps/{app}/{env}/settings", get(app::settings::show))
         .route("/apps/{app}/{env}/tasks", get(app::tasks::list))
         .route("/apps/{app}/{env}/runs/{run}", get(app::tasks::run))

@@ -17,11 +17,13 @@ use crate::{
 };
 use axum::{body::Body, extract::Request, response::Response};
 use draft::{DOT_ENV, Draft, EDIT};
-use holdfast_api::{ApplyRequest, Code, Difference, EnvStatus, Outcome, PlanAnswer, Problem, routes};
+use holdfast_api::{
+    ApplyRequest, Code, Difference, EnvStatus, Outcome, PlanAnswer, Problem, ReleaseManifest, routes,
+};
 use holdfast_compose::{Message, Topic};
 use holdfast_os::SharedPool;
 use holdfast_server_http::browser::{Browser, FormOutcome, read_form};
-use holdfast_types::Name;
+use holdfast_types::{Name, manifest::Manifest};
 use maud::{Html, html};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -91,19 +93,47 @@ async fn initial_input(page: &PageContext) -> ApiResult<FormData> {
     let env = page.url.param("env");
     let mut fields = Vec::new();
     if status_of(page, &app, &env).await?.is_some_and(|status| status.release.is_some()) {
-        let current = page.get(&routes::ENV_MANIFEST, &[&app, &env], "").await?;
-        if current.are_files_hidden {
-            let detail =
-                "this manifest has files that only those may read who may run commands in its environment";
-            return Err(Problem::new(Code::Forbidden, detail)
-                .with_hint("holdfast apply -f YOUR_MANIFEST")
-                .into());
-        }
+        let current = editable_manifest(page, &[&app, &env]).await?;
         fields.push(("text".to_owned(), holdfast_manifest::to_text(&current.manifest)));
         fields.push((EDIT.to_owned(), "yes".to_owned()));
     }
     fields.extend([("app".to_owned(), app), ("env".to_owned(), env)]);
     Ok(FormData(fields))
+}
+
+/// The manifest of an environment, if the user may deploy and gets all of it. `names` are those of app and environment.
+pub(super) async fn editable_manifest(page: &PageContext, names: &[&str; 2]) -> ApiResult<ReleaseManifest> {
+    must_deploy(page)?;
+    let current = page.get(&routes::ENV_MANIFEST, names, "").await?;
+    if current.are_files_hidden {
+        let detail =
+            "this manifest has files that only those may read who may run commands in its environment";
+        return Err(Problem::new(Code::Forbidden, detail)
+            .with_hint("holdfast apply -f YOUR_MANIFEST")
+            .into());
+    }
+    Ok(current)
+}
+
+/// The plan of a manifest that another form has changed, as if the user had typed it into the editor.
+pub(super) async fn plan_of_manifest(
+    page: &PageContext,
+    names: &[&str; 2],
+    manifest: &Manifest,
+) -> ApiResult<Html> {
+    let [app, env] = *names;
+    let text = holdfast_manifest::to_text(manifest);
+    let fields = [("text", text.as_str()), (EDIT, "yes"), ("app", app), ("env", env)];
+    let input = input_of(&FormData(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into()));
+
+    match make_plan(page, &input).await {
+        Ok(plan) => Ok(plan_page(page, &input, &plan)),
+        Err(Refusal::Api(problem)) => Err(problem),
+        Err(Refusal::Input(errors)) => {
+            let texts: Vec<&str> = errors.iter().map(|error| error.text.as_str()).collect();
+            Err(Problem::new(Code::InvalidManifest, texts.join("; ")).into())
+        }
+    }
 }
 
 /// The plan decides for the environment. This keeps other users from the parsers.

@@ -11,7 +11,7 @@ use crate::{
 };
 use axum::response::Response;
 use holdfast_api::{
-    ChangeRow, Code, EnvSummary, Fault, ProblemList, Ready, operation::List, percent, routes,
+    ChangeRow, Code, EnvSummary, Fault, ProblemList, Ready, TokenRole, operation::List, percent, routes,
 };
 use holdfast_types::{EnvHealth, Timestamp};
 use maud::{Html, html};
@@ -89,6 +89,10 @@ fn by_name(row: &EnvSummary) -> impl Ord {
 
 /// `GET /`
 pub(crate) async fn show(page: PageContext) -> Response {
+    if page.user.role == TokenRole::Visitor {
+        return page.render("Overview", Refresh::Never, Ok(for_visitor(&page)));
+    }
+
     let (apps, problems, changes, ready) = tokio::join!(
         rows(&page, &routes::STATUS, ""),
         problems(&page),
@@ -97,6 +101,17 @@ pub(crate) async fn show(page: PageContext) -> Response {
     );
     let overview = Overview { apps, problems, changes, ready };
     page.render("Overview", Refresh::OnEventsAndTimer, Ok(render(&page, &overview)))
+}
+
+/// What a user sees whose roles read nothing.
+fn for_visitor(page: &PageContext) -> Html {
+    html! {
+        h1 { "You are logged in" }
+        p { "Your role lets you visit sites of your team. Open the address that you were given, and it lets you in." }
+        @if page.user.member.is_some() {
+            p { a href="/members" { "Change your password, or set up a second factor" } }
+        }
+    }
 }
 
 /// Without a leader, this server's own copy tells which servers are missing.

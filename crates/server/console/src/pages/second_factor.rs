@@ -68,10 +68,12 @@ pub(super) async fn render(page: &PageContext) -> ApiResult<Html> {
 
     let content = html! {
         @if let Some(factor) = &own_factor { (own_state(factor)) }
-        p {
-            "Org " (page.org())
-            @if is_required { " requires" } @else { " does not require" }
-            " a second factor for logins by password."
+        @if page.may(&routes::ORGS) {
+            p {
+                "Org " (page.org())
+                @if is_required { " requires" } @else { " does not require" }
+                " a second factor for logins by password."
+            }
         }
         div .acts { (Forms::default().collapsed(page, actions)) }
     };

@@ -116,6 +116,7 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let destination = (env.org, &env.record.name, Some(env.id));
     warnings.extend(crate::microvms::warnings(state, &observed, destination, &target.manifest));
     warnings.extend(variables::warnings(state, Some(env.id), target.declared(), &target.images));
+    warnings.extend(manifest_diff::reopening_warnings(state, &env.record, &target.manifest));
     if let Some(current) = manifest_diff::target(state, &env.record) {
         warnings.extend(manifest_diff::lost_protection_warnings(
             &current.manifest.routes,

@@ -19,6 +19,7 @@ use holdfast_types::{
     env_fault::EnvFault,
     manifest::EnvLabel,
     plan::Reason,
+    sleep::{Wake, WakeCause},
     web_port::{WEB_PROCESS, WebPort},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,8 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         app: env.app.clone(),
         env: env.record.name.clone(),
         expires: state.expires(env.id),
+        maintenance: crate::maintenance::status(state, env),
+        last_wake: last_wake(read, state, env),
         release: target_deploy.and_then(|deploy| releases::row(state, &env.record, deploy.release)),
         deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
         serving: deploys::serving(snapshot, env.id),
@@ -53,6 +56,16 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         verdict: to_api(env, verdict),
         event: state.head,
     })
+}
+
+/// What has woken an environment last. Only those who may read its access log learn the request and its sender.
+fn last_wake(read: &Read, state: &State, env: &EnvironmentRef) -> Option<Wake> {
+    let mut wake = read.http.core.heartbeats().last_wake(state, env.id)?;
+    let may_read_logs = read.caller.may(state, Permission::ReadLogs, &state.env_scope(env.id)?);
+    if !may_read_logs && matches!(wake.cause, WakeCause::Request { .. } | WakeCause::Connection { .. }) {
+        wake.cause = WakeCause::Visitor;
+    }
+    Some(wake)
 }
 
 /// The port of `web` in the release that serves, which a project without a manifest keeps.

@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_types::{
     Name,
     image::Pins,
-    manifest::{Manifest, Route},
+    manifest::{Manifest, Route, RouteMode, is_below_any},
     plan::RouteMatch,
 };
 use leaves::Flat;
@@ -53,6 +53,13 @@ pub(crate) fn changes(
             after: Some("deployed again".into()),
         });
     }
+    if changes.is_empty() && env.is_some_and(|env| !reopening_warnings(state, env, manifest).is_empty()) {
+        changes.push(Difference {
+            path: "routes".into(),
+            before: Some("closed by a deploy that failed".into()),
+            after: Some("as the manifest has them".into()),
+        });
+    }
     changes
 }
 
@@ -78,6 +85,49 @@ pub(crate) fn without_file_hashes(mut changes: Vec<Difference>) -> Vec<Differenc
         }
     }
     changes
+}
+
+/// Warns about the routes that a failed deploy has closed, and to which this manifest gives other rules.
+pub(crate) fn reopening_warnings(state: &State, env: &Environment, manifest: &Manifest) -> Vec<String> {
+    let Some(id) = state.env_names.get(&(env.app, env.name.clone())) else { return Vec::new() };
+
+    let mut warnings = Vec::new();
+    for route in state.routes_closed_by_failure(*id) {
+        if !route.is_declared_in(manifest) {
+            let name = &route.matches;
+            warnings.push(format!(
+                "the route {name} loses the login, password or allow_from that a failed deploy gave it"
+            ));
+        }
+    }
+    warnings
+}
+
+fn serves_http(route: &Route) -> bool {
+    route.mode() == RouteMode::Http && route.process.is_some()
+}
+
+/// Warns about what a user would not expect of the logins of the routes `after`, which replace those `before`.
+pub fn login_warnings(before: &[Route], after: &[Route]) -> Vec<String> {
+    let old_routes: Vec<&Route> = before.iter().filter(|route| serves_http(route)).collect();
+    let was_private = !old_routes.is_empty() && old_routes.iter().all(|route| route.login);
+
+    let mut warnings = Vec::new();
+    for route in after.iter().filter(|route| serves_http(route)).filter(|route| !before.contains(route)) {
+        let name = route_label(route);
+        if was_private && !route.login && old_routes.iter().all(|old| old.key() != route.key()) {
+            warnings.push(format!("the new route {name} has no login, although all others had one"));
+        }
+        for answer in &route.while_asleep {
+            if route.login && !is_below_any(&answer.path, &route.public_paths) {
+                let path = &answer.path;
+                warnings.push(format!(
+                    "{path} of the route {name} needs a login; for a monitor, add it to public_paths"
+                ));
+            }
+        }
+    }
+    warnings
 }
 
 /// Says what a deploy of this manifest leaves stopped; none if nothing.
@@ -217,10 +267,11 @@ fn route_label(route: &Route) -> String {
     }
 }
 
-/// Warns about routes with allowed ranges or a password whose port clients can also reach through an open route.
+/// Warns about routes with allowed ranges, a password or a login whose port clients can also reach through an open route.
 pub fn range_warnings(routes: &[Route]) -> Vec<String> {
     let mut warnings = bypass_warnings(routes, "allow_from", |route| route.allow_from.is_some());
     warnings.extend(bypass_warnings(routes, "basic_auth", |route| route.basic_auth.is_some()));
+    warnings.extend(bypass_warnings(routes, "login", |route| route.login));
     warnings
 }
 
@@ -230,7 +281,7 @@ fn bypass_warnings(routes: &[Route], key: &str, has_key: fn(&Route) -> bool) -> 
     for closed in routes.iter().filter(|route| has_key(route)) {
         let Some(process) = &closed.process else { continue };
         let bypass = routes.iter().find(|open| {
-            let is_unprotected = open.allow_from.is_none() && open.basic_auth.is_none();
+            let is_unprotected = !open.rules().is_restricted();
             let has_same_port =
                 open.leads_to(process) && open.port == closed.port && is_udp(open) == is_udp(closed);
             is_unprotected && has_same_port && reaches_path(routes, open, closed, has_key)
@@ -274,7 +325,7 @@ fn takes_over(new: &Route, old: &Route) -> bool {
     has_same_address && (new.path == old.path || new.path.matches(old.path.as_str()))
 }
 
-/// Warns about passwords and allowed ranges that are lost when the routes `after` replace those `before`. Either a
+/// Warns about logins, passwords and allowed ranges that are lost when the routes `after` replace those `before`. Either a
 /// route stays without them, or it is removed and a shorter path of its host leads to the same process.
 pub fn lost_protection_warnings(before: &[Route], after: &[Route]) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -288,6 +339,9 @@ pub fn lost_protection_warnings(before: &[Route], after: &[Route]) -> Vec<String
         let route = route_label(old);
         if old.basic_auth.is_some() && new.basic_auth.is_none() {
             warnings.push(format!("the route {route} loses basic_auth, so clients will need no password"));
+        }
+        if old.login && !new.login {
+            warnings.push(format!("the route {route} loses login, so visitors will not have to log in"));
         }
         if old.allow_from.is_some() && new.allow_from.is_none() {
             warnings.push(format!(
@@ -349,6 +403,7 @@ pub(crate) fn warnings(
     if current_manifest.is_none_or(|old| old.routes != manifest.routes) {
         warnings.extend(range_warnings(&manifest.routes));
     }
+    warnings.extend(login_warnings(current_manifest.map_or(&[], |old| &old.routes), &manifest.routes));
     warnings.extend(copy_warnings(current_manifest, manifest));
     let old_sleep_warnings = current_manifest.map(Manifest::sleep_warnings).unwrap_or_default();
     warnings.extend(
@@ -358,6 +413,7 @@ pub(crate) fn warnings(
     // The remaining warnings are about what the manifest takes away or replaces.
     let (Some(env), Some(current)) = (env, current) else { return warnings };
     warnings.extend(lost_protection_warnings(&current.manifest.routes, &manifest.routes));
+    warnings.extend(reopening_warnings(state, env, manifest));
     warnings.extend(filled_volumes::warnings(&current.manifest, manifest));
     for reference in moved_tags(current, manifest, images) {
         warnings.push(format!(

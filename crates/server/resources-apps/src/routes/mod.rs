@@ -139,6 +139,8 @@ pub(crate) fn row(
         redirect_to: route.rules.redirect_to.as_ref().map(ToString::to_string),
         allow_from: route.rules.allow_from.iter().flatten().map(ToString::to_string).collect(),
         basic_auth: route.rules.basic_auth.clone(),
+        login: route.rules.login,
+        public_paths: route.rules.public_paths.iter().cloned().collect(),
         mode: route.matches.mode(),
         host,
         path,

@@ -140,27 +140,28 @@ async fn answer(
     if query.poll { feed.poll().await } else { Ok(streams::respond(streams::pieces(feed))) }
 }
 
-/// Sends an edge to another server if this one cannot hash the passwords of routes. The leader goes on and closes those
-/// routes: it may be the only server, and all other routes need their plans.
+/// Sends an edge to another server if this one cannot make the hashes and keys of routes. The leader goes on and closes
+/// those routes: it may be the only server, and all other routes need their plans.
 async fn check_master_key(http: &Http, state: &State, role: NodeRole) -> Result<()> {
     if role != NodeRole::Edge {
         return Ok(());
     }
     let Ok(keyring) = http.core.keyring() else { return Ok(()) };
-    let error = keyring.route_password_error(state).await;
+    let error = keyring.edge_plan_error(state).await;
     match error {
         Some(error) if !http.core.leads() => {
-            Err(refused(Code::Unavailable, format!("cannot read the passwords of routes: {error}")))
+            Err(refused(Code::Unavailable, format!("cannot read the passwords and keys of routes: {error}")))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-/// The plan of an edge, with the hashes of its routes' passwords.
+/// The plan of an edge, with the hashes of its routes' passwords, and with what verifies tickets and links.
 fn edge_plan(http: &Http, state: &State, identity: &str, node: NodeId) -> EdgePlan {
     let mut plan = node_plans::edge_plan_of(state, identity, node);
     if let Ok(keyring) = http.core.keyring() {
         keyring.hash_route_passwords(state, &mut plan);
+        keyring.add_visitor_keys(state, &mut plan);
     }
     plan
 }
@@ -180,7 +181,7 @@ pub(crate) fn newest_generation(state: &State, node: NodeId, role: NodeRole) -> 
 
 enum Plan {
     Node(Box<NodePlan>),
-    Edge(EdgePlan),
+    Edge(Box<EdgePlan>),
 }
 
 impl Plan {
@@ -236,7 +237,7 @@ impl PlanStream {
         let identity = self.http.core.cluster_id();
         let plan = match self.role {
             NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(state, &identity, self.node)?)),
-            NodeRole::Edge => Plan::Edge(edge_plan(&self.http, state, &identity, self.node)),
+            NodeRole::Edge => Plan::Edge(Box::new(edge_plan(&self.http, state, &identity, self.node))),
         };
         self.held_generation = newest;
         Some(plan)

@@ -7,6 +7,7 @@ use holdfast_domain::{
     DeployKind, Envelope, Event, NodeHealth, StopEvent, Verdict,
     config::ConfigEvent,
     incidents::{IncidentChange, IncidentEvent},
+    maintenance::MaintenanceEvent,
     runs::RunEvent,
     secrets::{SecretEvent, VersionDetails},
     view::{CrashSeries, VersionEffect, VersionRow},
@@ -193,6 +194,8 @@ fn stop_sentence(event: &StopEvent) -> String {
 /// `name` is the name of the event's subject, and `next` is the following event in the log.
 fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
     let sentence = match event {
+        Event::Maintenance(MaintenanceEvent::Started { .. }) => "turned maintenance on".to_owned(),
+        Event::Maintenance(MaintenanceEvent::Ended { .. }) => "turned maintenance off".to_owned(),
         Event::DeployStarted { only: Some(process), .. } => format!("restarted {process} of {name}"),
         Event::DeployStarted { kind, .. } => match kind {
             DeployKind::Apply => format!("deployed {name}"),

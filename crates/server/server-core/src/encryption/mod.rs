@@ -14,6 +14,7 @@ mod cipher;
 mod joining;
 mod key_source;
 mod route_passwords;
+mod visitor_keys;
 
 pub use cipher::AssociatedData;
 pub use cipher::DataKey;

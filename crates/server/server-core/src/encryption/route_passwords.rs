@@ -13,10 +13,14 @@ use holdfast_types::{
 };
 
 impl Keyring {
-    /// Why this server may be unable to hash the passwords of routes; `None` if it can, or if no route has one. It reads
-    /// a missing master key again, at most once a second.
-    pub async fn route_password_error(&self, state: &State) -> Option<KeyError> {
-        if state.routes.values().all(|route| route.rules.basic_auth.is_none()) {
+    /// Why this server may be unable to add hashes and keys to the plan of an edge; `None` if it can, or if the plan needs
+    /// none. It reads a missing master key again, at most once a second.
+    pub async fn edge_plan_error(&self, state: &State) -> Option<KeyError> {
+        let needs_key = state.routes.values().any(|route| {
+            let is_in_maintenance = state.envs.get(&route.env).is_some_and(|env| env.maintenance.is_some());
+            route.rules.basic_auth.is_some() || route.rules.login || is_in_maintenance
+        });
+        if !needs_key {
             return None;
         }
         self.current_error(state).await

@@ -20,13 +20,14 @@ use holdfast_domain::{
     state::{ForeignReason, PlanOrigin},
 };
 use holdfast_types::{
-    ByteSize, DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId,
-    NoteKind, PortRange, Timestamp, VolumeId, answers, limits,
+    ByteSize, DurationMs, EnvId, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage,
+    NodeId, NoteKind, PortRange, Timestamp, VolumeId, answers, limits,
     memory_caps::is_near,
     microvm::Support,
     network::IpPrefix,
     plan::{HttpListeners, Lease, Listening, NoUserNamespaces, NodeRole, StoredImages},
     plan_lineage::PlanVersion,
+    sleep::Wake,
     standby::PairStatus,
     volume::{NodeVolumes, Usage},
 };
@@ -76,6 +77,8 @@ struct Reports {
     images: BTreeMap<NodeId, Arc<StoredImages>>,
     /// What instances use, by node.
     usage: BTreeMap<NodeId, BTreeMap<InstanceId, InstanceUsage>>,
+    /// What has woken environments last, by node.
+    wakes: BTreeMap<NodeId, BTreeMap<EnvId, Wake>>,
     /// The whole memory of the machine of each agent.
     machine_memory: BTreeMap<NodeId, ByteSize>,
     /// The state of tunnels by node.
@@ -251,6 +254,20 @@ impl Reports {
         }
     }
 
+    /// Records what has woken environments. Only those with an instance on the node are kept.
+    fn record_wakes(&mut self, node: NodeId, lease: &Lease, state: &State) {
+        if lease.role != NodeRole::Agent || lease.wakes.is_empty() {
+            return;
+        }
+
+        let own_envs: BTreeSet<EnvId> = state.instances_on(node).map(|(_, instance)| instance.env).collect();
+        let wakes = self.wakes.entry(node).or_default();
+        wakes.retain(|env, _| own_envs.contains(env));
+        for (env, wake) in lease.wakes.iter().filter(|(env, _)| own_envs.contains(env)) {
+            wakes.insert(*env, Wake { at: wake.at, cause: wake.cause.clone().bounded() });
+        }
+    }
+
     /// The peers whose links a tunnel reports as down, except those that are outside the overlay.
     fn unreachable_peers(&self, report: &holdfast_api::OverlayReport, state: &State) -> BTreeSet<NodeId> {
         let mut peers = BTreeSet::new();
@@ -275,6 +292,7 @@ impl Heartbeats {
             foreign_by_role: BTreeMap::new(),
             adopting: BTreeSet::new(),
             images: BTreeMap::new(),
+            wakes: BTreeMap::new(),
             usage: BTreeMap::new(),
             machine_memory: BTreeMap::new(),
             tunnels: BTreeMap::new(),
@@ -300,6 +318,7 @@ impl Heartbeats {
         reports.observed.lost_servers.clear();
         reports.images.clear();
         reports.usage.clear();
+        reports.wakes.clear();
         reports.machine_memory.clear();
         reports.tunnels.clear();
         drop(reports);
@@ -315,6 +334,7 @@ impl Heartbeats {
             reports.observed.nodes.remove(id);
             reports.images.remove(id);
             reports.usage.remove(id);
+            reports.wakes.remove(id);
             reports.machine_memory.remove(id);
             reports.tunnels.remove(id);
             reports.foreign_by_role.retain(|(node, _), _| node != id);
@@ -436,6 +456,7 @@ impl Heartbeats {
         let confirmed_sources = self.confirmed_sources(node, lease, log_ref.state);
         let mut reports = self.reports.lock();
         reports.record_usage(node, lease);
+        reports.record_wakes(node, lease, log_ref.state);
 
         // Record which plan the node holds. A plan is foreign if this log neither made nor adopted it.
         let held_plan = match &lease.held {
@@ -497,6 +518,19 @@ impl Heartbeats {
     /// What an instance uses, by the last lease of its node.
     pub fn usage(&self, node: NodeId, instance: InstanceId) -> Option<InstanceUsage> {
         self.reports.lock().usage.get(&node)?.get(&instance).copied()
+    }
+
+    /// What has woken an environment last, by the agents of the instances that may sleep.
+    pub fn last_wake(&self, state: &State, env: EnvId) -> Option<Wake> {
+        let sleeps = state.release_of(state.envs.get(&env)?.serving)?.manifest.sleeps();
+        if !sleeps {
+            return None;
+        }
+
+        let reports = self.reports.lock();
+        let wakes =
+            state.instances_of(env).filter_map(|(_, instance)| reports.wakes.get(&instance.node)?.get(&env));
+        wakes.max_by_key(|wake| wake.at).cloned()
     }
 
     /// Disk usage of images by node.

@@ -50,6 +50,18 @@ impl Core {
     /// # Errors
     /// The master key is missing, or the data key could not be written.
     pub async fn derive_key(&self, purpose: &str, id: &str) -> Result<[u8; 32], KeyError> {
+        Ok(self.cluster_key().await?.derive(purpose, id))
+    }
+
+    /// Makes sure that the log has the cluster's data key, and that this server can read it.
+    ///
+    /// # Errors
+    /// As [`Self::derive_key`].
+    pub async fn ensure_cluster_key(&self) -> Result<(), KeyError> {
+        self.cluster_key().await.map(drop)
+    }
+
+    async fn cluster_key(&self) -> Result<DataKey, KeyError> {
         let keyring = self.keyring()?;
         if self.state().secrets.own.is_none() {
             let (_, key) = keyring.new_data_key(self.random(), None).await?;
@@ -60,8 +72,7 @@ impl Core {
         let Some(wrapped) = &state.secrets.own else {
             return Err(KeyError::NotNow("it is not in the log".into()));
         };
-        let cluster_key = keyring.open(None, wrapped).await?;
-        Ok(cluster_key.derive(purpose, id))
+        keyring.open(None, wrapped).await
     }
 
     async fn write_key(&self, command: SecretsCommand) -> Result<(), KeyError> {

@@ -329,11 +329,7 @@ fn caller(state: &State, by: Credential, now: Timestamp) -> Result<Caller> {
 
 /// The user of a session, if the password or identity link that opened it is unchanged and still enough.
 pub fn user_of(state: &State, id: PersonId, proof: EventId) -> Option<&Person> {
-    let person = state.people.get(&id).filter(|person| person.proves(proof))?;
-    if proof == person.password && state.must_enrol(person) {
-        return None;
-    }
-    Some(person)
+    state.people.get(&id).filter(|person| state.accepts_login(person, proof))
 }
 
 /// The session whose cookie and CSRF token a request has. Keeps it alive, unless the page made the request by itself.

@@ -2,7 +2,7 @@
 
 use holdfast_api::Difference;
 use holdfast_resources_apps::manifest_diff::{
-    compare, declared_changes, leaves::Flat, lost_protection_warnings, range_warnings,
+    compare, declared_changes, leaves::Flat, login_warnings, lost_protection_warnings, range_warnings,
 };
 use holdfast_types::manifest::{Manifest, Route};
 
@@ -46,6 +46,30 @@ fn warns_when_a_route_loses_its_password_or_ranges() {
     ] {
         let routes: Vec<Route> = serde_json::from_value(after.clone()).expect("routes");
         assert_eq!(lost_protection_warnings(&before, &routes).len(), count, "{after}");
+    }
+}
+
+#[test]
+fn warns_of_an_open_route_among_logins_and_of_a_monitor_that_is_kept_out() {
+    use serde_json::{Value, json};
+
+    let private = json!({ "host": "a.test", "process": "web", "login": true });
+    let open = json!({ "host": "b.test", "process": "api" });
+    let mut sleepy = private.clone();
+    sleepy["while_asleep"] = json!([{ "path": "/health", "status": 200 }]);
+    let mut monitored = sleepy.clone();
+    monitored["public_paths"] = json!(["/health"]);
+
+    for (before, after, count) in [
+        (json!([private]), json!([private, open]), 1),
+        (json!([]), json!([private, open]), 0),
+        (json!([private]), json!([sleepy]), 1),
+        (json!([sleepy]), json!([sleepy]), 0),
+        (json!([sleepy]), json!([monitored]), 0),
+    ] {
+        let [before, after] = [before, after]
+            .map(|routes: Value| serde_json::from_value::<Vec<Route>>(routes).expect("routes"));
+        assert_eq!(login_warnings(&before, &after).len(), count, "{after:?}");
     }
 }
 

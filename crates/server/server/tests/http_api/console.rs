@@ -483,7 +483,9 @@ async fn form_visibility_matches_api_permissions() {
             offered.extend(acts(&text));
         }
         for path in PAGES {
-            let leads = menus.contains(&format!("href=\"{path}\""));
+            // A visitor has a first page, and may open the empty form for requests. Neither is worth a menu.
+            let is_unlisted = role == TokenRole::Visitor && matches!(path, "/" | "/requests");
+            let leads = menus.contains(&format!("href=\"{path}\"")) || is_unlisted;
             assert_eq!(leads, opened.contains(path), "{role}: whether the menu or a tab leads to {path}");
         }
         shown.push((role, visitor, offered));

@@ -24,6 +24,7 @@ mod console_terminal;
 mod events;
 mod exec;
 mod fake_oidc_provider;
+mod front_door;
 mod generated_hosts;
 mod guarded_actions;
 mod incidents;

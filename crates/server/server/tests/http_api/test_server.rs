@@ -630,6 +630,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         pressure: None,
         running: Vec::new(),
         asleep: Default::default(),
+        wakes: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: Default::default(),

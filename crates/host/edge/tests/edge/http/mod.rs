@@ -3,8 +3,11 @@
 mod answers;
 mod bodies;
 mod certificates;
+mod compression;
 mod failures;
 mod hosts;
+mod login;
+mod maintenance;
 mod proxies;
 mod requests;
 mod route_rules;
@@ -34,6 +37,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
+use tokio_rustls::client::TlsStream;
 
 type Body = BoxBody<Bytes, io::Error>;
 
@@ -78,6 +82,24 @@ struct Site {
 impl Site {
     async fn new(routes: Vec<EdgeRoute>) -> Self {
         Self::with(routes, |_| ()).await
+    }
+
+    /// Publishes the next plan: these routes, with a change to the rest of the plan.
+    async fn replan(&self, routes: Vec<EdgeRoute>, change: impl FnOnce(&mut EdgePlan)) {
+        let mut plan = self.plan(self.control.acknowledged() + 1, routes);
+        change(&mut plan);
+        self.publish(plan).await;
+    }
+
+    /// Opens a WebSocket with further header lines. Returns the head of the response, and the connection.
+    async fn upgrade(&self, headers: &str) -> (String, TlsStream<TcpStream>) {
+        let mut stream =
+            tls_connect(self.edge.tls(), HOST, TlsOptions::default()).await.expect("a handshake");
+        let request = format!(
+            "GET /socket HTTP/1.1\r\nHost: {HOST}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{headers}\r\n"
+        );
+        stream.write_all(request.as_bytes()).await.expect("written");
+        (soon(read_head(&mut stream)).await.expect("a response"), stream)
     }
 
     async fn with(routes: Vec<EdgeRoute>, change: impl FnOnce(&mut Config)) -> Self {
@@ -162,7 +184,32 @@ struct Reply {
     text: String,
 }
 
+impl Reply {
+    /// The value of a header, or an empty text.
+    fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
+    }
+
+    /// The name and value of the cookie that it sets.
+    fn cookie(&self) -> String {
+        self.header("set-cookie").split(';').next().expect("a first part").to_owned()
+    }
+}
+
+/// A `GET` for a path of [`HOST`], with these headers.
+fn request(path: &str, headers: &[(&str, &str)]) -> Builder {
+    let mut request = Request::get(format!("https://{HOST}{path}"));
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    request
+}
+
 impl Client {
+    async fn get_with(&mut self, path: &str, headers: &[(&str, &str)]) -> Reply {
+        self.fetch(request(path, headers), full("")).await
+    }
+
     async fn new(edge: &TestEdge, name: &str, protocol: &'static str) -> Self {
         let options = TlsOptions { protocol: Some(protocol), ..TlsOptions::default() };
         let io = TokioIo::new(tls_connect(edge.tls(), name, options).await.expect("a handshake"));
@@ -248,6 +295,21 @@ async fn mirror(number: u128) -> Backend {
             head.method, head.uri, head.version
         );
         Response::new(full(text))
+    })
+    .await
+}
+
+/// An app that accepts a WebSocket and echoes its bytes. Other requests get an event stream that never ends.
+async fn endless(number: u128) -> Backend {
+    listen(number, |mut stream| async move {
+        let head = if read_head(&mut stream).await?.contains("Upgrade: websocket") {
+            "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+        } else {
+            "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: first\n\n"
+        };
+        stream.write_all(head.as_bytes()).await?;
+        let (mut reading, mut writing) = stream.split();
+        tokio::io::copy(&mut reading, &mut writing).await
     })
     .await
 }

@@ -50,7 +50,7 @@ pub(super) fn may_approve(policy: &Policy, change: &Change, by: Author) -> bool 
 
 /// Whether `by` is a reviewer.
 pub(super) fn is_reviewer(state: &State, policy: &Policy, by: Author, now: Timestamp) -> bool {
-    is_one_of(state, policy, &policy.reviewers, &Role::PEOPLE, by, now)
+    is_one_of(state, policy, &policy.reviewers, &Role::READERS, by, now)
 }
 
 /// Whether `by` is a writer. Users with a read-only role are not, even if they are named.

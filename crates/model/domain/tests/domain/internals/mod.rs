@@ -4,3 +4,4 @@ mod answer_statistics;
 mod request_cache;
 mod schemas;
 mod service_addresses;
+mod visitor_shares;

@@ -4,6 +4,8 @@ pub(crate) mod deploys;
 mod diagram;
 pub(crate) mod git;
 pub(crate) mod logs;
+pub(crate) mod maintenance;
+pub(crate) mod route_forms;
 pub(crate) mod settings;
 pub(crate) mod shell;
 pub(crate) mod summary;
@@ -272,6 +274,7 @@ impl AppPage {
                 " · no release serves"
             }
 
+            @if status.maintenance.is_some() { " · " a href=(self.url("/settings#maintenance")) { "closed for maintenance" } }
             @if let Some(expiry) = status.expires { " · preview, deleted with its volumes " (time(expiry, now)) }
         }
     }

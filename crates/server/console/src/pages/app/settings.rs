@@ -114,6 +114,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
     let volumes = volume_list(&app).await;
+    let maintenance = super::maintenance::card(&app).await;
 
     // A preview is an environment that expires. Deleting any other environment needs the same role as deleting a
     // volume.
@@ -127,7 +128,11 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let text_part = manifest_part(&app, &manifest, "edit-manifest", manifest_text);
     let routes_part = html! {
         (route_list(&app, &dns, &certificates))
-        (edit_link(&app, "edit-routes", "Edit routes in the manifest"))
+        @if app.status.routes.is_empty() {
+            (edit_link(&app, "edit-routes", "Add a route in the manifest"))
+        } @else if page.may(&routes::DEPLOY) {
+            p { a .button #edit-routes href=(app.url("/routes")) { "Edit routes" } }
+        }
     };
 
     let content = html! {
@@ -136,6 +141,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
             (card("variables", "Variables of the manifest", &variables_part))
             (secrets_card(&app, &secrets))
             (card("routes", "Routes", &routes_part))
+            (maintenance)
             (card("volumes", "Volumes", &volumes))
             (card("manifest", "Manifest", &text_part))
             @if has_delete_form { section .card.acts #danger { h2 { "Danger zone" } (delete_form) } }

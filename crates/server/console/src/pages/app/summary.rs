@@ -47,6 +47,11 @@ pub(crate) async fn show(app: AppPage) -> Response {
 
     let content = html! {
         div #state data-renewed { (health_explanation(&app, listed_instances)) }
+        div #last-wake data-renewed {
+            @if let Some(wake) = &app.status.last_wake {
+                p .note { "It was last woken " (time(wake.at, page.now)) ", by " (wake.cause) "." }
+            }
+        }
         div #recent-incidents data-renewed { (recent_incidents) }
         div #rollout data-renewed { (rollout_card) }
         (components::card("picture", "Structure", &structure(&app, &tasks, diagram_instances)))

@@ -35,6 +35,8 @@ pub enum Reach {
     Previews,
     /// A viewer of `shop`.
     Nothing,
+    /// A visitor of the previews of `shop`.
+    VisitsPreviews,
 }
 
 /// What is closed to a plain developer.
@@ -58,7 +60,7 @@ pub struct Profile {
 }
 
 /// The cast of each history. The token that sets the stage is not among them, so that any of these can be revoked.
-pub const CAST: [Profile; 7] = [
+pub const CAST: [Profile; 8] = [
     Profile::new("owner", Reach::Cluster),
     Profile { reads_payroll: true, ..Profile::new("lead", Reach::App("shop")) },
     Profile::new("dev", Reach::App("shop")),
@@ -66,6 +68,7 @@ pub const CAST: [Profile; 7] = [
     Profile::new("ci", Reach::Previews),
     Profile::new("neighbour", Reach::App("books")),
     Profile::new("guest", Reach::Nothing),
+    Profile::new("tester", Reach::VisitsPreviews),
 ];
 
 impl Profile {
@@ -100,7 +103,16 @@ impl Reach {
             Self::App(own) => own == app,
             Self::Production => place.label == "shop/prod",
             Self::Previews => app == "shop" && place.is_preview,
-            Self::Nothing => false,
+            Self::Nothing | Self::VisitsPreviews => false,
+        }
+    }
+
+    /// Whether it may log in at the routes of an environment.
+    pub fn visits(self, place: &Place) -> bool {
+        match self {
+            Self::Nothing => Self::App("shop").covers(place),
+            Self::VisitsPreviews => Self::Previews.covers(place),
+            _ => self.covers(place),
         }
     }
 }
@@ -141,11 +153,12 @@ impl Wishes {
         if self.reads_payroll {
             lines.push(format!("config.namespaces = ['{PAYROLL}']"));
         }
-        if let Some(addresses) = self.mail_from {
-            lines.push(format!(
+        lines.push(match self.mail_from {
+            Some(addresses) => format!(
                 "routes = [{{ process = 'web', listen = {MAIL_PORT}, allow_from = ['{addresses}'] }}]"
-            ));
-        }
+            ),
+            None => "routes = [{ process = 'web', login = true }]".to_owned(),
+        });
         if self.has_volume {
             lines.push(
                 "volumes = [{ name = 'data', process = 'web', path = '/data', size = '100Mi' }]".to_owned(),

@@ -43,7 +43,7 @@ static LEFT_OUT: &[Declared] = declared! {
     REGISTRY_LOGIN, REGISTRY_LOGOUT,
 
     // A node sends it about itself, and no actor can.
-    ENROL, NODE_CONFIG_HEARD, NODE_OVERLAY_REPORT, LEASE, REPORT, NODE_VOLUMES, ASK, ASK_SESSION,
+    ENROL, NODE_CONFIG_HEARD, NODE_OVERLAY_REPORT, LEASE, REPORT, NODE_VOLUMES, ASK, ASK_SESSION, NODE_VISIT_RENEW,
 
     // It is about users and their logins, and the actors are tokens. `pushes.rs` tests what ends a user's connection.
     OWN_PASSWORD, OWN_TOKEN_CREATE, OWN_TOKEN_REVOKE, LOGIN, LOGIN_ENROL, LOGIN_CODE_RECORD, OWN_RECOVERY_CODES,

@@ -37,7 +37,7 @@ const fn of_database(operation: Declared, body: fn(&Generator) -> Value) -> Simp
     Simple { operation, weight: 1, volume: "db", body }
 }
 
-pub static SIMPLE: [Simple; 20] = [
+pub static SIMPLE: [Simple; 22] = [
     simple(routes::DEPLOY.declared(), 2, |dice| json!({ "image": dice.image() })),
     simple(routes::ROLLBACK.declared(), 2, |dice| json!({ "with_secrets": dice.random.percent(30) })),
     simple(
@@ -53,6 +53,12 @@ pub static SIMPLE: [Simple; 20] = [
     simple(routes::STOP.declared(), 1, |dice| json!({ "processes": [dice.pick(&PROCESSES)] })),
     simple(routes::START.declared(), 3, |_| json!({})),
     simple(routes::RESTART.declared(), 1, |_| json!({})),
+    simple(
+        routes::MAINTENANCE_ON.declared(),
+        2,
+        |dice| json!({ "message": dice.pick(&["Back soon", "Back later"]) }),
+    ),
+    simple(routes::MAINTENANCE_OFF.declared(), 1, |_| Value::Null),
     simple(routes::ENV_DELETE.declared(), 1, |_| json!({})),
     simple(routes::RUN_START.declared(), 3, |_| json!({ "name": "web", "command": ["cat", "/run/config"] })),
     simple(routes::BUILD_START.declared(), 5, |_| json!({})),
@@ -88,6 +94,7 @@ pub static OTHERS: [Declared; 10] = [
 #[derive(Clone, Copy)]
 enum Kind {
     Simple(&'static Simple),
+    Visit,
     Apply,
     SetValue,
     Undelete,
@@ -120,6 +127,7 @@ fn some_kinds(random: &SimRandom) -> Vec<(Kind, u64)> {
         (Kind::Revoke, 3),
         (Kind::ChangeRole, 3),
         (Kind::SetQuota, 1),
+        (Kind::Visit, 4),
     ];
     weights.extend(SIMPLE.iter().map(|simple| (Kind::Simple(simple), simple.weight)));
     weights.retain(|_| random.percent(75));
@@ -238,6 +246,11 @@ impl Generator {
                 world.send(&member, operation, &path.replace("{volume}", volume), body(self)).await
             }
             Kind::Apply => world.apply(&member, label, self.wishes()).await,
+            Kind::Visit => {
+                world.visit(&self.pick(&world.members)).await;
+                world.visit(&member).await;
+                Ok(())
+            }
             Kind::Undelete => {
                 let body = json!({ "target": label, "name": self.pick(&[None, Some("staging")]) });
                 world

@@ -17,6 +17,7 @@ use holdfast_api::{Code, Problem, builds::PullLogin};
 use holdfast_domain::{
     Actor, DeployKind, Envelope, Event, State, codec,
     git::{GitChange, GitEvent},
+    maintenance::MaintenanceEvent,
     runs::RunEvent,
     secrets::SecretEvent,
     volumes::VolumeEvent,
@@ -39,8 +40,12 @@ const REVOKED_REQUEST: &str = "a request with a revoked token";
 const LARGE_DATABASE: &str = "a database that declares more than the quota";
 const PRIVATE_BASE: &str = "a build with a base image that needs the org's login";
 const PUSHED_BASE: &str = "a build with a base image that was pushed";
+const TICKET: &str = "a ticket for a route with a login";
+const TEAM_LINK: &str = "the link of a maintenance";
 /// What the histories of one run must have had.
-pub const MUST_BE_SEEN: [&str; 8] = [
+pub const MUST_BE_SEEN: [&str; 10] = [
+    TICKET,
+    TEAM_LINK,
     RELEASE_OF_BRANCH,
     RELEASE_OF_PULL_REQUEST,
     USED_GRANT,
@@ -129,6 +134,29 @@ impl Oracle {
             self.count(REVOKED_REQUEST);
             assert_eq!(answer.as_ref().map_err(|problem| problem.code), Err(Code::Unauthenticated));
         }
+    }
+
+    /// An actor gets a ticket exactly where it has a role.
+    pub fn check_ticket(&mut self, token: TokenId, env: EnvId, has_ticket: bool) {
+        let profile = &self.profiles[&token];
+        let place = &self.places[&env];
+        let may_visit = !self.revoked.contains(&token) && profile.reach.visits(place);
+        assert_eq!(has_ticket, may_visit, "{} at {place:?}", profile.name);
+        if has_ticket {
+            self.count(TICKET);
+        }
+    }
+
+    /// Only those who may deploy get the link of a maintenance.
+    pub fn check_team_link(&mut self, token: TokenId, env: EnvId) {
+        let profile = &self.profiles[&token];
+        let place = &self.places[&env];
+        assert!(
+            !self.revoked.contains(&token) && profile.reach.covers(place),
+            "{} has the link of {place:?}",
+            profile.name
+        );
+        self.count(TEAM_LINK);
     }
 
     /// Judges the events that have been written since the last call.
@@ -269,7 +297,7 @@ impl Oracle {
 
     /// A push may keep the mail port as it is. Anything else needs a person's yes to that very commit.
     fn judge_port(&self, kind: PushKind, env: EnvId, manifest: &Manifest) {
-        let Some(wanted) = manifest.routes.first() else { return };
+        let Some(wanted) = manifest.routes.first().filter(|route| route.listen.is_some()) else { return };
         let record = &self.state.envs[&env];
         for deploy in [record.serving, record.rolling] {
             let present = self.state.release_of(deploy).and_then(|release| release.manifest.routes.first());
@@ -338,7 +366,7 @@ impl Oracle {
         match self.reach(who) {
             Reach::Cluster | Reach::App("shop") | Reach::Production => true,
             Reach::Previews => self.previews_have_pushed_image,
-            Reach::App(_) | Reach::Nothing => false,
+            Reach::App(_) | Reach::Nothing | Reach::VisitsPreviews => false,
         }
     }
 
@@ -615,6 +643,7 @@ fn env_of(event: &Event) -> Option<EnvId> {
         | Event::RouteRequested { env, .. }
         | Event::ScaleSet { env, .. }
         | Event::CapSet { env, .. }
+        | Event::Maintenance(MaintenanceEvent::Started { env, .. } | MaintenanceEvent::Ended { env })
         | Event::Secrets(SecretEvent::VersionMade { env, .. } | SecretEvent::Revealed { env, .. })
         | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
         Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => Some(restore.env),

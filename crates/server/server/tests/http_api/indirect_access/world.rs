@@ -6,7 +6,7 @@ use super::{
     host::{self, Builds, Host},
     oracle::Oracle,
 };
-use crate::http_api::{pushed_images, test_server::*};
+use crate::http_api::{front_door, pushed_images, test_server::*};
 use holdfast_api::{
     ApplyRequest, Client, ClientError, Code, ConfirmedBy, GrantRequest, Problem, TokenRequest, TokenRole,
     git::GitAction, operation::Declared, routes,
@@ -92,6 +92,7 @@ impl World {
             Reach::Production => (TokenRole::Developer, Some("env:main/shop/prod".to_owned())),
             Reach::Previews => (TokenRole::Developer, Some("previews:main/shop".to_owned())),
             Reach::Nothing => (TokenRole::Viewer, Some("app:main/shop".to_owned())),
+            Reach::VisitsPreviews => (TokenRole::Visitor, Some("previews:main/shop".to_owned())),
         };
         let request = TokenRequest {
             name: name(profile.name),
@@ -222,6 +223,28 @@ impl World {
         .await
     }
 
+    /// Asks for a ticket at each route with a login, and for the link of its environment's maintenance.
+    pub async fn visit(&mut self, member: &Member) {
+        self.note(format!("{} visits all sites", member.name));
+        self.until_pushes_rest().await;
+        self.check();
+
+        let state = self.api.core.state();
+        for (id, route) in state.routes.iter().filter(|(_, route)| route.rules.login) {
+            let host = route.matches.host().expect("an HTTP route");
+            let query = front_door::visit_query(*id, host.as_str());
+            let ticket = member.client.read_with(routes::VISIT, &[], &query).await;
+            self.oracle.check_ticket(member.token, route.env, ticket.is_ok());
+
+            let label = state.env_label(route.env);
+            let (app, env) = label.split_once('/').expect("a label");
+            let answer = member.client.read(routes::MAINTENANCE_LINKS, &[&"main", &app, &env]).await;
+            if answer.is_ok_and(|answer| !answer.links.is_empty()) {
+                self.oracle.check_team_link(member.token, route.env);
+            }
+        }
+    }
+
     pub async fn act_on_git(&mut self, member: &Member, action: GitAction) -> Result<(), Problem> {
         let path = routes::GIT_ACTION.filled(&["main", "shop", "prod"]);
         self.send(member, &routes::GIT_ACTION.declared(), &path, json!(action)).await
@@ -342,6 +365,7 @@ pub fn payroll_role(role: Option<TokenRole>) -> GrantRequest {
 }
 
 async fn set_stage(api: &TestServer) {
+    front_door::name_console(api).await;
     let namespace = serde_json::from_value(json!({ "path": PAYROLL })).expect("a request");
     api.write(routes::NAMESPACE_CREATE, MAIN_ORG, &namespace).await.expect("created");
 
