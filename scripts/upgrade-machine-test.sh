@@ -13,10 +13,11 @@ instances() { pgrep -f '^/dev/init -- ' | xargs; }
 stopped() { ! pgrep -f '^/dev/init -- '; }
 answers() { [ "$(curl -s --max-time 5 -o /dev/null -w '%{http_code}' "http://127.0.0.1:$1/")" = 404 ]; }
 serves() { answers 18080 && answers 18081; }
+status_of_private() { curl -s --max-time 5 -o /dev/null -w '%{http_code}' http://private.localhost/httpd; }
 
 up() { # PROGRAM DIRECTORY
     program=$1
-    "$program" up --data-dir "$2" --name one --memory 4Gi --acme-directory off &>>up.log &
+    "$program" up --data-dir "$2" --name one --memory 4Gi --acme-directory off --console-host console.test &>>up.log &
     pid=$!
     until_true curl -sf --max-time 5 http://127.0.0.1:7070/health/ready
     until_true cli whoami
@@ -138,6 +139,15 @@ processes.web = { memory = "64Mi", env.PORT = "\${routes.web.port}" }
 TOML
 "$NEW" apply --file port.toml --plan | grep 'env.PORT = 8080' || fail "the app would not get its port from the old server"
 
+cat >private.toml <<TOML
+app = "private"
+image.ref = "oci:$PWD/image:web"
+deploy.stable = "200ms"
+routes = [{ process = "web", login = true }]
+processes.web = { memory = "64Mi", ports = [8080], command = ["httpd", "-f", "-p", "8080", "-h", "/bin"] }
+TOML
+if "$NEW" apply --file private.toml --yes; then fail "the old server has deployed a route without its login"; fi
+
 # Whatever the new program may write before it is finalised belongs in this paragraph.
 switch_to "$NEW"
 deploy_web 2
@@ -154,6 +164,9 @@ if raises_format; then
     refuses "upgrade finalise" cli db import early.dump --yes
     refuses "upgrade finalise" cli secrets set NPM_TOKEN --build-only <<<'a secret'
     refuses "upgrade finalise" cli users second-factor require
+    refuses "upgrade finalise" cli apply --file private.toml --yes
+    refuses "upgrade finalise" cli maintenance on --app web
+    refuses "upgrade finalise" cli tokens create script --role visitor
 fi
 cli config namespaces create shop
 cli config set shop writer=new
@@ -197,6 +210,20 @@ confirmed cli apps delete web
 cli undelete web
 until_true serves
 say "an app from before the upgrade was deleted and brought back"
+
+if raises_format; then
+    cli apply --file private.toml --yes --timeout 2m
+    [ "$(status_of_private)" = 401 ] || fail "the route with a login answers $(status_of_private)"
+    stop "$pid"
+    "$OLD" edge --data-dir data/edge &>old-edge.log &
+    pid=$!
+    until_true grep -q 'cannot be read' old-edge.log
+    [ "$(status_of_private)" != 200 ] || fail "an old edge serves the route without its login"
+    stop "$pid"
+    up "$NEW" data
+    confirmed cli apps delete private
+    say "an old edge does not serve a route with a login from its stored plan"
+fi
 shut_down
 
 # The log has the path of the store.
