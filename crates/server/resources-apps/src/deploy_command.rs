@@ -12,6 +12,30 @@ use holdfast_types::{
 };
 use std::sync::Arc;
 
+/// The command that applies a changed copy of an environment's manifest, with these images.
+///
+/// # Errors
+/// It would open a route that a failed deploy has closed. The user has seen no plan that warns of that.
+pub(crate) async fn derived_command(
+    http: &Http,
+    org: OrgId,
+    request: ApplyRequest,
+    images: Pins,
+) -> Result<Command> {
+    let state = http.core.state();
+    if let Some(env) = existing_env_id(&state, org, &request)
+        && let Some(route) = state.routes_closed_by_failure(env).first()
+    {
+        let name = &route.matches;
+        let detail =
+            format!("a deploy that failed has restricted the route {name}, and this would open it again");
+        let hint = "holdfast apply, with the restriction to keep it, or without to open the route";
+        return Err(refused(Code::Conflict, detail).with_hint(hint));
+    }
+
+    Ok(command(http, org, request, images).await)
+}
+
 /// The command that applies a manifest with these images.
 pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, images: Pins) -> Command {
     let ApplyRequest { env, manifest, take_ports, .. } = request;

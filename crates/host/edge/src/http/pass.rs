@@ -73,8 +73,9 @@ impl Pass {
         }
         let Some(visit) = &self.visit else { return };
 
-        // Sibling names share the browser's cache, and a site's service worker hides from the edge that a page is in a frame.
-        headers.append(VARY, HeaderValue::from_static("Sec-Fetch-Site"));
+        // Sibling names share the browser's cache, and can fill it by a navigation.
+        headers.append(VARY, HeaderValue::from_static("Sec-Fetch-Site, Sec-Fetch-Mode"));
+        // A site's service worker hides from the edge that a page is in a frame.
         headers.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static("frame-ancestors 'self'"));
         if let Some(renewal) = &visit.renewal {
             headers.append(SET_COOKIE, renewal.clone());

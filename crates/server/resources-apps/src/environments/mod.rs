@@ -258,7 +258,7 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
 
     let request = ApplyRequest::new(env.record.name.clone(), manifest);
     crate::volumes::uncovered::check(&state, env.org, &request, &images)?;
-    Ok(deploy_command::command(http, env.org, request, images).await)
+    deploy_command::derived_command(http, env.org, request, images).await
 }
 
 /// A manifest with another image for one process or task, or for the app.

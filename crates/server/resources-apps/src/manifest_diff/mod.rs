@@ -55,9 +55,9 @@ pub(crate) fn changes(
     }
     if changes.is_empty() && env.is_some_and(|env| !reopening_warnings(state, env, manifest).is_empty()) {
         changes.push(Difference {
-            path: "routes".into(),
-            before: Some("closed by a deploy that failed".into()),
-            after: Some("as the manifest has them".into()),
+            path: "deploy".into(),
+            before: Some("a failed one has restricted a route".into()),
+            after: Some("deployed again".into()),
         });
     }
     changes

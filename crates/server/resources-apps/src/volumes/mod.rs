@@ -236,7 +236,7 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
 
     let request = apply_request(&env, manifest)?;
     deploy_command::check_volumes(&write.http, env.org, &request)?;
-    Ok(deploy_command::command(&write.http, env.org, request, release.images.clone()).await)
+    deploy_command::derived_command(&write.http, env.org, request, release.images.clone()).await
 }
 
 /// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume and the folders that fill it.
@@ -254,7 +254,7 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
     // The images stay pinned. The layers of the folders that are removed with the volume are dropped.
     let images = Pins::new(&manifest, |workload, _| release.images.get(workload).clone());
     let request = apply_request(&env, manifest)?;
-    Ok(deploy_command::command(&write.http, env.org, request, images).await)
+    deploy_command::derived_command(&write.http, env.org, request, images).await
 }
 
 /// A manifest without a volume and the folders that fill it. Left alone, such a folder would be mounted in the volume's

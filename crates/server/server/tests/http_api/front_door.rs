@@ -5,11 +5,11 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{
-    ApplyRequest, Client, ClientError, Code, GrantRequest, Password, PersonChange, PersonRequest,
-    TokenRequest, TokenRole, VisitQuery, routes,
+    ApplyRequest, Client, ClientError, Code, DeployRequest, GrantRequest, Password, PersonChange,
+    PersonRequest, TokenRequest, TokenRole, VisitQuery, routes,
 };
 use holdfast_domain::{
-    Command,
+    Command, DeployCommand, DeployFailure,
     certificates::{CertificateCommand, CertificateEvent},
 };
 use holdfast_os::{
@@ -235,4 +235,28 @@ async fn each_maintenance_has_its_own_link_and_edges_get_only_its_hash() {
     }
     assert_ne!(keys[0], keys[1]);
     assert!(api.owner().read(routes::MAINTENANCE_LINKS, SHOP_PROD).await.expect("links").links.is_empty());
+}
+
+#[tokio::test]
+async fn new_image_does_not_open_what_a_failed_deploy_has_closed() {
+    let api = TestServer::with_master_key().await;
+    name_console(&api).await;
+    api.apply_to("prod", IMAGE, Some("shop.apps.test")).await;
+    let deploy = api.core.state().envs[&api.env()].rolling.expect("a deploy");
+    for step in [
+        DeployCommand::StartRolling { deploy },
+        DeployCommand::CutOver { deploy },
+        DeployCommand::Succeed { deploy },
+    ] {
+        api.submit(Command::Deploy(step)).await;
+    }
+
+    apply_with_login(&api, "shop").await;
+    let deploy = api.core.state().envs[&api.env()].rolling.expect("a deploy");
+    let failure = DeployFailure::Deadline { waiting: "web".into() };
+    api.submit(Command::Deploy(DeployCommand::Fail { deploy, failure })).await;
+
+    let request = DeployRequest { image: "registry.test/shop:2".to_owned(), process: None };
+    let problem = refusal(api.write(routes::DEPLOY, SHOP_PROD, &request).await);
+    assert!(problem.code == Code::Conflict && problem.detail.contains("shop.apps.test"), "{problem:?}");
 }

@@ -193,7 +193,7 @@ async fn app_sets_no_cookie_of_the_edge_and_no_cache_shares_its_page() {
     assert_eq!((&*reply.text, reply.header("set-cookie")), ("private", ""));
     assert_eq!(
         (reply.header("vary"), reply.header("content-security-policy")),
-        ("Sec-Fetch-Site", "frame-ancestors 'self'")
+        ("Sec-Fetch-Site, Sec-Fetch-Mode", "frame-ancestors 'self'")
     );
     assert_eq!(
         (reply.header("cache-control"), reply.header("cdn-cache-control")),

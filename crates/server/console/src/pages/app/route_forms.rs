@@ -84,12 +84,12 @@ fn serves_http(route: &Route) -> bool {
 /// The manifest with the routes of a form replaced.
 fn edited(current: &ReleaseManifest, form: &FormData) -> ApiResult<Manifest> {
     let mut manifest = current.manifest.clone();
-    let index = form.get(INDEX).parse::<usize>().ok().filter(|index| *index < manifest.routes.len());
-    let Some(index) = index.filter(|_| form.get(RELEASE) == current.release.to_string()) else {
+    let index = form.get(INDEX).parse().unwrap_or(usize::MAX);
+    if index >= manifest.routes.len() || form.get(RELEASE) != current.release.to_string() {
         let problem =
             Problem::new(Code::PreconditionFailed, "another deploy has started since you opened this form");
         return Err(problem.with_hint("the forms below are current; enter your change again").into());
-    };
+    }
 
     let old = manifest.routes[index].clone();
     let mut new = old.clone();
