@@ -215,14 +215,13 @@ if raises_format; then
     cli apply --file private.toml --yes --timeout 2m
     [ "$(status_of_private)" = 401 ] || fail "the route with a login answers $(status_of_private)"
     stop "$pid"
-    "$OLD" edge --data-dir data/edge &>old-edge.log &
-    pid=$!
-    until_true grep -q 'cannot be read' old-edge.log
-    [ "$(status_of_private)" != 200 ] || fail "an old edge serves the route without its login"
-    stop "$pid"
+    cp -a data/edge old-edge
+    cp data/node.toml old-edge
+    refuses "unknown field .login" timeout 60 "$OLD" edge --data-dir old-edge
     up "$NEW" data
+    until_true serves
     confirmed cli apps delete private
-    say "an old edge does not serve a route with a login from its stored plan"
+    say "an old edge does not start with a stored plan that has a login"
 fi
 shut_down
 

@@ -51,8 +51,10 @@ pub fn page() -> Vec<u8> {
     page.as_bytes()[..PAGE_BYTES].to_vec()
 }
 
+/// Each connection asks for five pages a second. At full speed the edge would send some of them plain.
 fn page_load(proxy: &Proxy, accepted: &str) -> Load {
-    Load::h2load(&["-H", &format!("accept-encoding: {accepted}")], &format!("{}page.html", https(proxy)))
+    let header = format!("accept-encoding: {accepted}");
+    Load::h2load(&["--rps=5", "-H", &header], &format!("{}page.html", https(proxy)))
 }
 
 fn visitor_load(proxy: &Proxy) -> Load {

@@ -4,7 +4,7 @@ use super::{Format, SPARE_ENCODERS_MAX};
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 use std::{cell::RefCell, io};
 
-/// Higher levels save about 2 % of the bytes of a page, for a third more time.
+/// It makes a page 2 % shorter than Caddy's default does (docs/design/benchmarks.md).
 const LEVEL: u32 = 5;
 /// DEFLATE, without a name or a time, from an unknown system (RFC 1952, 2.3).
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
