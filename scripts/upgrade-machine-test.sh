@@ -42,6 +42,8 @@ check_database() {
 
 switch_to() { # PROGRAM
     local before
+    # The proof of a backup has a container of its own for a moment.
+    until_true has_five_instances
     before=$(instances)
     stop "$pid"
     grows "$acknowledged"
