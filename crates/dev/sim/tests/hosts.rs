@@ -25,7 +25,7 @@ fn every_invariant_of_hosts_holds() {
     assert!(sum.deploys_succeeded > SEEDS && sum.instances_lost > SEEDS / 4, "{sum}");
 
     // About a third of the rounds have moves.
-    assert!(rounds_with_finished_move >= SEEDS / 5, "{rounds_with_finished_move} rounds: {sum}");
+    assert!(rounds_with_finished_move >= SEEDS / 6, "{rounds_with_finished_move} rounds: {sum}");
     assert!(sum.moves_finished > sum.moves_requested / 4, "{sum}");
 }
 

@@ -304,7 +304,7 @@ impl Simulation {
         let status = NodeStatus { agent: lease.clone(), edge: lease, ..NodeStatus::default() };
         Observed {
             since: self.installed,
-            nodes: BTreeMap::from([(self.node(), status)]),
+            nodes: [(self.node(), status)].into_iter().collect(),
             ..Observed::default()
         }
     }

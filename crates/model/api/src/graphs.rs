@@ -145,6 +145,13 @@ pub struct Measurements {
     pub traffic: Option<Traffic>,
 }
 
+impl Measurements {
+    /// Whether nothing was measured.
+    pub const fn is_empty(&self) -> bool {
+        self.host.is_none() && self.traffic.is_none()
+    }
+}
+
 /// What all programs of a host use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

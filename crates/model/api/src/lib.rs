@@ -28,6 +28,7 @@ mod config;
 pub mod config_display;
 mod confirmation;
 mod databases;
+pub mod delta;
 mod deploys;
 mod diff;
 mod dns;
@@ -64,6 +65,7 @@ mod pushed_images;
 mod quotas;
 mod recovery_points;
 mod registries;
+pub mod renewals;
 mod requests;
 mod roles;
 mod search;
@@ -164,12 +166,13 @@ pub use moves::{
 pub use node_client::NodeClient;
 pub use nodes::{
     DrainStatus, EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, MachineTokenRequest, NodeMessage,
-    NodeRow, NodeSettings, NodeState, NodeStreamQuery, ReportAnswer, ReportRequest,
+    NodeRow, NodeSettings, NodeState, NodeStreamQuery, PLAN_DELTA_EVENT, PLAN_EVENT, ReportAnswer,
+    ReportRequest,
 };
 pub use operation::declarations as routes;
 pub use org_status::{EnvSummary, EnvUsage, StatusDigest};
 pub use orgs::{GrantRequest, OrgRequest, OrgRow};
-pub use overlay::{Link, OverlayReport};
+pub use overlay::{Link, OverlayReport, OverlayUpdate};
 pub use problem_codes::{BodyError, Code, Outcome, Problem};
 pub use problem_list::{
     BackupFault, CertificateFault, Check, Fault, FaultText, GitFault, MemberFault, NodeFault, Passed,

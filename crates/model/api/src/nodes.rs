@@ -294,6 +294,11 @@ impl NodeStreamQuery {
     }
 }
 
+/// The server-sent event with a whole plan.
+pub const PLAN_EVENT: &str = "plan";
+/// The server-sent event with a [delta](crate::delta::Delta) from the plan before it on the same stream.
+pub const PLAN_DELTA_EVENT: &str = "plan-delta";
+
 /// A message of an agent's stream. As server-sent events: `plan`, `logs`, `remote-logs`, `copy` and `exec`, with JSON data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {

@@ -1,12 +1,23 @@
 //! The overlay network: what nodes report about their tunnels.
 
-use holdfast_types::{DurationMs, Name, limits, overlay::Announcement};
+use crate::delta::Update;
+use holdfast_types::{DurationMs, Name, NodeId, limits, overlay::Announcement};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Each peer adds this to the interval of reports that have no news.
 const OVERLAY_REPORT_PER_PEER: DurationMs = DurationMs::from_ms(50);
+
+/// The overlay plan for a node that takes deltas. A response with this body has the header
+/// [`crate::routes::HOLDFAST_DELTA_BASE`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayUpdate {
+    /// The node that has asked.
+    pub node: NodeId,
+    /// The [directory](holdfast_types::overlay::OverlayDirectory) from which it makes its plan.
+    pub directory: Update,
+}
 
 /// The tunnel from a node to one peer, as that node measures it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -22,7 +22,7 @@ use holdfast_types::{
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 /// The time in which an allowance that was used up is full again.
 pub const REFILL: DurationMs = DurationMs::from_secs(6 * 3600);
@@ -158,7 +158,19 @@ struct FullAt {
     bytes: Timestamp,
 }
 
+/// Names an allowance.
+type Key = (OrgId, Holder, Kind);
+
 impl FullAt {
+    /// The times after an amount was taken from the allowance.
+    fn charged(self, (_, holder, kind): &Key, amount: Amount, now: Timestamp) -> Self {
+        let allowance = holder.allowance(*kind);
+        Self {
+            count: self.count.max(now).plus(refill_time(amount.count, allowance.count)),
+            bytes: self.bytes.max(now).plus(refill_time(amount.bytes, allowance.bytes)),
+        }
+    }
+
     fn latest(self) -> Timestamp {
         self.count.max(self.bytes)
     }
@@ -171,30 +183,14 @@ impl FullAt {
 /// The allowances that are not full.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Allowances {
-    used: OrdMap<(OrgId, Holder, Kind), FullAt>,
+    used: OrdMap<Key, FullAt>,
     /// When those that are full again were last forgotten.
     swept: Timestamp,
 }
 
 impl Allowances {
-    /// Takes an amount from an allowance. Returns how long it would have had to wait for that, which is zero if it fits.
-    fn take(
-        &mut self,
-        org: OrgId,
-        holder: &Holder,
-        kind: Kind,
-        amount: Amount,
-        now: Timestamp,
-    ) -> DurationMs {
-        let allowance = holder.allowance(kind);
-        let key = (org, holder.clone(), kind);
-        let before = self.used.get(&key).copied().unwrap_or_default();
-        let after = FullAt {
-            count: before.count.max(now).plus(refill_time(amount.count, allowance.count)),
-            bytes: before.bytes.max(now).plus(refill_time(amount.bytes, allowance.bytes)),
-        };
-        self.used.insert(key, after);
-        after.latest().since(now.plus(REFILL))
+    fn full_at(&self, key: &Key) -> FullAt {
+        self.used.get(key).copied().unwrap_or_default()
     }
 
     /// Forgets the allowances that are full again, so that names which are no longer used take no memory.
@@ -232,10 +228,19 @@ pub(crate) fn check(state: &State, events: &[Event], context: &Context) -> Resul
     let creations: Vec<Event> = events.iter().filter(|event| creates_holder(event)).cloned().collect();
     let state = if creations.is_empty() { state } else { &applied(state, &creations, context) };
 
-    let mut allowances = state.allowances.clone();
+    // Only the allowances that this command uses are reckoned with. The state is charged when the events are applied.
+    let mut reckoned = BTreeMap::<Key, FullAt>::new();
     let mut exceeded = Vec::new();
-    for event in events {
-        exceeded.extend(charge(&mut allowances, state, event, context.actor, context.now));
+    for (key, amount) in events.iter().flat_map(|event| charges(state, event, context.actor)) {
+        let before = reckoned.get(&key).copied().unwrap_or_else(|| state.allowances.full_at(&key));
+        let after = before.charged(&key, amount, context.now);
+
+        let wait = after.latest().since(context.now.plus(REFILL));
+        if wait.as_ms() > 0 {
+            let (_, holder, kind) = key.clone();
+            exceeded.push(Exhausted { holder, kind, wait });
+        }
+        reckoned.insert(key, after);
     }
 
     match exceeded.into_iter().max_by_key(|exhausted| exhausted.wait) {
@@ -284,27 +289,15 @@ fn charged_bytes(state: &State, event: &Event) -> u64 {
     bytes + bytes * roles.len().saturating_sub(held) as u64 / 2
 }
 
-/// Charges an event to all its holders, and returns the allowances that it exceeds.
-fn charge(
-    allowances: &mut Allowances,
-    state: &State,
-    event: &Event,
-    actor: Actor,
-    now: Timestamp,
-) -> Vec<Exhausted> {
+/// The allowances that an event is charged to, each with the amount.
+fn charges(state: &State, event: &Event, actor: Actor) -> Vec<(Key, Amount)> {
     let Some((kind, payer)) = classify(state, event, actor) else { return Vec::new() };
     let Some((org, holders)) = holders(state, payer, actor) else { return Vec::new() };
+
     // A release, and the manifest of a push, are counted with the deploy that follows them.
     let count = u64::from(kind != Kind::Releases || matches!(event, Event::DeployStarted { .. }));
     let amount = Amount { count, bytes: charged_bytes(state, event) };
-    let mut exceeded = Vec::new();
-    for holder in holders {
-        let wait = allowances.take(org, &holder, kind, amount, now);
-        if wait.as_ms() > 0 {
-            exceeded.push(Exhausted { holder, kind, wait });
-        }
-    }
-    exceeded
+    holders.into_iter().map(|holder| ((org, holder, kind), amount)).collect()
 }
 
 /// The allowance that an event is charged to. Events that stop or delete something are free.
@@ -393,11 +386,14 @@ impl State {
         if let Event::ClockCorrected { from, to, .. } = &envelope.event {
             self.allowances.set_back(from.since(*to));
         }
-        if is_tenant(envelope.actor) && classify(self, &envelope.event, envelope.actor).is_some() {
-            let mut allowances = std::mem::take(&mut self.allowances);
-            allowances.sweep(envelope.at);
-            charge(&mut allowances, self, &envelope.event, envelope.actor, envelope.at);
-            self.allowances = allowances;
+        if !is_tenant(envelope.actor) {
+            return;
+        }
+
+        for (key, amount) in charges(self, &envelope.event, envelope.actor) {
+            self.allowances.sweep(envelope.at);
+            let after = self.allowances.full_at(&key).charged(&key, amount, envelope.at);
+            self.allowances.used.insert(key, after);
         }
     }
 }

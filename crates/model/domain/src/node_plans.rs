@@ -2,6 +2,7 @@
 
 use crate::{
     feature_gates::Feature,
+    network::hosts::HostList,
     routes::backends::{backend_protocol, declared, routed},
     secret_versions::Delivery,
     state::{Instance, InstanceState, Release, Route, State},
@@ -27,6 +28,11 @@ const IMAGES_KEPT: usize = 4;
 
 /// Builds the plan of a node, or returns `None` for an unknown node. `identity` identifies this cluster's log.
 pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> {
+    node_plan_with(state, identity, id, &HostList::new(state))
+}
+
+/// The same with a list of all hosts that [is current](HostList::is_current), which the plans of many nodes can share.
+pub fn node_plan_with(state: &State, identity: &str, id: NodeId, hosts: &HostList) -> Option<NodePlan> {
     let generation = state.plan_generation(id)?;
 
     let mut instances = BTreeMap::new();
@@ -42,7 +48,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
 
     // Start with the connections that are allowed within this node. The next two calls add to that map.
     let mut allowed = allowed(state, id);
-    let remote = crate::network::remote_instances::remote(state, id, &mut allowed);
+    let remote = crate::network::remote_instances::remote(state, id, hosts, &mut allowed);
     let services = crate::network::service_names::services(state, id, &mut allowed);
 
     Some(NodePlan {
@@ -252,11 +258,16 @@ pub fn plan_version(state: &State, identity: &str, generation: Generation) -> Pl
 /// What the edge of one node is to route: that of a disabled one nothing.
 pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
     if !state.is_disabled(id) {
-        let plan = edge_plan(state, identity);
-        return EdgePlan { login: state.login_plan(), maintenance: state.maintenance_plans(), ..plan };
+        return shared_edge_plan(state, identity);
     }
     let PlanVersion { cluster, epoch, generation, .. } = plan_version(state, identity, state.edge_generation);
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), ..EdgePlan::default() }
+}
+
+/// What the edges of all nodes that are not disabled are to route.
+pub fn shared_edge_plan(state: &State, identity: &str) -> EdgePlan {
+    let plan = edge_plan(state, identity);
+    EdgePlan { login: state.login_plan(), maintenance: state.maintenance_plans(), ..plan }
 }
 
 /// Whether a new HTTP route would take requests from one that serves them now: from a shorter path, or a wildcard. Edges
@@ -275,7 +286,7 @@ fn would_shadow(state: &State, route: &Route) -> bool {
 
 /// Builds the routing plan that all edge proxies share. `identity` identifies this cluster's log.
 ///
-/// It lacks the visitors and the maintenance pages, which only [`edge_plan_of`] adds: readers of a status need neither.
+/// It lacks the visitors and the maintenance pages, which [`shared_edge_plan`] adds: readers of a status need neither.
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {

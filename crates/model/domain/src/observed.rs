@@ -11,6 +11,7 @@ use holdfast_types::{
     sleep::SleepState,
     volume::NodeVolumes,
 };
+use imbl::OrdMap;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -38,8 +39,8 @@ pub struct Observed {
     pub route_ports: PortRange,
     /// This server was told to order no certificates.
     pub is_acme_off: bool,
-    /// Every node it has heard of since.
-    pub nodes: BTreeMap<NodeId, NodeStatus>,
+    /// Every node it has heard of since. Copies share the entries, so a copy costs the same in a cluster of any size.
+    pub nodes: OrdMap<NodeId, NodeStatus>,
 }
 
 /// The last known status of one node, by role.
@@ -130,6 +131,14 @@ impl NodeStatus {
 }
 
 impl Observed {
+    /// Changes the status of every node.
+    pub fn update_nodes(&mut self, mut update: impl FnMut(NodeId, &mut NodeStatus)) {
+        for (id, mut status) in std::mem::take(&mut self.nodes) {
+            update(id, &mut status);
+            self.nodes.insert(id, status);
+        }
+    }
+
     /// The length of leases.
     pub fn lease(&self) -> DurationMs {
         self.node_lease.unwrap_or(limits::NODE_LEASE)

@@ -85,6 +85,38 @@ pub struct OverlayPlan {
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
+/// What the overlay plans of all enabled nodes are made from. It is the same for all of them, so a server makes it once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayDirectory {
+    /// See [`OverlayPlan::cluster`].
+    pub cluster: String,
+    /// See [`OverlayPlan::adopted`].
+    pub adopted: Generation,
+    pub generation: Generation,
+    pub members: BTreeMap<NodeId, OverlayMember>,
+}
+
+/// A node in the directory of the overlay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayMember {
+    /// See [`OverlayPlan::role`].
+    pub role: NodeRole,
+    /// Whether the node is to replace its key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_key_retired: bool,
+    pub peer: Peer,
+}
+
+impl OverlayDirectory {
+    /// The plan of one member, whose peers are all the others. `None` if the node is no member.
+    pub fn into_plan(mut self, node: NodeId) -> Option<OverlayPlan> {
+        let OverlayMember { role, is_key_retired, peer: own } = self.members.remove(&node)?;
+        let Self { cluster, adopted, generation, members } = self;
+        let peers = members.into_iter().map(|(id, member)| (id, member.peer)).collect();
+        Some(OverlayPlan { node, role, cluster, adopted, generation, own, is_key_retired, peers })
+    }
+}
+
 impl OverlayPlan {
     /// Whether it may replace `held`: it is a newer plan of the same log, or of a log that has adopted the nodes since.
     pub fn follows(&self, held: &Self) -> bool {

@@ -1,6 +1,6 @@
 //! What the control plane declares to a node and to an edge, and what they report back.
 //!
-//! A plan is complete, never a diff, so a node can act on it without a server.
+//! A plan is complete, so a node can act on it without a server. Only on its way may it be a delta.
 //! It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
 //! one (`generation_never_falls`).
 

@@ -34,7 +34,7 @@ handlers! {
     MASTER_KEY_ROTATE: custom(cluster::rotate_key),
     NODE_OVERLAY: custom(nodes::overlay::poll),
     NODE_OVERLAY_REPORT: custom(nodes::overlay::report),
-    LEASE: custom(nodes::reports::lease),
+    LEASE: custom(nodes::leases::renew),
     REPORT: custom(nodes::reports::report),
     VIEWS: read(system::views),
     VIEW_REBUILD: custom(system::rebuild),

@@ -7,11 +7,13 @@ use crate::{
     git_polls::GitPolls,
     image_resolver::{self, Images, ResolvedImages},
     inflight_requests,
+    known_leases::KnownLeases,
     metrics::HttpMetrics,
     node_shares,
     rate_limit::{self, REQUESTS_BURST, REQUESTS_PER_SECOND},
     response::{Result, refused},
     sessions::{Authenticator, oidc::Providers, providers},
+    shared_plans::SharedPlans,
     slow_read_limit, status_cache,
     streams::{self, NODE_STREAMS, STREAMS},
 };
@@ -145,7 +147,9 @@ pub struct ApiState {
     /// The part of `watches` that each node has.
     pub node_watches: streams::NodeSlots,
     pub node_shares: node_shares::NodeShares,
-    /// Held while an overlay plan is made. One change wakes all polls, which would leave no thread for leases.
+    pub known_leases: KnownLeases,
+    pub shared_plans: SharedPlans,
+    /// Held while a whole overlay plan is encoded. One change wakes all polls, which would leave no thread for leases.
     pub overlay_turn: tokio::sync::Mutex<()>,
     pub announcements: announcement_limit::Announcements,
     pub watches: streams::Slots,
@@ -237,6 +241,8 @@ pub fn shared(core: Core, options: Options) -> Http {
         overlay_polls: streams::NodeSlots::new("polls for overlay plans", OVERLAY_POLLS),
         node_watches: streams::NodeSlots::new("watches of configuration", options.watches),
         node_shares: Default::default(),
+        known_leases: KnownLeases::default(),
+        shared_plans: SharedPlans::default(),
         overlay_turn: Default::default(),
         announcements: Default::default(),
         watches: streams::Slots::new(options.watches),

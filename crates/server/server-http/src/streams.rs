@@ -98,7 +98,12 @@ impl NodeSlots {
 /// A server-sent event. JSON without formatting has no line feeds, so it is one line of data.
 pub fn message(event: &str, id: &str, data: &impl Serialize) -> Bytes {
     let data = serde_json::to_string(data).expect("what is streamed has no type that JSON refuses");
-    Bytes::from(format!("event: {event}\nid: {id}\ndata: {data}\n\n"))
+    json_message(event, id, &data)
+}
+
+/// The same with data that is JSON without formatting already.
+pub fn json_message(event: &str, id: &str, data: &str) -> Bytes {
+    Bytes::from(["event: ", event, "\nid: ", id, "\ndata: ", data, "\n\n"].concat())
 }
 
 /// A comment that keeps the connection open.

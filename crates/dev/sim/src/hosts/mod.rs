@@ -17,6 +17,7 @@ mod faults;
 mod memory_caps;
 mod moves;
 pub mod pairs;
+mod plan_streams;
 mod sim_hosts;
 mod tasks;
 mod volumes;
@@ -71,6 +72,12 @@ tally! {
     stale_starts,
     /// Old plans that arrived late and were refused.
     old_plans_refused,
+    /// Plans that a node has put together from a delta.
+    deltas_applied,
+    /// Deltas that did not fit, after which the node has asked for the whole plan.
+    deltas_refused,
+    updates_lost,
+    updates_reordered,
     cuts,
     /// Times that the control plane was cut off from most hosts.
     cuts_of_most,

@@ -1,6 +1,6 @@
 //! One round, tick by tick: messages between the control plane and the machines, and the checks.
 
-use super::{CONVERGENCE, FAULTS, Mistake, TICK, control::Control};
+use super::{CONVERGENCE, FAULTS, Mistake, TICK, control::Control, plan_streams::PlanStream};
 use crate::{
     Violation,
     invariants::{
@@ -10,16 +10,19 @@ use crate::{
     machine::{Link, Machine},
 };
 use holdfast_domain::{
-    Command, InstanceCommand, State, node_plans,
+    Command, InstanceCommand, State,
+    hosts::HostList,
+    node_plans,
     plan::{self, Step},
     volumes::{VolumeCommand, standby::PairCommand},
 };
 use holdfast_os::SimRandom;
 use holdfast_types::{
-    Generation, limits,
-    plan::{NodePlan, NodeRole},
+    Generation, NodeId, limits,
+    plan::{EdgePlan, NodePlan, NodeRole},
     plan_lineage::follows,
 };
+use std::collections::BTreeMap;
 
 /// The identity of the log.
 pub(super) const LOG: &str = "sim";
@@ -42,6 +45,18 @@ pub(super) struct SimHosts {
     pub has_caps: bool,
     /// Steps that were planned and are decided only after the next reports and commands.
     pub pending: Vec<Step>,
+    pub plans: PlanDelivery,
+}
+
+/// How the plans of a round get to its machines.
+#[derive(Default)]
+pub struct PlanDelivery {
+    /// Kept between plans, as a server keeps it.
+    hosts: HostList,
+    /// Whether plans travel as JSON and deltas. Otherwise they are handed over, which takes a fraction of the time.
+    has_deltas: bool,
+    agent_streams: BTreeMap<NodeId, PlanStream<NodePlan>>,
+    edge_streams: BTreeMap<NodeId, PlanStream<EdgePlan>>,
 }
 
 impl SimHosts {
@@ -60,6 +75,7 @@ impl SimHosts {
             has_caps: seed % 3 == 1,
             random,
             pending: Vec::new(),
+            plans: PlanDelivery { has_deltas: seed % 11 % 3 == 2, ..PlanDelivery::default() },
         }
     }
 
@@ -261,7 +277,7 @@ impl SimHosts {
 
     /// Renews a role's lease, sends its reports and fetches its plan, with random delays.
     fn sync_role(&mut self, index: usize, role: NodeRole, link: Link) -> Result<(), Violation> {
-        let Self { control, machines, random, .. } = self;
+        let Self { control, machines, random, plans, .. } = self;
         let machine = &mut machines[index];
         let now = control.now;
         let gets_answers = now >= link.deaf_until;
@@ -271,7 +287,7 @@ impl SimHosts {
             && control.nodes_ever_offline.contains(&machine.id);
         let mut has_new_plan = false;
         if gets_answers && !is_ignored && random.percent(70) {
-            has_new_plan = fetch_plan(control, machine, role, random)?;
+            has_new_plan = fetch_plan(control, plans, machine, role, random)?;
         }
 
         if has_new_plan || now >= link.next_renewal {
@@ -314,6 +330,7 @@ fn describe_pair_step(state: &State, command: &PairCommand) -> String {
 /// Sends a machine's edge or agent its plan if the generation has changed. Returns whether the plan was accepted.
 fn fetch_plan(
     control: &mut Control,
+    plans: &mut PlanDelivery,
     machine: &mut Machine,
     role: NodeRole,
     random: &SimRandom,
@@ -335,7 +352,14 @@ fn fetch_plan(
     }
 
     if role == NodeRole::Edge {
-        let plan = node_plans::edge_plan_of(state, LOG, machine.id);
+        let mut plan = node_plans::edge_plan_of(state, LOG, machine.id);
+        if plans.has_deltas {
+            let stream = plans.edge_streams.entry(machine.id).or_default();
+            let received = stream.transfer(plan.generation, plan, random, &mut control.tally)?;
+            let Some(received) = received else { return Ok(false) };
+            plan = received;
+        }
+
         let is_newer = plan.generation > machine.edge_plan.generation;
         if is_newer {
             machine.edge_plan = plan;
@@ -343,7 +367,17 @@ fn fetch_plan(
         return Ok(is_newer);
     }
 
-    let plan = node_plans::node_plan(state, LOG, machine.id);
+    if !plans.hosts.is_current(state) {
+        plans.hosts = HostList::new(state);
+    }
+    let mut plan = node_plans::node_plan_with(state, LOG, machine.id, &plans.hosts);
+    if plans.has_deltas
+        && let Some(newest) = plan
+    {
+        let stream = plans.agent_streams.entry(machine.id).or_default();
+        plan = stream.transfer(newest.generation, newest, random, &mut control.tally)?;
+    }
+
     let earlier_plan = machine.earlier_plan.take();
     let is_taken = plan.is_some_and(|plan| store_plan_if_newer(machine, plan));
 

@@ -21,6 +21,7 @@ pub mod one_authority;
 pub mod one_primary_acknowledges;
 pub mod one_writer;
 pub mod partial_view_removes_nothing;
+pub mod plans_arrive_intact;
 pub mod promotion_is_atomic;
 pub mod request_runs_once;
 pub mod route_is_never_crossed;

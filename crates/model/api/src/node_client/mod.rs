@@ -4,6 +4,7 @@
 mod builds;
 mod certificates;
 mod exec;
+mod leases;
 mod overlay;
 mod pushed_images;
 mod registries;
@@ -13,24 +14,26 @@ mod volumes;
 
 use crate::{
     ClientError, ClientHeard, ClientHeartbeat, ConfigNews, ConfigNewsPage, EnrolRequest, Enrolled,
-    LeaseAnswer, NodeMessage, NodeSecrets, NodeSecretsQuery, NodeStreamQuery, ReportAnswer, ReportRequest,
+    NodeMessage, NodeSecrets, NodeSecretsQuery, NodeStreamQuery, ReportAnswer, ReportRequest, SseMessage,
     WatchQuery,
     client::Wire,
-    graphs::Measurements,
+    delta::{Replica, Update},
     node_server_selector::Servers,
+    nodes::{PLAN_DELTA_EVENT, PLAN_EVENT},
     operation::PathParams,
     routes,
-    upgrades::{InstallerLink, VersionReport},
+    upgrades::InstallerLink,
 };
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use holdfast_types::{
-    EnvId, RequestId, limits,
-    plan::{EdgePlan, Lease, NodePlan, Transition},
+    Digest, EnvId, RequestId, limits,
+    plan::{EdgePlan, NodePlan, NodeRole, Transition},
     plan_lineage::PlanVersion,
 };
-use reqwest::{Method, RequestBuilder};
-use std::sync::Arc;
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 /// A node's client. Clones use the same server.
@@ -38,17 +41,9 @@ use tokio::sync::watch;
 pub struct NodeClient {
     pub(crate) servers: Arc<Servers>,
     installer: InstallerLink,
-}
-
-/// The body of a renewal.
-#[derive(serde::Serialize)]
-struct Renewal<'a> {
-    #[serde(flatten)]
-    lease: &'a Lease,
-    #[serde(flatten)]
-    measurements: &'a Measurements,
-    #[serde(flatten)]
-    version: VersionReport,
+    renewals: Arc<Mutex<leases::Renewals>>,
+    /// The last directory of the overlay.
+    overlay: Arc<Mutex<Replica>>,
 }
 
 impl NodeClient {
@@ -61,6 +56,8 @@ impl NodeClient {
         Ok(Self {
             servers: Arc::new(Servers::new(servers, credential)?),
             installer: InstallerLink::default(),
+            renewals: Arc::default(),
+            overlay: Arc::default(),
         })
     }
 
@@ -112,7 +109,7 @@ impl NodeClient {
         self.servers.current()
     }
 
-    /// A call that nodes make at rest. It uses a kept connection, except after a failed renewal: a change of the
+    /// A call that nodes make often, and may repeat. It uses a kept connection, except after a failed renewal: a change of the
     /// network may have broken all of them unnoticed.
     pub(crate) fn routine(&self, wire: &Wire, method: Method, path: &str) -> RequestBuilder {
         if self.servers.is_failing() { wire.call(method, path) } else { wire.call_keep_alive(method, path) }
@@ -130,6 +127,8 @@ impl NodeClient {
 
     /// Streams new plans and log requests for this node's agent.
     ///
+    /// Each plan is whole, also if the server has sent only a delta. After an error the caller opens a new stream.
+    ///
     /// Ends with an error if the connection is lost or silent for [`limits::STREAM_READ_TIMEOUT`], and without one if the
     /// client switches to another server.
     ///
@@ -139,26 +138,11 @@ impl NodeClient {
         &self,
         held: H,
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
-        let wire = self.wire();
-        let query = NodeStreamQuery::of(held.into(), false);
-        let request = wire.stream(routes::AGENT_STREAM.path());
-        let response = wire.send(request.query(&query)).await?;
-
-        let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
-        Ok(messages.filter_map(|message| async move {
-            let (wire, message) = match message {
-                Ok(message) => message,
-                Err(error) => return Some(Err(error)),
-            };
-            match message.event.as_str() {
-                "plan" => Some(wire.read(&message.data).map(|plan| NodeMessage::Plan(Box::new(plan)))),
-                "logs" => Some(wire.read(&message.data).map(NodeMessage::Logs)),
-                "remote-logs" => Some(wire.read(&message.data).map(NodeMessage::RemoteLogs)),
-                "copy" => Some(wire.read(&message.data).map(NodeMessage::Copy)),
-                "exec" => Some(wire.read(&message.data).map(NodeMessage::Exec)),
-                // Sent by a newer server.
-                _ => None,
-            }
+        let (wire, messages) = self.open_plan_stream(NodeRole::Agent, held.into()).await?;
+        let mut replica = Replica::default();
+        Ok(messages.filter_map(move |message| {
+            let read = message.and_then(|message| read_agent_message(&wire, &mut replica, message));
+            std::future::ready(read.transpose())
         }))
     }
 
@@ -170,17 +154,42 @@ impl NodeClient {
         &self,
         held: H,
     ) -> Result<impl Stream<Item = Result<EdgePlan, ClientError>> + Send + use<H>, ClientError> {
-        let wire = self.wire();
-        let query = NodeStreamQuery::of(held.into(), false);
-        let response = wire.send(wire.stream(routes::EDGE_STREAM.path()).query(&query)).await?;
-        let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
-        Ok(messages.filter_map(|message| async move {
-            match message {
-                Ok((wire, message)) if message.event == "plan" => Some(wire.read(&message.data)),
-                Ok(_) => None,
-                Err(error) => Some(Err(error)),
-            }
+        let (wire, messages) = self.open_plan_stream(NodeRole::Edge, held.into()).await?;
+        let mut replica = Replica::default();
+        Ok(messages.filter_map(move |message| {
+            let read = message.and_then(|message| read_plan(&wire, &mut replica, message));
+            std::future::ready(read.transpose())
         }))
+    }
+
+    /// The messages of a role's stream as they arrive, for measuring them. The id of each is the generation of its plan.
+    ///
+    /// # Errors
+    /// As [`Self::agent_stream`].
+    pub async fn raw_plan_stream(
+        &self,
+        role: NodeRole,
+        held: PlanVersion,
+    ) -> Result<impl Stream<Item = Result<SseMessage, ClientError>> + Send + use<>, ClientError> {
+        Ok(self.open_plan_stream(role, held).await?.1)
+    }
+
+    async fn open_plan_stream(
+        &self,
+        role: NodeRole,
+        held: PlanVersion,
+    ) -> Result<(Wire, impl Stream<Item = Result<SseMessage, ClientError>> + Send + use<>), ClientError> {
+        let path = match role {
+            NodeRole::Agent => routes::AGENT_STREAM.path(),
+            NodeRole::Edge => routes::EDGE_STREAM.path(),
+        };
+        let wire = self.wire();
+        let request = wire.stream(path).query(&NodeStreamQuery::of(held, false));
+
+        // Each stream begins with a whole plan, so opening a new one is the way on after a delta that does not fit.
+        let response = wire.send(with_delta_base(request, &Replica::default())).await?;
+        let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
+        Ok((wire, messages.map_ok(|(_, message)| message)))
     }
 
     /// Polls for a newer plan for the agent; `None` after the timeout.
@@ -199,7 +208,7 @@ impl NodeClient {
         self.poll(routes::EDGE_STREAM.path(), held.into()).await
     }
 
-    async fn poll<T: serde::de::DeserializeOwned>(
+    async fn poll<T: DeserializeOwned>(
         &self,
         path: &str,
         held: PlanVersion,
@@ -258,44 +267,14 @@ impl NodeClient {
         wire.json(wire.call(Method::POST, &path).json(heartbeat)).await
     }
 
-    /// Renews the lease of one role of this node. If that fails, the client switches to another server.
-    ///
-    /// # Errors
-    /// As any call.
-    pub async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError> {
-        self.renew_with(lease, &Measurements::default()).await
-    }
-
-    /// The same, with measurements for graphs.
-    ///
-    /// # Errors
-    /// As any call.
-    pub async fn renew_with(
-        &self,
-        lease: &Lease,
-        measurements: &Measurements,
-    ) -> Result<LeaseAnswer, ClientError> {
-        let wire = self.wire();
-        let renewal = self.routine(&wire, Method::POST, routes::LEASE.path());
-        let version = VersionReport { installation: self.installer.installation.borrow().clone() };
-        let renewal =
-            renewal.timeout(self.servers.lease_timeout()).json(&Renewal { lease, measurements, version });
-        let (answer, ()) = tokio::join!(wire.json(renewal), self.servers.try_failback());
-        self.servers.record_renewal(&wire, &answer);
-        match &answer {
-            Ok(answer) => self.installer.plan.send_modify(|plan| plan.clone_from(&answer.installer)),
-            Err(_) => self.servers.skip_unready(&wire).await,
-        }
-        answer
-    }
-
     /// Reports transitions. Accepted ones are durable and need not be repeated.
     ///
     /// # Errors
     /// As any call; if the outcome is unknown, repeat the report.
     pub async fn report(&self, transitions: Vec<Transition>) -> Result<ReportAnswer, ClientError> {
         let wire = self.wire();
-        wire.json(wire.call(Method::POST, routes::REPORT.path()).json(&ReportRequest { transitions })).await
+        let request = self.routine(&wire, Method::POST, routes::REPORT.path());
+        wire.json(request.json(&ReportRequest { transitions })).await
     }
 
     /// Streams a log that was requested; ends when the log or its reader does.
@@ -335,4 +314,54 @@ impl NodeClient {
         let query = NodeSecretsQuery { env, version };
         wire.json(wire.call(Method::GET, routes::NODE_SECRETS.path()).query(&query)).await
     }
+}
+
+/// Tells the server that this node takes deltas, and from which version.
+fn with_delta_base(request: RequestBuilder, replica: &Replica) -> RequestBuilder {
+    request.header(routes::HOLDFAST_DELTA_BASE, replica.digest().map_or("none", Digest::as_str))
+}
+
+/// Reads a message of an agent's stream. Returns `None` for a kind that only a newer server knows.
+fn read_agent_message(
+    wire: &Wire,
+    replica: &mut Replica,
+    message: SseMessage,
+) -> Result<Option<NodeMessage>, ClientError> {
+    let request = match message.event.as_str() {
+        "logs" => NodeMessage::Logs(wire.read(&message.data)?),
+        "remote-logs" => NodeMessage::RemoteLogs(wire.read(&message.data)?),
+        "copy" => NodeMessage::Copy(wire.read(&message.data)?),
+        "exec" => NodeMessage::Exec(wire.read(&message.data)?),
+        _ => return Ok(read_plan(wire, replica, message)?.map(NodeMessage::Plan)),
+    };
+    Ok(Some(request))
+}
+
+/// Reads a whole plan or a delta, and returns the whole plan. Returns `None` for any other message.
+fn read_plan<T: DeserializeOwned>(
+    wire: &Wire,
+    replica: &mut Replica,
+    message: SseMessage,
+) -> Result<Option<T>, ClientError> {
+    let update = match message.event.as_str() {
+        PLAN_EVENT => Update::Whole(message.data.into()),
+        PLAN_DELTA_EVENT => Update::Delta(wire.read(&message.data)?),
+        _ => return Ok(None),
+    };
+    read_update(wire, replica, update).map(Some)
+}
+
+fn read_update<T: DeserializeOwned>(
+    wire: &Wire,
+    replica: &mut Replica,
+    update: Update,
+) -> Result<T, ClientError> {
+    match replica.apply(update) {
+        Ok(document) => wire.read(document.text()),
+        Err(error) => Err(wire.bad_answer(StatusCode::OK, error.to_string())),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

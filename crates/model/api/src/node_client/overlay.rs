@@ -1,10 +1,16 @@
 //! A node fetches its plan of the overlay network, and reports its links.
 
 use crate::{
-    ClientError, NodeClient, NodeStreamQuery, client::LEASE_RESPONSE_TIMEOUT, overlay::OverlayReport, routes,
+    ClientError, NodeClient, NodeStreamQuery,
+    client::{LEASE_RESPONSE_TIMEOUT, Wire},
+    overlay::{OverlayReport, OverlayUpdate},
+    routes,
 };
-use holdfast_types::{limits, overlay::OverlayPlan};
-use reqwest::Method;
+use holdfast_types::{
+    limits,
+    overlay::{OverlayDirectory, OverlayPlan},
+};
+use reqwest::{Method, RequestBuilder, StatusCode};
 use std::time::Duration;
 
 impl NodeClient {
@@ -18,9 +24,32 @@ impl NodeClient {
         let query = NodeStreamQuery { after, cluster, ..NodeStreamQuery::default() };
         let wait = Duration::from(limits::POLL_WAIT) + Duration::from(LEASE_RESPONSE_TIMEOUT);
         let call = self.routine(&wire, Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
+        let call = super::with_delta_base(call, &super::lock(&self.overlay));
         tokio::select! {
-            answer = wire.json_or_nothing(call) => answer,
+            answer = self.receive_overlay_plan(&wire, call) => answer,
             _ = self.server_switched() => Ok(None),
+        }
+    }
+
+    async fn receive_overlay_plan(
+        &self,
+        wire: &Wire,
+        call: RequestBuilder,
+    ) -> Result<Option<OverlayPlan>, ClientError> {
+        let response = wire.send(call).await?;
+        if response.status() == StatusCode::NO_CONTENT {
+            return Ok(None);
+        }
+        if !response.headers().contains_key(routes::HOLDFAST_DELTA_BASE) {
+            return wire.answer(response).await.map(Some);
+        }
+
+        let OverlayUpdate { node, directory } = wire.answer(response).await?;
+        let directory: OverlayDirectory =
+            super::read_update(wire, &mut super::lock(&self.overlay), directory)?;
+        match directory.into_plan(node) {
+            Some(plan) => Ok(Some(plan)),
+            None => Err(wire.bad_answer(StatusCode::OK, "the overlay does not have this node".to_owned())),
         }
     }
 

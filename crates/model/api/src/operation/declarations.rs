@@ -43,6 +43,10 @@ pub const HOLDFAST_AGE: &str = "holdfast-age";
 pub const HOLDFAST_SERVERS: &str = "holdfast-servers";
 /// The header with which a client asks for a redirect to the leader: `redirect`.
 pub const HOLDFAST_FORWARD: &str = "holdfast-forward";
+/// The header with which a node asks for [deltas](crate::delta): the digest of the version that it has, or `none`.
+pub const HOLDFAST_DELTA_BASE: &str = "holdfast-delta-base";
+/// The header that makes a renewal a [ping](crate::renewals::Ping): the id of the lease.
+pub const HOLDFAST_LEASE: &str = "holdfast-lease";
 /// The header with the last event id of a stream's reader.
 pub const LAST_EVENT_ID: &str = "last-event-id";
 /// The header with the confirmation token of a guarded act.

@@ -8,21 +8,20 @@
 use crate::{
     decide::{Decision, Rejection, at_most, done},
     event::{Envelope, Event},
-    network::overlay::OverlayEvent,
+    network::overlay::{self, OverlayEvent},
     observed::Observed,
     state::{Node, NodeState, State},
 };
 use holdfast_types::{
-    Digest, EnvId, NodeId, Timestamp, limits,
+    Digest, EnvId, Generation, NodeId, Timestamp, limits,
     network::{HostGroup, IpPrefix, is_routable},
     plan::{NodeRole, RouteMatch},
 };
-use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -226,9 +225,8 @@ pub(crate) fn record(hosts: &[(NodeId, Option<Host>)]) -> Result<Decision, Rejec
 /// addresses of their hosts, which mask them. Every edge asks with each lease, so a server keeps this between requests.
 #[derive(Debug, Default)]
 pub struct InstanceSources {
-    /// The parts of the state that `networks` was computed from.
-    nodes: OrdMap<NodeId, Arc<Node>>,
-    hosts: OrdMap<NodeId, Host>,
+    /// The generation of the overlay that `networks` was computed for. It changes with nodes, prefixes and addresses.
+    generation: Generation,
     networks: Arc<BTreeSet<IpPrefix>>,
     /// This has read `networks`, and is not finished.
     hasher: Sha256,
@@ -245,12 +243,7 @@ impl InstanceSources {
             }
         }
         let hasher = networks.iter().copied().fold(Sha256::new(), hash_network);
-        Self {
-            nodes: state.nodes.clone(),
-            hosts: state.network.hosts.clone(),
-            networks: networks.into(),
-            hasher,
-        }
+        Self { generation: overlay::generation(state), networks: networks.into(), hasher }
     }
 
     /// Reads a newer state. Networks that are unchanged stay shared with the edges that have confirmed them.
@@ -270,14 +263,19 @@ impl InstanceSources {
 
     /// Whether `state` still has the nodes and addresses that were read. This takes constant time.
     pub fn is_current(&self, state: &State) -> bool {
-        self.nodes.ptr_eq(&state.nodes) && self.hosts.ptr_eq(&state.network.hosts)
+        self.generation == overlay::generation(state)
     }
 
     /// The list for an edge whose machine has the addresses `own`. They are added because a single host is not recorded.
     pub fn list(&self, own: &BTreeSet<IpAddr>) -> BTreeSet<IpPrefix> {
         let mut all = BTreeSet::clone(&self.networks);
-        all.extend(routable(own).into_iter().map(IpPrefix::from));
+        all.extend(Self::own_part(own));
         all
+    }
+
+    /// What [`Self::list`] adds to the networks that all edges get.
+    pub fn own_part(own: &BTreeSet<IpAddr>) -> BTreeSet<IpPrefix> {
+        routable(own).into_iter().map(IpPrefix::from).collect()
     }
 
     /// A digest that changes whenever [`Self::list`] does. Its cost does not grow with the cluster.
@@ -291,8 +289,39 @@ fn hash_network(hasher: Sha256, network: IpPrefix) -> Sha256 {
     hasher.chain_update(format!("{network}\n"))
 }
 
+/// The part of an agent's plan that lists all hosts. It changes seldom, so a server keeps it between plans.
+#[derive(Debug, Default)]
+pub struct HostList {
+    /// The generations that it was computed for: that of the overlay, and that of the ports of edges.
+    generations: [Generation; 2],
+    /// The overlay addresses of all edges.
+    pub(super) edges: BTreeSet<Ipv6Addr>,
+    pub(super) groups: Vec<HostGroup>,
+}
+
+impl HostList {
+    /// Reads all nodes and routes of the state.
+    pub fn new(state: &State) -> Self {
+        let edges = state.nodes.values().filter(|node| node.roles.contains(&NodeRole::Edge));
+        Self {
+            generations: Self::generations_of(state),
+            edges: edges.map(|node| node.overlay_address()).collect(),
+            groups: groups(state),
+        }
+    }
+
+    /// Whether `state` still has the hosts and ports that were read. This takes constant time.
+    pub fn is_current(&self, state: &State) -> bool {
+        self.generations == Self::generations_of(state)
+    }
+
+    fn generations_of(state: &State) -> [Generation; 2] {
+        [overlay::generation(state), state.network.all_changed]
+    }
+}
+
 /// Groups the addresses of all hosts by the ports that instances may reach there.
-pub(super) fn groups(state: &State) -> Vec<HostGroup> {
+fn groups(state: &State) -> Vec<HostGroup> {
     if state.network.hosts.is_empty() {
         return Vec::new();
     }
@@ -368,6 +397,11 @@ impl State {
     /// The recorded addresses of a node or server.
     pub fn host(&self, id: NodeId) -> Option<&Host> {
         self.network.hosts.get(&id)
+    }
+
+    /// Whether the addresses of any host are recorded. They are not while the whole cluster is on one machine.
+    pub fn has_recorded_hosts(&self) -> bool {
+        !self.network.hosts.is_empty()
     }
 
     pub(crate) fn apply_addresses(&mut self, envelope: &Envelope, hosts: &[(NodeId, Option<Host>)]) {

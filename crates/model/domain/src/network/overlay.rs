@@ -12,12 +12,12 @@ use crate::{
 };
 use holdfast_types::{
     Generation, Name, NodeId,
-    overlay::{Announcement, OverlayPlan, Peer},
+    overlay::{Announcement, OverlayDirectory, OverlayMember, OverlayPlan, Peer},
     plan::NodeRole,
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 /// Events of the overlay. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,17 +146,31 @@ pub fn is_peer(node: &Node) -> bool {
 /// The overlay plan of a node. `cluster` is the identity of the log.
 pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
     let own = state.nodes.get(&node)?;
-    let others = state.nodes.iter().filter(|(id, other)| **id != node && is_peer(own) && is_peer(other));
-    Some(OverlayPlan {
-        node,
-        role: if own.roles.contains(&NodeRole::Agent) { NodeRole::Agent } else { NodeRole::Edge },
-        cluster: cluster.to_owned(),
-        adopted: state.adopted_since(),
-        generation: generation(state),
-        own: as_peer(state, node, own),
-        is_key_retired: state.overlay.members.get(&node).is_some_and(|member| member.is_key_retired),
-        peers: others.map(|(id, other)| (*id, as_peer(state, *id, other))).collect(),
-    })
+    let directory =
+        if is_peer(own) { directory(state, cluster) } else { directory_of(state, cluster, [node]) };
+    directory.into_plan(node)
+}
+
+/// The directory from which each node that is a peer makes its plan.
+pub fn directory(state: &State, cluster: &str) -> OverlayDirectory {
+    let peers = state.nodes.iter().filter(|(_, node)| is_peer(node)).map(|(id, _)| *id);
+    directory_of(state, cluster, peers)
+}
+
+fn directory_of(state: &State, cluster: &str, nodes: impl IntoIterator<Item = NodeId>) -> OverlayDirectory {
+    let mut members = BTreeMap::new();
+    for id in nodes {
+        let node = &state.nodes[&id];
+        let member = OverlayMember {
+            role: if node.roles.contains(&NodeRole::Agent) { NodeRole::Agent } else { NodeRole::Edge },
+            is_key_retired: state.overlay.members.get(&id).is_some_and(|member| member.is_key_retired),
+            peer: as_peer(state, id, node),
+        };
+        members.insert(id, member);
+    }
+
+    let adopted = state.adopted_since();
+    OverlayDirectory { cluster: cluster.to_owned(), adopted, generation: generation(state), members }
 }
 
 fn as_peer(state: &State, id: NodeId, node: &Node) -> Peer {

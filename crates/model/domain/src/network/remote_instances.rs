@@ -6,6 +6,7 @@
 
 use crate::{
     event::Envelope,
+    network::hosts::HostList,
     routes::backends::routed_ports,
     state::{InstanceState, State},
 };
@@ -13,7 +14,6 @@ use holdfast_types::{
     EnvId, Generation, NodeId, OrgId,
     manifest::{EnvLabel, RouteMode},
     network::{Remote, RemoteEnv, RemoteInstance},
-    plan::NodeRole,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,7 +195,12 @@ struct Grant {
 ///
 /// `allowed` maps each environment to the environments that may connect to it. This function adds the pairs in which
 /// one side runs on another node.
-pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
+pub(crate) fn remote(
+    state: &State,
+    id: NodeId,
+    hosts: &HostList,
+    allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>,
+) -> Remote {
     // Collect the environments on this node, and their counterparts: those that they may talk to in either direction.
     let mut relevant_envs = BTreeSet::new();
     let mut grants = Vec::new();
@@ -223,9 +228,12 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
         allowed.entry(grant.target).or_default().insert(grant.client);
     }
 
-    let edges =
-        state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
     let this_node = state.nodes.get(&id);
+    let mut other_edges = hosts.edges.clone();
+    if let Some(node) = this_node {
+        other_edges.remove(&node.overlay_address());
+    }
+
     let ipv4 = state.instances_on(id).filter_map(|(instance_id, instance)| {
         let address = this_node?.ipv4_of(instance)?;
         Some((instance_id, address))
@@ -233,9 +241,9 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
 
     let mut remote = Remote {
         envs: remote_envs,
-        edges: edges.map(|(_, node)| node.overlay_address()).collect(),
+        edges: other_edges,
         ipv4: ipv4.collect(),
-        hosts: super::hosts::groups(state),
+        hosts: hosts.groups.clone(),
         routed: None,
         routed_udp: Default::default(),
     };

@@ -12,7 +12,8 @@
 //! One per host and rule 2 count only instances that stay. Counting outgoing ones would block a rolling deploy with as
 //! many replicas as hosts, and leave the spread uneven when they are gone.
 //!
-//! An [`Ask`] costs one scan of an array of the nodes, and a heap operation for each instance.
+//! The nodes of each zone are kept in the order of rules 4 and 5. So an [`Ask`] ranks only the nodes that have instances
+//! of its environment, and of each zone the first ones that fit.
 
 mod one_host;
 pub(crate) mod spare_host;
@@ -33,7 +34,7 @@ use holdfast_types::{
 };
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
     sync::Arc,
 };
 
@@ -152,7 +153,7 @@ impl Slot {
     }
 
     /// Takes what one instance needs.
-    pub(crate) fn take(&mut self, ask: &Ask) {
+    fn take(&mut self, ask: &Ask) {
         self.set_load(self.free - ask.memory.bytes(), self.cpu_used + u64::from(ask.cpu.get()));
     }
 
@@ -213,6 +214,9 @@ struct Tally {
     env: u32,
 }
 
+/// By the index of a slot. Only nodes with instances of the asking environment have an entry.
+type Tallies = BTreeMap<usize, Tally>;
+
 impl Tally {
     const fn count_new_instance(&mut self) {
         self.kept += 1;
@@ -263,6 +267,8 @@ pub struct Fleet {
     pub(crate) slots: Vec<Slot>,
     /// Nodes without a zone form one together.
     zones: BTreeMap<Option<LabelValue>, usize>,
+    /// For each zone, the indexes of its slots: those with the largest free share of processor time first.
+    by_share: Vec<BTreeSet<(Reverse<i64>, usize)>>,
     /// Agents that take nothing, and why.
     refusals: BTreeMap<NodeId, String>,
     /// Those among them that still take instances whose volumes they have.
@@ -295,9 +301,7 @@ impl Fleet {
                 pressure.map(|pressure| format!("is short of resources ({pressure})"))
             };
             let Some(refusal) = refusal else {
-                let slot = fleet.add(*id, node);
-                slot.set_agent(agent);
-                slot.set_load(node.free().bytes(), u64::from(node.cpu_used.get()));
+                fleet.add(*id, node, node.free().bytes(), u64::from(node.cpu_used.get())).set_agent(agent);
                 continue;
             };
             fleet.refusals.insert(*id, refusal);
@@ -320,15 +324,20 @@ impl Fleet {
     pub(crate) fn empty(state: &State) -> Self {
         let mut fleet = Self::default();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.takes_instances()) {
-            fleet.add(*id, node).set_load(node.capacity.memory.bytes().saturating_sub(node.pool.bytes()), 0);
+            fleet.add(*id, node, node.capacity.memory.bytes().saturating_sub(node.pool.bytes()), 0);
         }
         fleet
     }
 
-    fn add(&mut self, id: NodeId, node: &Arc<Node>) -> &mut Slot {
+    fn add(&mut self, id: NodeId, node: &Arc<Node>, free: u64, cpu_used: u64) -> &mut Slot {
         let next = self.zones.len();
         let zone = *self.zones.entry(node.labels.get(ZONE_LABEL).cloned()).or_insert(next);
-        self.slots.push(Slot::new(id, node, zone));
+        let mut slot = Slot::new(id, node, zone);
+        slot.set_load(free, cpu_used);
+
+        self.by_share.resize_with(self.zones.len(), BTreeSet::new);
+        self.by_share[zone].insert((Reverse(slot.share), self.slots.len()));
+        self.slots.push(slot);
         self.slots.last_mut().expect("one was just added")
     }
 
@@ -338,20 +347,36 @@ impl Fleet {
     }
 
     /// The slot of a node, also if it takes only instances whose volumes it has.
-    fn any_slot(&mut self, node: NodeId) -> Option<&mut Slot> {
+    fn any_slot(&self, node: NodeId) -> Option<&Slot> {
         match self.find(node) {
-            Some(index) => Some(&mut self.slots[index]),
-            None => self.only_for_local_volumes.get_mut(&node),
+            Some(index) => Some(&self.slots[index]),
+            None => self.only_for_local_volumes.get(&node),
         }
+    }
+
+    /// Changes the load of a node, and moves it to its new place in the order of its zone.
+    fn change_load(&mut self, node: NodeId, change: impl FnOnce(&mut Slot)) {
+        if let Some(index) = self.find(node) {
+            let slot = &mut self.slots[index];
+            self.by_share[slot.zone].remove(&(Reverse(slot.share), index));
+            change(slot);
+            self.by_share[slot.zone].insert((Reverse(slot.share), index));
+        } else if let Some(slot) = self.only_for_local_volumes.get_mut(&node) {
+            change(slot);
+        }
+    }
+
+    /// Takes what one instance needs from the slot with this index.
+    pub(crate) fn take(&mut self, index: usize, ask: &Ask) {
+        self.change_load(self.slots[index].id, |slot| slot.take(ask));
     }
 
     /// Reckons as if an instance were gone.
     pub(crate) fn give_back(&mut self, gone: &Instance) {
-        let Some(slot) = self.any_slot(gone.node) else { return };
-        slot.set_load(
-            slot.free + gone.memory.bytes(),
-            slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())),
-        );
+        self.change_load(gone.node, |slot| {
+            let cpu_used = slot.cpu_used.saturating_sub(u64::from(gone.cpu.get()));
+            slot.set_load(slot.free + gone.memory.bytes(), cpu_used);
+        });
     }
 
     /// Chooses a node for each of the `ask.count` new instances, and reserves their resources.
@@ -362,21 +387,22 @@ impl Fleet {
         }
 
         let mut tallies = self.tallies(state, ask);
-        let mut zones = self.candidates(state, ask, &tallies);
+        let mut zones = self.candidates(state, ask, &tallies, ask.count as usize);
 
         // Each zone offers its best node. Give each instance to the best of those offers.
         let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
         while nodes.len() < ask.count as usize {
             let Some(Reverse(best)) = offers.pop() else { break };
             let index = best.rank.index;
-            tallies[index].count_new_instance();
-            self.slots[index].take(ask);
+            let tally = tallies.entry(index).or_default();
+            tally.count_new_instance();
+            self.take(index, ask);
             nodes.push(self.slots[index].id);
 
             // Only the chosen node and its zone have changed, so rank the node again and renew that zone's offer.
             let zone = &mut zones[self.slots[index].zone];
             zone.kept += 1;
-            if let Some(new_rank) = self.rank(index, ask, tallies[index]) {
+            if let Some(new_rank) = self.rank(index, ask, *tally) {
                 zone.nodes.push(new_rank);
             }
             if let Some(new_offer) = zone.offer() {
@@ -405,10 +431,10 @@ impl Fleet {
     ///
     /// Returns a list with one entry for each placed instance, and the reason why any remaining instances do not fit.
     fn fill(&mut self, state: &State, ask: &Ask, node: NodeId) -> (Vec<NodeId>, Option<String>) {
-        let Some(slot) = self.any_slot(node) else {
+        if self.any_slot(node).is_none() {
             let why = self.refusals.get(&node).map_or("has no agent", String::as_str);
             return (Vec::new(), Some(why.to_owned()));
-        };
+        }
         let uses_sleep_pool = ask.source != MemorySource::Node;
         if uses_sleep_pool && let Some(why) = state.sleepers_obstacle(node, ask.env, ask.count as usize) {
             return (Vec::new(), Some(why));
@@ -428,11 +454,13 @@ impl Fleet {
                 ..ask.clone()
             };
             let kept_on_node = 0;
-            if let Some(why) = slot.obstacle_text(&next_instance, kept_on_node) {
+            if let Some(why) =
+                self.any_slot(node).and_then(|slot| slot.obstacle_text(&next_instance, kept_on_node))
+            {
                 return (nodes, Some(why));
             }
 
-            slot.take(&next_instance);
+            self.change_load(node, |slot| slot.take(&next_instance));
             taken_bytes = total_cost.bytes();
             nodes.push(node);
         }
@@ -449,13 +477,28 @@ impl Fleet {
         Some(Reverse(Rank { misses, tally, share: Reverse(slot.share), index }))
     }
 
-    fn candidates(&self, state: &State, ask: &Ask, tallies: &[Tally]) -> Vec<Zone> {
-        let mut ranks = vec![Vec::new(); self.zones.len()];
-        for (index, slot) in self.slots.iter().enumerate() {
-            ranks[slot.zone].extend(self.rank(index, ask, tallies[index]));
+    /// The nodes of each zone that may be among the best `count`.
+    fn candidates(&self, state: &State, ask: &Ask, tallies: &Tallies, count: usize) -> Vec<Zone> {
+        let mut zones = Vec::new();
+        for by_share in &self.by_share {
+            let mut zone = Zone::default();
+            let mut perfect_count = 0;
+            for (_, index) in by_share.iter().filter(|(_, index)| !tallies.contains_key(index)) {
+                let Some(rank) = self.rank(*index, ask, Tally::default()) else { continue };
+                zone.nodes.push(rank);
+
+                // A node that has all preferred labels beats each node after it.
+                perfect_count += usize::from(rank.0.misses == 0);
+                if perfect_count == count {
+                    break;
+                }
+            }
+            zones.push(zone);
         }
-        let mut zones: Vec<Zone> =
-            ranks.into_iter().map(|nodes| Zone { kept: 0, nodes: nodes.into() }).collect();
+
+        for (index, tally) in tallies {
+            zones[self.slots[*index].zone].nodes.extend(self.rank(*index, ask, *tally));
+        }
         for node in ask.kept.iter().filter_map(|id| state.nodes.get(id)) {
             if let Some(zone) = self.zones.get(&node.labels.get(ZONE_LABEL).cloned()) {
                 zones[*zone].kept += 1;
@@ -464,15 +507,16 @@ impl Fleet {
         zones
     }
 
-    fn tallies(&self, state: &State, ask: &Ask) -> Vec<Tally> {
-        let mut tallies = vec![Tally::default(); self.slots.len()];
+    fn tallies(&self, state: &State, ask: &Ask) -> Tallies {
+        let mut tallies = Tallies::new();
         for (_, instance) in state.instances_of(ask.env).filter(|(_, instance)| instance.is_live()) {
             let Some(index) = self.find(instance.node) else { continue };
-            tallies[index].env += 1;
-            tallies[index].process += u32::from(instance.process == ask.process);
+            let tally = tallies.entry(index).or_default();
+            tally.env += 1;
+            tally.process += u32::from(instance.process == ask.process);
         }
         for index in ask.kept.iter().filter_map(|node| self.find(*node)) {
-            tallies[index].kept += 1;
+            tallies.entry(index).or_default().kept += 1;
         }
         tallies
     }
@@ -482,7 +526,7 @@ impl Fleet {
     pub(crate) fn verdicts(&self, state: &State, ask: &Ask) -> Vec<(NodeId, Option<String>)> {
         let tallies = self.tallies(state, ask);
         let mut offers = Vec::new();
-        for mut zone in self.candidates(state, ask, &tallies) {
+        for mut zone in self.candidates(state, ask, &tallies, self.slots.len()) {
             while let Some(Reverse(offer)) = zone.offer() {
                 offers.push(offer);
             }
@@ -493,8 +537,8 @@ impl Fleet {
         for Offer { rank, .. } in offers {
             verdicts.push((self.slots[rank.index].id, None));
         }
-        for (slot, tally) in self.slots.iter().zip(&tallies) {
-            if let Some(why) = slot.obstacle_with_figures(ask, tally.kept) {
+        for (slot, kept) in self.with_kept_counts(&tallies) {
+            if let Some(why) = slot.obstacle_with_figures(ask, kept) {
                 verdicts.push((slot.id, Some(why)));
             }
         }
@@ -504,9 +548,14 @@ impl Fleet {
         verdicts
     }
 
-    fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {
-        let slots = self.slots.iter().zip(tallies);
-        let full = slots.filter_map(|(slot, tally)| slot.obstacle_text(ask, tally.kept));
+    fn unplaced(&self, ask: &Ask, tallies: &Tallies) -> Unplaced {
+        let full = self.with_kept_counts(tallies).filter_map(|(slot, kept)| slot.obstacle_text(ask, kept));
         Unplaced::of(full.chain(self.refusals.values().cloned()))
+    }
+
+    /// Each slot, with the instances of the asking process that stay on its node.
+    fn with_kept_counts<'a>(&'a self, tallies: &'a Tallies) -> impl Iterator<Item = (&'a Slot, u32)> {
+        let slots = self.slots.iter().enumerate();
+        slots.map(|(index, slot)| (slot, tallies.get(&index).map_or(0, |tally| tally.kept)))
     }
 }

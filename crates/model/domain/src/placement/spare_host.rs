@@ -182,7 +182,7 @@ fn keep_running(state: &State, fleet: &mut Fleet, ask: &mut Ask) {
 
         let is_doubled = ask.rules.one_per_host && ask.kept.contains(&instance.node);
         if fleet.slots[index].obstacle(ask, u32::from(is_doubled)).is_none() {
-            fleet.slots[index].take(ask);
+            fleet.take(index, ask);
             ask.kept.push(instance.node);
             ask.count -= 1;
         }

@@ -6,7 +6,7 @@
 //! If most edges are offline at once, this observer may be the one that is cut off, while they serve their stored
 //! plans. Then nothing is acknowledged until they return or an operator drains the lost ones.
 
-use super::{Observed, fresh};
+use super::{Observed, RoleStatus, fresh};
 use crate::{
     nodes::NodeHealth,
     state::{NodeState, State},
@@ -33,47 +33,76 @@ struct Edge {
     name: Name,
     /// The plan it acts on; `None` while it is silent.
     generation: Option<Generation>,
-    draining: BTreeSet<InstanceId>,
-    draining_requests: BTreeSet<InstanceId>,
 }
 
-/// All edges whose acknowledgement counts.
+/// All edges whose acknowledgement counts. They are summed up once, so that no environment has to ask each of them.
+#[derive(Default)]
 pub(super) struct Edges {
     counted: Vec<Edge>,
+    /// The oldest plan that one of them acts on; `None` if none has reported.
+    oldest_generation: Option<Generation>,
+    is_any_silent: bool,
+    /// When the first of their leases ends.
+    next_expiry: Option<Timestamp>,
+    draining: BTreeSet<InstanceId>,
+    draining_requests: BTreeSet<InstanceId>,
     /// Why most edges seem to be offline at once.
     suspicion: Option<String>,
-    /// The reports of the edges that are not silent, and that count answers.
+    /// Whether an edge that is not silent counts answers.
+    report_answers: bool,
+    /// The reports of those edges, except the empty ones.
     answers: Vec<Arc<AnswerReport>>,
 }
 
 impl Edges {
     pub(super) fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
-        let mut counted = Vec::new();
-        let mut answers = Vec::new();
+        let mut edges = Self { suspicion: suspicion(state, observed, now), ..Self::default() };
         for (id, name, expiry) in edge_nodes(state, observed) {
             if now >= expiry {
                 continue;
             }
+            edges.next_expiry = Some(edges.next_expiry.map_or(expiry, |earlier| earlier.min(expiry)));
+
             let report = observed.edge(id).filter(|report| fresh(Some(report), now));
-            answers.extend(report.and_then(|report| report.answers.clone()));
-            counted.push(Edge {
-                name: name.clone(),
-                generation: report.map(|report| report.generation),
-                draining: report.map(|report| report.draining.clone()).unwrap_or_default(),
-                draining_requests: report.map(|report| report.draining_requests.clone()).unwrap_or_default(),
-            });
+            edges
+                .counted
+                .push(Edge { name: name.clone(), generation: report.map(|report| report.generation) });
+            match report {
+                Some(report) => edges.add_report(report),
+                None => edges.is_any_silent = true,
+            }
         }
-        Self { counted, suspicion: suspicion(state, observed, now), answers }
+        edges
+    }
+
+    fn add_report(&mut self, report: &RoleStatus) {
+        let generation = report.generation;
+        self.oldest_generation =
+            Some(self.oldest_generation.map_or(generation, |other| other.min(generation)));
+        self.draining.extend(&report.draining);
+        self.draining_requests.extend(&report.draining_requests);
+
+        if let Some(answers) = &report.answers {
+            self.report_answers = true;
+            if !answers.is_empty() {
+                self.answers.push(Arc::clone(answers));
+            }
+        }
+    }
+
+    /// When the next edge stops counting, unless it renews its lease.
+    pub(super) const fn next_expiry(&self) -> Option<Timestamp> {
+        self.next_expiry
     }
 
     /// Whether some edge counts the answers of instances.
     pub(super) const fn report_answers(&self) -> bool {
-        !self.answers.is_empty()
+        self.report_answers
     }
 
     /// Whether some edge has something to report about the answers on some route.
-    pub(super) fn have_answers(&self) -> bool {
-        self.answers.iter().any(|report| !report.is_empty())
+    pub(super) const fn have_answers(&self) -> bool {
+        !self.answers.is_empty()
     }
 
     /// What the edges report of the instances of a route.
@@ -89,21 +118,26 @@ impl Edges {
     /// Whether every edge acts on a plan at least this new.
     pub(super) fn have_acknowledged(&self, generation: Generation) -> bool {
         self.suspicion.is_none()
-            && self.counted.iter().all(|edge| edge.generation.is_some_and(|applied| applied >= generation))
+            && !self.is_any_silent
+            && self.oldest_generation.is_none_or(|oldest| oldest >= generation)
     }
 
     /// Whether an edge still has connections open to an instance that left the plan.
     pub(super) fn holds(&self, instance: InstanceId) -> bool {
-        self.counted.iter().any(|edge| edge.draining.contains(&instance))
+        self.draining.contains(&instance)
     }
 
     /// Whether an edge still has requests of HTTP routes open to an instance that left the plan.
     pub(super) fn has_requests(&self, instance: InstanceId) -> bool {
-        self.counted.iter().any(|edge| edge.draining_requests.contains(&instance))
+        self.draining_requests.contains(&instance)
     }
 
     /// The edges that have not acknowledged, in words; empty when all have.
     pub(super) fn behind(&self, generation: Generation) -> Vec<String> {
+        if self.have_acknowledged(generation) {
+            return Vec::new();
+        }
+
         let mut reasons = Vec::from_iter(self.suspicion.clone());
         for edge in &self.counted {
             match edge.generation {
@@ -142,7 +176,7 @@ fn is_active_edge(state: &State, id: NodeId) -> bool {
 }
 
 /// Edge nodes not known to be offline, with the end of each lease.
-pub(super) fn edge_nodes<'a>(
+fn edge_nodes<'a>(
     state: &'a State,
     observed: &'a Observed,
 ) -> impl Iterator<Item = (NodeId, &'a Name, Timestamp)> {

@@ -67,7 +67,7 @@ pub use memory_caps::memory_caps;
 pub use node_drains::{Drain, drain};
 pub use node_liveness::{garbage, liveness, next_expiry, suspicion};
 pub use pair_view::{PairView, PlannedPromotion};
-pub use rollout::{Round, next_wake, rollout};
+pub use rollout::{Rollout, Round, next_wake, rollout};
 pub use task_runs::run_wait;
 pub use verdict::{DeadLinks, EnvVerdict, Verdicts};
 pub use volume_alerts::{Fullness, Overdue};

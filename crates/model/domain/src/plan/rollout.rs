@@ -13,12 +13,12 @@
 use super::{
     Observed, PLACEMENT_RETRY, PLAN_STEPS, Step,
     drain_wait::DRAIN_WAIT,
-    edge_acks::{Edges, edge_nodes},
+    edge_acks::Edges,
     environment_inventory::{Available, Group, Inventory, Mode, Replica},
     node_drains::Moves,
     spread::{Crowding, crowding, drain_order},
     volume_placement::VolumePlacer,
-    waits::{cutover_waits, describe_waits},
+    waits::{describe_waits, is_cutover_complete},
 };
 use crate::{
     DeployCommand, InstanceCommand,
@@ -40,7 +40,16 @@ pub fn rollout(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -
 
 /// When time alone will change what [`rollout`] returns, if it will.
 pub fn next_wake(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Option<Timestamp> {
-    Round::default().next_wake(state, env, observed, now)
+    wake(&Round::default().inventory(state, env, observed, now)?)
+}
+
+/// What the planner has found for one environment.
+#[derive(Debug, Default)]
+pub struct Rollout {
+    /// See [`rollout`].
+    pub steps: Vec<Step>,
+    /// See [`next_wake`].
+    pub wake: Option<Timestamp>,
 }
 
 /// Plans several environments against one state: every call must pass the same state, leases and time. The nodes are
@@ -59,7 +68,17 @@ impl Round {
     /// [`rollout`] for the next environment.
     pub fn rollout(&mut self, state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
         let Some(inventory) = self.inventory(state, env, observed, now) else { return Vec::new() };
-        let mut pass = Pass { inventory: &inventory, steps: Vec::new(), round: self };
+        self.steps(&inventory)
+    }
+
+    /// [`rollout`] and [`next_wake`] for the next environment.
+    pub fn plan(&mut self, state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Rollout {
+        let Some(inventory) = self.inventory(state, env, observed, now) else { return Rollout::default() };
+        Rollout { steps: self.steps(&inventory), wake: wake(&inventory) }
+    }
+
+    fn steps(&mut self, inventory: &Inventory<'_>) -> Vec<Step> {
+        let mut pass = Pass { inventory, steps: Vec::new(), round: self };
 
         pass.reconcile_standbys();
         pass.release_drained();
@@ -88,17 +107,6 @@ impl Round {
         }
         pass.finish();
         pass.bounded()
-    }
-
-    /// [`next_wake`] for an environment.
-    pub fn next_wake(
-        &mut self,
-        state: &State,
-        env: EnvId,
-        observed: &Observed,
-        now: Timestamp,
-    ) -> Option<Timestamp> {
-        wake(&self.inventory(state, env, observed, now)?)
     }
 
     fn inventory<'a>(
@@ -543,7 +551,7 @@ impl Pass<'_, '_> {
                     "all desired instances are stable",
                 );
             }
-            DeployState::Cutover if cutover_waits(inventory).is_empty() => {
+            DeployState::Cutover if is_cutover_complete(inventory) => {
                 self.push(
                     Command::Deploy(DeployCommand::Succeed { deploy }),
                     inventory.env.changed,
@@ -606,7 +614,7 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
 
 /// Returns the next time at which an environment must be planned again even if no event arrives, such as a deadline.
 fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
-    let Inventory { state, observed, now, .. } = *inventory;
+    let Inventory { observed, now, .. } = *inventory;
     let mut times = Vec::new();
 
     if let Some((_, deploy)) = inventory.awaiting_secrets {
@@ -642,7 +650,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
 
     // Any of the waits above may be for an edge. A wait for an edge ends when the edge's lease expires.
     if !times.is_empty() {
-        times.extend(edge_nodes(state, observed).map(|(_, _, expiry)| expiry));
+        times.extend(inventory.edges.next_expiry());
     }
 
     times.extend(inventory.run_wakes());

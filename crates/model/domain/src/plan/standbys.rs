@@ -179,7 +179,7 @@ impl<'a> Inventory<'a> {
                 }
                 (None, Some(index)) => match placer.reserve(state, node, pair.primary.size) {
                     Ok(()) => {
-                        fleet.slots[index].take(&ask);
+                        fleet.take(index, &ask);
                         return Ok(node);
                     }
                     Err(refusal) => obstacles.push(Rooms::obstacle(&refusal)),

@@ -150,7 +150,7 @@ impl VolumePlacer {
         self.reserve(state, node, affinity.missing).map_err(|rejection| Rooms::obstacle(&rejection))?;
         if let Some(index) = slot {
             let ask = Ask::new(state, env, process, &manifest.processes[process], 1);
-            fleet.slots[index].take(&Ask { memory, ..ask });
+            fleet.take(index, &Ask { memory, ..ask });
         }
         Ok(node)
     }

@@ -13,7 +13,7 @@ use crate::{
     state::{Deploy, DeployState, Instance, InstanceState, State},
 };
 use holdfast_types::{
-    DeployId, EnvId, Name, Timestamp, labels_text, limits,
+    DeployId, EnvId, Generation, Name, Timestamp, labels_text, limits,
     manifest::Strategy,
     plan::Reason,
     wait::{self, DeployWait, ProcessWait},
@@ -102,8 +102,6 @@ pub(super) fn rollout_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
 /// What a deploy past its cutover still waits for. It succeeds when nothing is left.
 pub(super) fn cutover_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
     let mut waits = Vec::new();
-    let mut edges = BTreeSet::new();
-    let rolling = inventory.env.rolling;
     for (name, group) in &inventory.groups {
         if !group.old.is_empty() {
             waits.push(DeployWait::OldInstances { process: name.clone(), count: group.old.len() as u32 });
@@ -112,15 +110,27 @@ pub(super) fn cutover_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
         if surplus > 0 {
             waits.push(DeployWait::Surplus { process: name.clone(), count: surplus });
         }
-        for replica in group.draining.iter().filter(|replica| Some(replica.instance.deploy) != rolling) {
-            edges.extend(inventory.edges.behind(replica.instance.routed));
-        }
     }
-    for (_, route) in inventory.state.routes_of(inventory.env_id) {
-        edges.extend(inventory.edges.behind(route.routed));
+
+    if let Some(generation) = cutover_generation(inventory) {
+        let edges = BTreeSet::from_iter(inventory.edges.behind(generation));
+        waits.extend(edges.into_iter().map(|detail| DeployWait::Edge { detail }));
     }
-    waits.extend(edges.into_iter().map(|detail| DeployWait::Edge { detail }));
     waits
+}
+
+/// Whether a cutover waits for nothing. The edges are asked first, so that those which are behind are not put into words.
+pub(super) fn is_cutover_complete(inventory: &Inventory<'_>) -> bool {
+    cutover_generation(inventory).is_none_or(|generation| inventory.edges.have_acknowledged(generation))
+        && cutover_waits(inventory).is_empty()
+}
+
+/// The first plan of edges that has the routes of a deploy, and none of the old instances. `None` if it needs no such plan.
+fn cutover_generation(inventory: &Inventory<'_>) -> Option<Generation> {
+    let draining = inventory.groups.values().flat_map(|group| &group.draining);
+    let old = draining.filter(|replica| Some(replica.instance.deploy) != inventory.env.rolling);
+    let of_routes = inventory.state.routes_of(inventory.env_id).map(|(_, route)| route.routed);
+    old.map(|replica| replica.instance.routed).chain(of_routes).max()
 }
 
 /// Lists everything that a process is waiting for before it reaches its desired state.

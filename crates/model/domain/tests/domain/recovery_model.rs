@@ -424,7 +424,8 @@ impl Fixture {
 
     fn renew_leases(&mut self) {
         self.sim.lease_all();
-        for (node, status) in &mut self.sim.observed.nodes {
+        for node in self.sim.observed.nodes.clone().keys() {
+            let status = &mut self.sim.observed.nodes[node];
             let mut volumes = NodeVolumes { room: ByteSize::from_mib(1 << 20), ..NodeVolumes::default() };
             for (id, _) in self.sim.state.volumes.on_node(*node) {
                 let archived = self.volumes.get(&id).and_then(|database| database.lease);

@@ -115,7 +115,8 @@ impl Fixture {
 
     fn lease(&mut self) {
         self.sim.lease_all();
-        for (node, seen) in &mut self.sim.observed.nodes {
+        for node in self.sim.observed.nodes.clone().keys() {
+            let seen = &mut self.sim.observed.nodes[node];
             let ready = self.sim.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
             let ready: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
             let usage = |size: u64| Usage {

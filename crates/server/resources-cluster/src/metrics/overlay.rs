@@ -1,7 +1,7 @@
 //! Links of the overlay network, as nodes report them to the leader.
 
 use super::Page;
-use crate::{metrics::volumes::METRICS_NODES, nodes::overlay::tunnel};
+use crate::{metrics::volumes::METRICS_NODES, nodes::overlay::Tunnels};
 use holdfast_api::{Link, OverlayReport};
 use holdfast_server_http::ApiState;
 use std::cmp::Reverse;
@@ -59,13 +59,10 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     }
 
     let state = http.core.state();
+    let tunnels = Tunnels::new(&http.core, &state);
     let mut nodes = Vec::new();
     for (id, node) in &state.nodes {
-        nodes.push(NodeTunnel {
-            id: id.to_string(),
-            name: node.name.as_str(),
-            report: tunnel(&http.core, &state, *id),
-        });
+        nodes.push(NodeTunnel { id: id.to_string(), name: node.name.as_str(), report: tunnels.of(*id) });
     }
 
     // The number of series is limited. Nodes whose tunnel has failed come first, then those with the most links down.

@@ -2,6 +2,7 @@
 
 pub(crate) mod confirm_lost;
 pub mod foreign_nodes;
+pub(crate) mod leases;
 pub(crate) mod overlay;
 pub(crate) mod plans;
 pub(crate) mod remove;
@@ -53,12 +54,14 @@ pub(crate) fn observed(core: &Core) -> (Observed, Timestamp) {
 /// All nodes, without their drains and throttling.
 pub(crate) fn rows(read: &Read, observed: &Observed, now: Timestamp) -> Vec<NodeRow> {
     let leads = read.http.core.leads();
+    let tunnels = overlay::Tunnels::new(&read.http.core, &read.state);
+
     let mut rows = Vec::new();
     for (id, node) in &read.state.nodes {
         let mut row = with_loss(&read.state, row(&read.state, *id, node, observed, now));
         row.outdated = outdated(read, row.id);
         if leads {
-            row = overlay::with_links(&read.http.core, &read.state, row);
+            row = tunnels.add_to(row);
         } else {
             row.unknown = Some(format!("{NO_LEASES}: holdfast cluster status"));
             row.silent.clear();
@@ -99,7 +102,7 @@ pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
     let (observed, now) = read.http.core.observed();
     let node = read.state.nodes.get(&id).ok_or_else(|| missing(format_args!("node {id}")))?;
     let row = with_loss(&read.state, row(&read.state, id, node, &observed, now));
-    Ok(overlay::with_links(&read.http.core, &read.state, row))
+    Ok(overlay::Tunnels::new(&read.http.core, &read.state).add_to(row))
 }
 
 /// Adds what the scheduler does about an offline node. It is from the log, so that every server knows it.

@@ -2,20 +2,21 @@
 
 use axum::{
     extract,
-    http::StatusCode,
+    http::{HeaderMap, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
-use holdfast_api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
+use holdfast_api::{Code, NodeRow, NodeStreamQuery, OverlayReport, OverlayUpdate, routes};
 use holdfast_domain::{
     Command, NodeHealth, State,
     overlay::{self, OverlayCommand},
 };
 use holdfast_server_core::Core;
 use holdfast_server_http::{
-    Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, submission,
+    Caller, Http, Query, RawRequest, Result, Stopping, Versioned, Write, refused, shared_plans::DeltaSupport,
+    submission,
 };
-use holdfast_types::{NodeId, limits};
-use std::time::Duration;
+use holdfast_types::{Name, NodeId, limits};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// The error of a node whose announcement has to wait.
@@ -29,8 +30,10 @@ pub(crate) async fn poll(
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
+    headers: HeaderMap,
 ) -> Result<Response> {
     let node = caller.node()?;
+    let deltas = DeltaSupport::of(&headers);
     let _permit = http.overlay_polls.take(node)?;
     let mut changes = http.core.overlay_changes();
     let deadline = Instant::now() + Duration::from(limits::POLL_WAIT);
@@ -44,16 +47,7 @@ pub(crate) async fn poll(
 
         // A node that still follows another log gets no plan until it has been adopted.
         if is_plan_different && http.core.foreign_plan_error(node).is_none() {
-            // Only one plan is built at a time. Yielding lets other requests run in between, even on a single thread.
-            let _turn = http.overlay_turn.lock().await;
-            tokio::task::yield_now().await;
-            caller.check_still_valid(&http)?;
-
-            let state = http.core.state();
-            let Some(plan) = overlay::plan(&state, &identity, node) else {
-                return Err(refused(Code::Forbidden, "this node is not known any more"));
-            };
-            return Ok(Versioned::new(state.head, plan).into_response());
+            return plan_response(&http, &caller, &deltas).await;
         }
 
         let should_stop_waiting = tokio::select! {
@@ -64,6 +58,32 @@ pub(crate) async fn poll(
         if should_stop_waiting {
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
+    }
+}
+
+/// The caller's plan, or an update of the directory from which it makes its plan itself.
+async fn plan_response(http: &Http, caller: &Caller, deltas: &DeltaSupport) -> Result<Response> {
+    // A whole plan is large, so only one response is made at a time. Yielding lets other requests run in between, even on
+    // a single thread.
+    let _turn = http.overlay_turn.lock().await;
+    tokio::task::yield_now().await;
+    caller.check_still_valid(http)?;
+
+    let node = caller.node()?;
+    let state = http.core.state();
+    let identity = http.core.cluster_id();
+    if let DeltaSupport::Supported { base } = deltas
+        && state.nodes.get(&node).is_some_and(|node| overlay::is_peer(node))
+    {
+        let directory = http.shared_plans.overlay(&state, &identity).history.update_from(base.as_ref());
+        let mut response = Versioned::new(state.head, OverlayUpdate { node, directory }).into_response();
+        response.headers_mut().insert(routes::HOLDFAST_DELTA_BASE, HeaderValue::from_static("used"));
+        return Ok(response);
+    }
+
+    match overlay::plan(&state, &identity, node) {
+        Some(plan) => Ok(Versioned::new(state.head, plan).into_response()),
+        None => Err(refused(Code::Forbidden, "this node is not known any more")),
     }
 }
 
@@ -120,27 +140,35 @@ pub(crate) async fn rotate_key(_: Write, node: NodeId) -> Result<Command> {
     Ok(Command::Overlay(OverlayCommand::RotateKey { node }))
 }
 
-/// The last report of a node, without links to nodes that were disabled or removed since. An offline node's is outdated.
-pub(crate) fn tunnel(core: &Core, state: &State, node: NodeId) -> OverlayReport {
-    let is_reachable = state.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable);
-    if !is_reachable {
-        return OverlayReport::default();
+/// The last reports of nodes about their tunnels.
+pub(crate) struct Tunnels<'a> {
+    core: &'a Core,
+    state: &'a State,
+    /// The names of the nodes that are in the overlay.
+    peers: HashSet<&'a Name>,
+}
+
+impl<'a> Tunnels<'a> {
+    pub(crate) fn new(core: &'a Core, state: &'a State) -> Self {
+        let peers =
+            state.nodes.values().filter(|node| overlay::is_peer(node)).map(|node| &node.name).collect();
+        Self { core, state, peers }
     }
 
-    let mut report = core.heartbeats().tunnel(node).unwrap_or_default();
-    report.links.retain(|link| {
-        let peer = state.node_names.get(&link.peer);
-        is_peer(state, node) && peer.is_some_and(|peer| is_peer(state, *peer))
-    });
-    report
-}
+    /// The report of a node, without links to nodes that were disabled or removed since. An offline node's is outdated.
+    pub(crate) fn of(&self, id: NodeId) -> OverlayReport {
+        let Some(node) = self.state.nodes.get(&id).filter(|node| node.health == NodeHealth::Reachable) else {
+            return OverlayReport::default();
+        };
 
-fn is_peer(state: &State, id: NodeId) -> bool {
-    state.nodes.get(&id).is_some_and(|node| overlay::is_peer(node))
-}
+        let mut report = Arc::unwrap_or_clone(self.core.heartbeats().tunnel(id).unwrap_or_default());
+        report.links.retain(|link| overlay::is_peer(node) && self.peers.contains(&link.peer));
+        report
+    }
 
-/// Adds what a node has reported about its tunnel.
-pub(crate) fn with_links(core: &Core, state: &State, row: NodeRow) -> NodeRow {
-    let OverlayReport { error, is_outside, links, .. } = tunnel(core, state, row.id);
-    NodeRow { overlay_error: error, outside_overlay: is_outside, links, ..row }
+    /// Adds what a node has reported about its tunnel to its row.
+    pub(crate) fn add_to(&self, row: NodeRow) -> NodeRow {
+        let OverlayReport { error, is_outside, links, .. } = self.of(row.id);
+        NodeRow { overlay_error: error, outside_overlay: is_outside, links, ..row }
+    }
 }

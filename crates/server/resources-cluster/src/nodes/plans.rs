@@ -1,14 +1,18 @@
 //! Streams of plans for agents and edges.
 //!
-//! A plan is complete, so a stream only has to remember the generation that it sent last, and never falls behind.
+//! A stream remembers only the plan that it sent last, and always goes on with the newest, so it never falls behind. Its
+//! first plan is whole. Later ones are deltas, if the node takes those.
 
 use axum::{
     extract,
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use holdfast_api::{Code, NodeStreamQuery};
+use holdfast_api::{
+    Code, NodeStreamQuery, PLAN_DELTA_EVENT, PLAN_EVENT,
+    delta::{Document, Update},
+};
 use holdfast_domain::{
     State, node_plans, plan,
     state::{ForeignReason, PlanOrigin},
@@ -19,11 +23,13 @@ use holdfast_server_http::{
     agent_relay::{AgentRequest, LogRequests},
     layers::forwarding,
     node_roles::check_role,
-    refused, streams,
+    refused,
+    shared_plans::{self, DeltaSupport},
+    streams,
 };
 use holdfast_types::{
-    DurationMs, Generation, NodeId, limits,
-    plan::{EdgePlan, NodePlan, NodeRole},
+    Digest, DurationMs, Generation, NodeId, limits,
+    plan::{NodePlan, NodeRole},
     plan_lineage::PlanVersion,
 };
 use std::{sync::Arc, time::Duration};
@@ -40,8 +46,9 @@ pub(crate) async fn agent(
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
+    headers: HeaderMap,
 ) -> Result<Response> {
-    answer(http, caller, stopping, query, NodeRole::Agent).await
+    answer(http, caller, stopping, query, DeltaSupport::of(&headers), NodeRole::Agent).await
 }
 
 /// `GET /v1/node/edge-stream`
@@ -50,8 +57,9 @@ pub(crate) async fn edge(
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
+    headers: HeaderMap,
 ) -> Result<Response> {
-    answer(http, caller, stopping, query, NodeRole::Edge).await
+    answer(http, caller, stopping, query, DeltaSupport::of(&headers), NodeRole::Edge).await
 }
 
 /// The state that the plan of a node is compared with.
@@ -80,12 +88,15 @@ async fn answer(
     caller: Caller,
     stopping: Stopping,
     query: NodeStreamQuery,
+    deltas: DeltaSupport,
     role: NodeRole,
 ) -> Result<Response> {
     let node = caller.node()?;
     let state = http.core.state();
     check_role(&state, node, role)?;
-    check_master_key(&http, &state, role).await?;
+    if role == NodeRole::Edge {
+        check_master_key(&http, shared_plans::edge_key_error(&http.core, &state).await.as_deref())?;
+    }
 
     let held_plan = validate_plan_id(query.held())?;
     let state = state_for_plan(&http, &held_plan).await?;
@@ -130,6 +141,8 @@ async fn answer(
         node,
         role,
         held_generation,
+        takes_deltas: deltas != DeltaSupport::Unsupported,
+        sent: Sent::Nothing,
         adopt_deadline,
         changes,
         heartbeat_changes,
@@ -142,28 +155,13 @@ async fn answer(
 
 /// Sends an edge to another server if this one cannot make the hashes and keys of routes. The leader goes on and closes
 /// those routes: it may be the only server, and all other routes need their plans.
-async fn check_master_key(http: &Http, state: &State, role: NodeRole) -> Result<()> {
-    if role != NodeRole::Edge {
-        return Ok(());
-    }
-    let Ok(keyring) = http.core.keyring() else { return Ok(()) };
-    let error = keyring.edge_plan_error(state).await;
-    match error {
+fn check_master_key(http: &Http, key_error: Option<&str>) -> Result<()> {
+    match key_error {
         Some(error) if !http.core.leads() => {
             Err(refused(Code::Unavailable, format!("cannot read the passwords and keys of routes: {error}")))
         }
         Some(_) | None => Ok(()),
     }
-}
-
-/// The plan of an edge, with the hashes of its routes' passwords, and with what verifies tickets and links.
-fn edge_plan(http: &Http, state: &State, identity: &str, node: NodeId) -> EdgePlan {
-    let mut plan = node_plans::edge_plan_of(state, identity, node);
-    if let Ok(keyring) = http.core.keyring() {
-        keyring.hash_route_passwords(state, &mut plan);
-        keyring.add_visitor_keys(state, &mut plan);
-    }
-    plan
 }
 
 /// Checks the name of a plan.
@@ -179,25 +177,13 @@ pub(crate) fn newest_generation(state: &State, node: NodeId, role: NodeRole) -> 
     }
 }
 
-enum Plan {
-    Node(Box<NodePlan>),
-    Edge(Box<EdgePlan>),
-}
-
-impl Plan {
-    fn message(&self, generation: Generation) -> Bytes {
-        match self {
-            Self::Node(plan) => streams::message("plan", &generation.to_string(), plan),
-            Self::Edge(plan) => streams::message("plan", &generation.to_string(), plan),
-        }
-    }
-
-    fn answer(self) -> Response {
-        match self {
-            Self::Node(plan) => Versioned::new(plan.name().event, plan).into_response(),
-            Self::Edge(plan) => Versioned::new(plan.name().event, plan).into_response(),
-        }
-    }
+/// The plan that a stream has sent last, from which the next delta is made.
+enum Sent {
+    Nothing,
+    /// A plan that only this node has.
+    Own(Document),
+    /// The plan that all edges share. The server keeps its last versions for all of them.
+    Shared(Digest),
 }
 
 /// The open stream of a node.
@@ -207,6 +193,8 @@ struct PlanStream {
     node: NodeId,
     role: NodeRole,
     held_generation: Generation,
+    takes_deltas: bool,
+    sent: Sent,
     /// Until when an agent with a plan of an adopted log waits for the edges.
     adopt_deadline: Option<Instant>,
     changes: watch::Receiver<()>,
@@ -218,29 +206,88 @@ struct PlanStream {
 }
 
 impl PlanStream {
-    /// The plan, if it is newer than that of the node and may be sent.
-    ///
-    /// # Errors
-    /// The node has to ask another server.
-    async fn take_due_plan(&mut self) -> Result<Option<Plan>> {
+    /// The state and the generation of the node's plan, if that is newer than the node's and may be sent.
+    fn due_state(&mut self) -> Option<(Arc<State>, Generation)> {
         let state = self.http.core.state();
-        check_master_key(&self.http, &state, self.role).await?;
-        Ok(self.newer_plan(&state))
-    }
-
-    fn newer_plan(&mut self, state: &State) -> Option<Plan> {
-        let waits = self.waits(state);
-        let newest = newest_generation(state, self.node, self.role)?;
+        let waits = self.waits(&state);
+        let newest = newest_generation(&state, self.node, self.role)?;
         if newest <= self.held_generation || self.http.core.foreign_plan_error(self.node).is_some() || waits {
             return None;
         }
-        let identity = self.http.core.cluster_id();
-        let plan = match self.role {
-            NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(state, &identity, self.node)?)),
-            NodeRole::Edge => Plan::Edge(Box::new(edge_plan(&self.http, state, &identity, self.node))),
+        Some((state, newest))
+    }
+
+    /// The update that brings the node to its newest plan, if one is due.
+    ///
+    /// # Errors
+    /// The node has to ask another server.
+    async fn take_due_update(&mut self) -> Result<Option<Update>> {
+        let Some((state, generation)) = self.due_state() else { return Ok(None) };
+        let document = match self.role {
+            NodeRole::Agent => {
+                let Some(plan) = self.agent_plan(&state) else { return Ok(None) };
+                Document::of(&plan)
+            }
+            NodeRole::Edge if state.is_disabled(self.node) => {
+                Document::of(&shared_plans::own_edge_plan(&self.http.core, &state, self.node))
+            }
+            NodeRole::Edge => return self.take_shared_update(generation).await,
         };
-        self.held_generation = newest;
-        Some(plan)
+
+        let base = if let Sent::Own(base) = &self.sent { Some(base) } else { None };
+        let update = document.update_from(base);
+        self.record_sent(generation, Sent::Own(document));
+        Ok(Some(update))
+    }
+
+    /// The update to the plan that all edges share.
+    async fn take_shared_update(&mut self, generation: Generation) -> Result<Option<Update>> {
+        let plan = self.http.shared_plans.edge_plan(&self.http.core, generation).await;
+        check_master_key(&self.http, plan.key_error.as_deref())?;
+
+        // The node may have been disabled during the wait. That change has woken this stream too.
+        if self.http.core.state().is_disabled(self.node) || !self.may_continue() {
+            return Ok(None);
+        }
+
+        let base = if let Sent::Shared(base) = &self.sent { Some(base) } else { None };
+        let update = plan.history.update_from(base);
+        self.record_sent(plan.generation, Sent::Shared(plan.history.newest().digest().clone()));
+        Ok(Some(update))
+    }
+
+    fn record_sent(&mut self, generation: Generation, sent: Sent) {
+        self.held_generation = generation;
+        if self.takes_deltas {
+            self.sent = sent;
+        }
+    }
+
+    fn agent_plan(&self, state: &State) -> Option<NodePlan> {
+        let hosts = self.http.shared_plans.hosts(state);
+        node_plans::node_plan_with(state, &self.http.core.cluster_id(), self.node, &hosts)
+    }
+
+    /// The response to a poll, if a plan is due.
+    async fn due_response(&mut self) -> Result<Option<Response>> {
+        let Some((state, _)) = self.due_state() else { return Ok(None) };
+        if self.role == NodeRole::Agent {
+            return Ok(self
+                .agent_plan(&state)
+                .map(|plan| Versioned::new(plan.name().event, plan).into_response()));
+        }
+
+        check_master_key(&self.http, shared_plans::edge_key_error(&self.http.core, &state).await.as_deref())?;
+        let plan = shared_plans::own_edge_plan(&self.http.core, &state, self.node);
+        Ok(Some(Versioned::new(plan.name().event, plan).into_response()))
+    }
+
+    fn update_message(&self, update: &Update) -> Bytes {
+        let id = self.held_generation.to_string();
+        match update {
+            Update::Whole(text) => streams::json_message(PLAN_EVENT, &id, text),
+            Update::Delta(delta) => streams::message(PLAN_DELTA_EVENT, &id, delta),
+        }
     }
 
     /// Whether an agent with a plan of another log has to wait, because edges may still route to instances that it would
@@ -284,8 +331,8 @@ impl PlanStream {
         let until = Instant::now() + Duration::from(limits::POLL_WAIT);
         loop {
             self.caller.check_still_valid(&self.http)?;
-            if let Some(plan) = self.take_due_plan().await? {
-                return Ok(plan.answer());
+            if let Some(response) = self.due_response().await? {
+                return Ok(response);
             }
             let is_over = tokio::select! {
                 changed = self.changes.changed() => changed.is_err(),
@@ -313,9 +360,8 @@ impl Producer for PlanStream {
             if !self.may_continue() {
                 return None;
             }
-            let Ok(due_plan) = self.take_due_plan().await else { return None };
-            if let Some(plan) = due_plan {
-                return Some(plan.message(self.held_generation));
+            if let Some(update) = self.take_due_update().await.ok()? {
+                return Some(self.update_message(&update));
             }
 
             // Nothing is due, so wait for the next event. A stream that relays no logs never gets a request for them.

@@ -9,10 +9,11 @@ use crate::{announcement_limit::Announcements, peer::host_of};
 use holdfast_domain::{
     Actor, ClusterCommand, Command,
     hosts::{self, Host},
+    overlay,
 };
 use holdfast_log::cluster::Member;
 use holdfast_server_core::Core;
-use holdfast_types::NodeId;
+use holdfast_types::{Generation, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -25,20 +26,39 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The id under which the addresses of the log's database are recorded. No node has it.
 const DATABASE: NodeId = NodeId::from_u128(0);
 
+/// What the addresses of hosts follow from.
+#[derive(PartialEq, Eq)]
+struct Inputs {
+    servers: BTreeMap<NodeId, Host>,
+    /// Changes with the addresses and listeners in leases.
+    lease_changes: u64,
+    /// Changes when nodes are added, disabled, activated or removed, and with endpoints and recorded addresses.
+    overlay: Generation,
+    revoked_nodes: usize,
+}
+
 impl Cluster {
     /// Keeps the recorded addresses up to date until shutdown.
     pub async fn keep_addresses(self, core: Core, shutdown: CancellationToken) {
         // Each change is a new plan for every agent.
         let rate_limit = Announcements::default();
+        let mut recorded_inputs = None;
         while shutdown.run_until_cancelled(holdfast_os::next_tick(INTERVAL)).await.is_some() {
             if core.leads() && !core.state().nodes.is_empty() {
-                shutdown.run_until_cancelled(self.record_addresses(&core, &rate_limit)).await;
+                let recording = self.record_addresses(&core, &rate_limit, &mut recorded_inputs);
+                shutdown.run_until_cancelled(recording).await;
             }
         }
     }
 
     /// Collects the current IP addresses of all servers and nodes, and records those that have changed in the log.
-    async fn record_addresses(&self, core: &Core, rate_limit: &Announcements) {
+    /// `recorded_inputs` are those for which nothing was left to record. While they stay the same, no node is looked at.
+    async fn record_addresses(
+        &self,
+        core: &Core,
+        rate_limit: &Announcements,
+        recorded_inputs: &mut Option<Inputs>,
+    ) {
         let mut members = self.log().status().members;
         members.insert(self.node_id(), self.settings().member());
         let requests = members.iter().map(|(id, member)| async move {
@@ -52,9 +72,20 @@ impl Cluster {
         }
 
         let state = core.state();
-        let now = core.heartbeat_time();
-        let mut changed =
-            core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
+        let inputs = Inputs {
+            servers,
+            lease_changes: core.heartbeats().address_changes(),
+            overlay: overlay::generation(&state),
+            revoked_nodes: state.nodes.values().filter(|node| node.is_revoked).count(),
+        };
+        if recorded_inputs.as_ref() == Some(&inputs) {
+            return;
+        }
+
+        let (observed, now) = core.observed();
+        let mut changed = hosts::changes(&state, &observed, &inputs.servers, now);
+        // Before the first addresses are recorded, the passing of time can make a difference too.
+        *recorded_inputs = if changed.is_empty() && state.has_recorded_hosts() { Some(inputs) } else { None };
 
         // Skip hosts whose addresses change too often, and nodes that still run a plan from another cluster's log.
         changed.retain(|(id, _)| {

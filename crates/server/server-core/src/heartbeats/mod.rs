@@ -13,6 +13,7 @@ mod tests;
 pub use config_clients::{ConfigClients, ReportError};
 
 use crate::text::LISTED_NAMES_MAX;
+use holdfast_api::OverlayReport;
 use holdfast_domain::{
     State,
     hosts::InstanceSources,
@@ -82,7 +83,11 @@ struct Reports {
     /// The whole memory of the machine of each agent.
     machine_memory: BTreeMap<NodeId, ByteSize>,
     /// The state of tunnels by node.
-    tunnels: BTreeMap<NodeId, holdfast_api::OverlayReport>,
+    tunnels: BTreeMap<NodeId, Arc<OverlayReport>>,
+    /// The nodes whose tunnel, or one of whose links, has a fault. It may also have nodes without a report.
+    faulty_tunnels: BTreeSet<NodeId>,
+    /// Counts the leases that have brought other addresses or listeners, and the times that leases were forgotten.
+    address_changes: u64,
     /// Wall-clock and monotonic time of the last check for clock jumps.
     last_clock: Option<ClockReading>,
 }
@@ -269,7 +274,7 @@ impl Reports {
     }
 
     /// The peers whose links a tunnel reports as down, except those that are outside the overlay.
-    fn unreachable_peers(&self, report: &holdfast_api::OverlayReport, state: &State) -> BTreeSet<NodeId> {
+    fn unreachable_peers(&self, report: &OverlayReport, state: &State) -> BTreeSet<NodeId> {
         let mut peers = BTreeSet::new();
         for link in report.links.iter().filter(|link| !link.is_up()) {
             let Some(peer) = state.node_names.get(&link.peer) else { continue };
@@ -296,6 +301,8 @@ impl Heartbeats {
             usage: BTreeMap::new(),
             machine_memory: BTreeMap::new(),
             tunnels: BTreeMap::new(),
+            faulty_tunnels: BTreeSet::new(),
+            address_changes: 0,
             last_clock: None,
         });
 
@@ -312,7 +319,8 @@ impl Heartbeats {
     pub fn reset(&self, now: Timestamp) {
         let mut reports = self.reports.lock();
         reports.observed.since = now;
-        reports.observed.nodes = BTreeMap::new();
+        reports.observed.nodes.clear();
+        reports.address_changes += 1;
         reports.last_clock = None;
         reports.observed.resumed = now;
         reports.observed.lost_servers.clear();
@@ -321,6 +329,7 @@ impl Heartbeats {
         reports.wakes.clear();
         reports.machine_memory.clear();
         reports.tunnels.clear();
+        reports.faulty_tunnels.clear();
         drop(reports);
 
         self.clients.reset(now);
@@ -357,9 +366,11 @@ impl Heartbeats {
 
         let Some(jump) = jump else { return };
         jump.shift(&mut reports.observed.since);
-        for role in reports.observed.nodes.values_mut().flat_map(roles_mut) {
-            jump.shift(&mut role.last);
-        }
+        reports.observed.update_nodes(|_, status| {
+            for role in roles_mut(status) {
+                jump.shift(&mut role.last);
+            }
+        });
         drop(reports);
 
         self.clients.keep_ages(jump);
@@ -507,7 +518,11 @@ impl Heartbeats {
             NodeRole::Edge => &mut node_status.edge,
         };
         let has_changed = slot.as_ref().is_none_or(|previous| differs_for_planners(previous, &status));
+        let has_other_addresses = slot.as_ref().is_none_or(|previous| {
+            previous.ports.addresses != status.ports.addresses || previous.ports.http != status.ports.http
+        });
         *slot = Some(status);
+        reports.address_changes += u64::from(has_other_addresses);
         drop(reports);
 
         if has_changed || has_plan_origin_changed {
@@ -549,31 +564,43 @@ impl Heartbeats {
     }
 
     /// Records the state of a node's tunnel.
-    pub fn record_tunnel(&self, node: NodeId, report: holdfast_api::OverlayReport) {
-        self.reports.lock().tunnels.insert(node, report);
+    pub fn record_tunnel(&self, node: NodeId, report: OverlayReport) {
+        let mut reports = self.reports.lock();
+        if report.error.is_some() || report.links.iter().any(|link| !link.is_up()) {
+            reports.faulty_tunnels.insert(node);
+        } else {
+            reports.faulty_tunnels.remove(&node);
+        }
+        reports.tunnels.insert(node, Arc::new(report));
     }
 
     /// The state of a node's tunnel, as it was reported last.
-    pub fn tunnel(&self, node: NodeId) -> Option<holdfast_api::OverlayReport> {
+    pub fn tunnel(&self, node: NodeId) -> Option<Arc<OverlayReport>> {
         self.reports.lock().tunnels.get(&node).cloned()
     }
 
-    /// The report of a node's tunnel, if the tunnel or one of its links has a fault.
-    pub fn faulty_tunnel(&self, node: NodeId) -> Option<holdfast_api::OverlayReport> {
+    /// The reports in which the tunnel or one of its links has a fault.
+    pub fn faulty_tunnels(&self) -> BTreeMap<NodeId, Arc<OverlayReport>> {
         let reports = self.reports.lock();
-        let report = reports.tunnels.get(&node)?;
-        let is_faulty = report.error.is_some() || report.links.iter().any(|link| !link.is_up());
-        if is_faulty { Some(report.clone()) } else { None }
+        let faulty = reports.faulty_tunnels.iter();
+        faulty.filter_map(|node| Some((*node, Arc::clone(reports.tunnels.get(node)?)))).collect()
     }
 
     /// The links that nodes report as down, except those to agents that are reached by routes of their operators.
     pub fn dead_links(&self, state: &State) -> DeadLinks {
         let reports = self.reports.lock();
-        reports
-            .tunnels
-            .iter()
-            .map(|(node, report)| (*node, reports.unreachable_peers(report, state)))
-            .collect()
+        let mut links = DeadLinks::new();
+        for (node, report) in &reports.tunnels {
+            let is_faulty = reports.faulty_tunnels.contains(node);
+            let peers = if is_faulty { reports.unreachable_peers(report, state) } else { BTreeSet::new() };
+            links.insert(*node, peers);
+        }
+        links
+    }
+
+    /// A number that changes whenever the leases name other addresses or listeners.
+    pub fn address_changes(&self) -> u64 {
+        self.reports.lock().address_changes
     }
 
     /// When a role renews its lease next; none if it keeps its own interval.
@@ -612,12 +639,13 @@ impl Heartbeats {
         plans
     }
 
-    /// Reads the leases under their lock, without the copy that [`Self::snapshot`] makes. Keep it short: renewals wait.
+    /// Reads the leases under their lock, without the foreign plans that [`Self::snapshot`] adds. Keep it short: renewals
+    /// wait.
     pub fn with_leases<R>(&self, read: impl FnOnce(&Observed) -> R) -> R {
         read(&self.reports.lock().observed)
     }
 
-    /// A copy for planners.
+    /// A copy for planners. It shares the statuses of the nodes, so its cost does not grow with the cluster.
     pub fn snapshot(&self) -> Observed {
         let reports = self.reports.lock();
         let mut observed = reports.observed.clone();

@@ -4,6 +4,7 @@ use crate::heartbeats::Heartbeats;
 use holdfast_domain::{
     Alert, State,
     plan::{self, Observed, Step},
+    state::NodeState,
 };
 use holdfast_types::{NodeId, Timestamp, limits};
 use parking_lot::Mutex;
@@ -47,7 +48,7 @@ impl Pending {
 pub(super) fn stuck_drains(state: &State, observed: &Observed, now: Timestamp) -> Vec<String> {
     let mut findings = Vec::new();
     for (id, node) in &state.nodes {
-        if state.scheduler.is_lost(*id) {
+        if node.state != NodeState::Draining || state.scheduler.is_lost(*id) {
             continue;
         }
         if let Some(drain) = plan::drain(state, *id, observed, now)
@@ -67,8 +68,8 @@ pub(super) fn links_down(
     now: Timestamp,
 ) -> Vec<String> {
     let mut findings = Vec::new();
-    for (id, node) in &state.nodes {
-        let Some(report) = heartbeats.faulty_tunnel(*id) else { continue };
+    for (id, report) in &heartbeats.faulty_tunnels() {
+        let Some(node) = state.nodes.get(id) else { continue };
         if !renews_lease(observed, id, now) {
             continue;
         }

@@ -5,6 +5,7 @@
 //! them, and a timer does too. Planners run under a [`Watchdog`].
 
 mod alerts;
+mod rollouts;
 mod watchdog;
 
 use crate::{command_result::CommandResult, sequencer::Proposal, writer::Core};
@@ -12,24 +13,27 @@ use alerts::Pending;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use holdfast_domain::{
-    Actor, Alert, Command, Countdown, InstanceCommand, State,
+    Actor, Alert, Command, Countdown, State,
     certificates::{CertificateCommand, needs_cleanup},
     plan::{self, Observed, Step},
-    state::RouteState,
 };
-use holdfast_os::Failpoint;
-use holdfast_types::{ChangeId, EnvId, EventId, NodeId, Timestamp};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use holdfast_types::{ChangeId, EventId, Timestamp};
+use rollouts::{Cursor, Wake};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::JoinSet,
-    time::{Interval, MissedTickBehavior},
+    time::{Instant, Interval, MissedTickBehavior},
 };
 use tokio_util::sync::CancellationToken;
-use watchdog::{PLANNER_TIMEOUT, Watchdog};
+use watchdog::Watchdog;
 
 /// Maximum time between two passes of the rollout reconciler.
 const TICK: Duration = Duration::from_millis(500);
+/// After a pass over so many environments, the rollout reconciler pauses for as long as the pass has taken.
+const LARGE_PASS_ENVS: usize = 100;
+/// The longest of those pauses.
+const LARGE_PASS_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Interval of the other periodic reconcilers.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum sleep of the publishing reconciler while a change is scheduled: the machine may be suspended, or its clock
@@ -37,37 +41,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 /// Retry interval when the log did not accept a due change.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// Result of the last pass over one environment; decides whether to look again.
-#[derive(Clone, Copy, Debug)]
-struct LastPass {
-    /// The last change of the environment that the pass saw.
-    env_changed: EventId,
-    /// The last change of any node: draining or disabling one affects idle environments too.
-    nodes_changed: EventId,
-    /// When to look again without a new event.
-    wake: Option<Timestamp>,
-    /// Something in progress depends on heartbeats.
-    is_in_progress: bool,
-}
-
-/// What the planner found for one environment.
-struct EnvPlan {
-    /// The missing steps.
-    steps: Vec<Step>,
-    /// When to look again without a new event.
-    wake: Option<Timestamp>,
-    /// Whether heartbeats matter until then.
-    is_in_progress: bool,
-}
-
-/// The cursor of the rollout reconciler. A planner that hangs or panics does not move it.
-#[derive(Debug, Default)]
-struct Cursor {
-    passes: BTreeMap<EnvId, LastPass>,
-    /// Environments whose planner has failed. Each has a backoff of its own, so that the others go on.
-    failing: BTreeMap<EnvId, Watchdog>,
-}
 
 /// Starts all reconcilers; they end when `shutdown` is cancelled.
 pub fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationToken) {
@@ -128,124 +101,23 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     let mut heartbeats = core.heartbeats().changed();
     let mut cursor = Cursor::default();
     let mut tick = timer(TICK);
-    let mut has_new_heartbeats = true;
-    let mut previous_state = core.state();
+    let mut wake = Wake::Heartbeat;
 
     while wait_for_leadership(&core, &shutdown).await {
-        let state = core.state();
-        if state.is_set_back_from(&previous_state) {
-            // The log's time was corrected backwards, so the wake times of earlier passes are wrong.
-            cursor.passes.clear();
-        }
-
-        // Skip the pass if only other parts of the state have changed, such as the configuration.
-        let envs_changed = !state.envs.ptr_eq(&previous_state.envs);
-        let nodes_changed = !state.nodes.ptr_eq(&previous_state.nodes);
-        if has_new_heartbeats || envs_changed || nodes_changed {
-            // A pass waits for the writer, so a shutdown cancels it. The next leader plans the same steps again.
-            let pass = reconcile(&core, &state, &mut cursor, has_new_heartbeats);
-            if shutdown.run_until_cancelled(pass).await.is_none() {
-                return;
+        let pass = async {
+            let began = Instant::now();
+            let planned_envs = cursor.reconcile(&core, wake).await;
+            // While many environments wait for nodes, each acknowledgement would begin another pass over all of them.
+            if planned_envs >= LARGE_PASS_ENVS {
+                tokio::time::sleep(began.elapsed().min(LARGE_PASS_PAUSE_MAX)).await;
             }
-        }
-        previous_state = state;
-
-        let wake = tokio::select! {
-            wake = next_wake(&mut changes, &mut heartbeats, &mut tick) => wake,
-            () = shutdown.cancelled() => return,
+            next_wake(&mut changes, &mut heartbeats, &mut tick).await
         };
-        let Some(wake) = wake else { return };
-        has_new_heartbeats = wake == Wake::Heartbeat;
+
+        // A pass waits for the writer, so a shutdown cancels it. The next leader plans the same steps again.
+        let Some(Some(next)) = shutdown.run_until_cancelled(pass).await else { return };
+        wake = next;
     }
-}
-
-/// Plans each environment that needs a new pass, and proposes the resulting steps.
-async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_new_heartbeats: bool) {
-    let Cursor { passes, failing } = cursor;
-    let now = core.heartbeat_time();
-    let last_node_change = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
-
-    // Deleted environments are forgotten.
-    failing.retain(|env_id, _| state.envs.contains_key(env_id));
-    passes.retain(|env_id, _| state.envs.contains_key(env_id));
-
-    // The heartbeats are copied only when an environment needs them, so an idle cluster copies nothing.
-    let mut heartbeats = None;
-    let mut round = plan::Round::default();
-
-    for (&env_id, env) in &state.envs {
-        let is_due = match passes.get(&env_id) {
-            Some(last_pass) => {
-                let has_state_changed =
-                    last_pass.env_changed < env.changed || last_pass.nodes_changed != last_node_change;
-                let is_time_to_wake = last_pass.wake.is_some_and(|wake| wake <= now);
-                let may_have_progressed = has_new_heartbeats && last_pass.is_in_progress;
-                has_state_changed || is_time_to_wake || may_have_progressed
-            }
-            None => true,
-        };
-        if !is_due && !failing.contains_key(&env_id) {
-            continue;
-        }
-
-        // A watchdog catches a planner that hangs or panics. `failing` keeps the watchdogs of the environments whose
-        // planner has failed.
-        let mut watchdog = failing.remove(&env_id).unwrap_or_default();
-        let observed = heartbeats.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
-
-        // The planner runs on another thread, so it owns its inputs. It takes `round` and returns it with the plan.
-        // If the planner fails, `round` stays empty for the next environment.
-        let planner = {
-            let state = Arc::clone(state);
-            let observed = Arc::clone(observed);
-            let mut round = std::mem::take(&mut round);
-            move || {
-                let env_plan = plan_environment(&mut round, &state, env_id, &observed, now);
-                (env_plan, round)
-            }
-        };
-        let result = watchdog.run(core, || state.env_label(env_id), planner).await;
-        if !watchdog.is_idle() {
-            failing.insert(env_id, watchdog);
-        }
-
-        if let Some((env_plan, returned_round)) = result {
-            round = returned_round;
-            let EnvPlan { steps, wake, is_in_progress } = env_plan;
-            passes.insert(
-                env_id,
-                LastPass { env_changed: env.changed, nodes_changed: last_node_change, wake, is_in_progress },
-            );
-            propose(core, steps).await;
-        } else if core.now() >= now.plus(PLANNER_TIMEOUT) {
-            // A planner has hung for so long that our copy of the heartbeats is too old for the other environments.
-            return;
-        }
-    }
-}
-
-fn plan_environment(
-    round: &mut plan::Round,
-    state: &State,
-    env_id: EnvId,
-    observed: &Observed,
-    now: Timestamp,
-) -> EnvPlan {
-    let steps = round.rollout(state, env_id, observed, now);
-    if steps.iter().any(is_placement) {
-        Failpoint::PlacementPlanned.reached();
-    }
-
-    let is_in_progress = !steps.is_empty() || is_in_progress(state, env_id);
-    let wake = round.next_wake(state, env_id, observed, now);
-    EnvPlan { steps, wake, is_in_progress }
-}
-
-fn is_placement(step: &Step) -> bool {
-    matches!(
-        step.command,
-        Command::Instance(InstanceCommand::Allocate { .. } | InstanceCommand::AllocateReplica { .. })
-    )
 }
 
 /// Marks nodes as offline as soon as their leases expire. Also updates alerts and memory caps.
@@ -306,15 +178,6 @@ async fn wait_for_leadership(core: &Core, shutdown: &CancellationToken) -> bool 
     }
 }
 
-/// Why a reconciler runs again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wake {
-    /// A relevant event was written.
-    Event,
-    /// New heartbeats, or the timer.
-    Heartbeat,
-}
-
 /// Waits for the next reason to run; none on shutdown. The timer comes first and is not reset by events, which never
 /// stop under load.
 async fn next_wake(
@@ -335,29 +198,6 @@ fn timer(period: Duration) -> Interval {
     let mut timer = tokio::time::interval(period);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     timer
-}
-
-/// Whether new heartbeats could change the plan of an environment.
-fn is_in_progress(state: &State, env_id: EnvId) -> bool {
-    state.envs.get(&env_id).is_some_and(|env| env.rolling.is_some())
-        || state.is_moving(env_id)
-        || state.has_pairs(env_id)
-        || state.runs.of(env_id).any(|(_, run)| run.is_pending())
-        || state.routes_of(env_id).any(|(_, route)| route.state != RouteState::Active)
-        || state.instances_of(env_id).any(|(_, instance)| !instance.is_live())
-        || has_wrong_replica_count(state, env_id)
-        || state.instances_of(env_id).any(|(_, instance)| !takes_instances(state, instance.node))
-}
-
-fn has_wrong_replica_count(state: &State, env_id: EnvId) -> bool {
-    let Some(env) = state.envs.get(&env_id) else { return false };
-    let live_count = state.replicas_of(env_id).filter(|(_, instance)| instance.is_live()).count();
-    let wanted_count: u64 = state.wanted(env).values().map(|count| u64::from(*count)).sum();
-    live_count as u64 != wanted_count
-}
-
-fn takes_instances(state: &State, node_id: NodeId) -> bool {
-    state.nodes.get(&node_id).is_some_and(|node| node.takes_instances())
 }
 
 /// Publishes scheduled changes when they are due. Sleeps until then, and wakes when an event may have changed the

@@ -9,7 +9,10 @@ use super::{Core, StartError, replay};
 use holdfast_domain::{State, view::Views};
 use holdfast_log::{Log, SnapshotError};
 use holdfast_types::EventId;
-use std::{io, sync::atomic::Ordering};
+use std::{
+    io::{self, Write as _},
+    sync::atomic::Ordering,
+};
 
 /// The version of the layout above.
 const VERSION: u8 = 1;
@@ -119,7 +122,8 @@ pub(super) fn load(log: &dyn Log, head: EventId) -> Snapshot {
 }
 
 /// Lets postcard write to a stream, so that a snapshot is never in memory as a whole.
-struct WriteFlavor<'a>(&'a mut dyn io::Write);
+/// Postcard writes most values byte by byte, so the stream has a buffer.
+struct WriteFlavor<'a>(io::BufWriter<&'a mut dyn io::Write>);
 
 impl postcard::ser_flavors::Flavor for WriteFlavor<'_> {
     type Output = ();
@@ -134,13 +138,13 @@ impl postcard::ser_flavors::Flavor for WriteFlavor<'_> {
         self.0.write_all(&[byte])
     }
 
-    fn finalize(self) -> io::Result<()> {
+    fn finalize(mut self) -> io::Result<()> {
         self.0.flush()
     }
 }
 
 fn write_value(value: &impl serde::Serialize, to: &mut dyn io::Write) -> io::Result<()> {
-    postcard::serialize_with_flavor(value, WriteFlavor(to)).map_err(|error| match error {
+    postcard::serialize_with_flavor(value, WriteFlavor(io::BufWriter::new(to))).map_err(|error| match error {
         postcard::SerializerError::PushError(error) | postcard::SerializerError::FinalizeError(error) => {
             error
         }

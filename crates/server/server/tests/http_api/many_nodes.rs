@@ -52,7 +52,7 @@ async fn flapping_endpoint_is_rate_limited_and_last_one_kept() {
     let burst = holdfast_server::OVERLAY_ANNOUNCE_BURST as u16;
     let one = api.node(NODE_ONE);
     let recorded = || api.core.state().overlay.announced(ONE).map(|announced| announced.endpoint.port());
-    let error = || api.core.heartbeats().tunnel(ONE).expect("it has reported").error;
+    let error = || api.core.heartbeats().tunnel(ONE).expect("it has reported").error.clone();
     for _ in 0..burst {
         one.overlay_report(&at_port(0)).await.expect_err("no port; this is not counted");
     }

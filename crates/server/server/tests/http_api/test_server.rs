@@ -169,7 +169,7 @@ pub fn capacity() -> Capacity {
     Capacity { memory: ByteSize::from_mib(4096), cpu: MilliCpu::new(4000) }
 }
 
-fn node(node: NodeId, called: &str, roles: &[NodeRole]) -> Event {
+pub fn node(node: NodeId, called: &str, roles: &[NodeRole]) -> Event {
     let name = name(called);
     let roles = roles.iter().copied().collect::<BTreeSet<_>>();
     let prefix = Ipv6Addr::from(0xfd00_u128 << 112 | node.as_u128() << 64);
