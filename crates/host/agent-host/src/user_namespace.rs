@@ -16,10 +16,13 @@ use rustix::{
 };
 use std::{
     collections::BTreeSet,
+    ffi::{c_int, c_void},
     fs::{self, File},
     io,
+    mem::MaybeUninit,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
+    ptr,
 };
 
 /// The number of the host's ids in the range of one environment.
@@ -28,6 +31,9 @@ pub const RANGE_IDS: u32 = 1 << 18;
 pub const LARGE_IDS_MAX: usize = 128;
 /// Every container has the ids below this one. The others are called large.
 pub const DIRECT_IDS: u32 = RANGE_IDS - LARGE_IDS_MAX as u32;
+
+/// The stack of the process that creates a namespace. It calls four small functions.
+const CREATOR_STACK_BYTES: usize = 64 << 10;
 
 /// Whether an id needs a line of its own in a map. The highest number is no id: it means "unchanged" to `chown`.
 pub const fn is_large(id: u32) -> bool {
@@ -113,17 +119,13 @@ impl UserNamespace {
     /// The kernel counts inotify instances, pending signals and the like for the user who has created a namespace. If that
     /// were root, all containers and the host would share one limit. So the creator is the first id of the range.
     ///
+    /// Afterwards this process writes no core dump, because another user has shared its memory for a moment.
+    ///
     /// # Errors
     /// The kernel has no user namespaces or allows no more of them, or the host does not have these ids.
     pub fn create(map: IdMap) -> io::Result<Self> {
-        // SAFETY: the child makes only system calls, and allocates nothing.
-        let forked = unsafe { libc::fork() };
-        if forked == 0 {
-            let code = unshare_as(map.first).map_or_else(rustix::io::Errno::raw_os_error, |()| 0);
-            // SAFETY: this runs no handler of the agent.
-            unsafe { libc::_exit(code) }
-        }
-        let child = Pid::from_raw(forked.max(0)).ok_or_else(io::Error::last_os_error)?;
+        let child = run_creator(map.first)?;
+
         // A process that has ended keeps its namespace until it is reaped. So no child outlives a killed agent.
         let opened = wait(child, WaitIdOptions::NOWAIT).and_then(|code| match code {
             Some(0) => open_with_map(child, &map),
@@ -177,7 +179,38 @@ impl UserNamespace {
     }
 }
 
-/// Becomes this user, and enters a new user namespace. Called in a child after a fork.
+/// Runs a child that creates a user namespace as this user, and ends with 0 or the number of the error.
+///
+/// Like the child of `posix_spawn`, it borrows the memory and the files of this process while this thread waits. A fork
+/// would copy their tables, which grow with every instance.
+fn run_creator(user: u32) -> io::Result<Pid> {
+    extern "C" fn creator(user: *mut c_void) -> c_int {
+        unshare_as(user.addr() as u32).map_or_else(rustix::io::Errno::raw_os_error, |()| 0)
+    }
+
+    let mut stack = vec![0_u128; CREATOR_STACK_BYTES / size_of::<u128>()];
+    let stack_top = stack.as_mut_ptr_range().end.cast();
+    let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES | libc::SIGCHLD;
+
+    // No signal handler of the agent may run in the child.
+    let mut all_signals = MaybeUninit::uninit();
+    let mut blocked_before = MaybeUninit::uninit();
+    // SAFETY: the first call fills the one set, and the second the other.
+    unsafe {
+        libc::sigfillset(all_signals.as_mut_ptr());
+        libc::pthread_sigmask(libc::SIG_SETMASK, all_signals.as_ptr(), blocked_before.as_mut_ptr());
+    }
+
+    // SAFETY: the child has a stack of its own, makes only system calls, and has ended when this returns.
+    let id = unsafe { libc::clone(creator, stack_top, flags, ptr::without_provenance_mut(user as usize)) };
+    let child = Pid::from_raw(id.max(0)).ok_or_else(io::Error::last_os_error);
+
+    // SAFETY: the set was filled above.
+    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, blocked_before.as_ptr(), ptr::null_mut()) };
+    child
+}
+
+/// Becomes this user, and enters a new user namespace. Called in the child of [`run_creator`].
 fn unshare_as(id: u32) -> rustix::io::Result<()> {
     // The capabilities stay, because Ubuntu and hardened kernels deny user namespaces to processes without them.
     thread::set_capabilities_secure_bits(CapabilitiesSecureBits::NO_SETUID_FIXUP)?;

@@ -11,7 +11,7 @@ use holdfast_agent_host::{
 };
 use holdfast_os::share;
 use holdfast_types::{ByteSize, InstanceId, InstanceNote, NoteKind, limits, plan::InstanceSpec};
-use holdfast_volume_pool::{Error, Scratch};
+use holdfast_volume_pool::{Error, Scratch, ScratchUsage};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -31,6 +31,10 @@ const SCRATCH_FULL_BYTES: u64 = 4 << 20;
 const PIDS_MIN: u64 = 32;
 /// Limits are moved at least this often, also if the usage looks the same.
 const BALANCE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// With more containers than this, starts in quick succession share one measurement of the others.
+const MANY_CONTAINERS: usize = 32;
+/// How long they do so.
+const MEASUREMENT_TTL: Duration = Duration::from_secs(1);
 /// The room that a container gets is rounded down to so many binary digits, which takes less than a sixteenth of it.
 const ROOM_DIGITS: u32 = 5;
 
@@ -58,6 +62,10 @@ struct Balanced {
     scratch_usage: Vec<u64>,
     /// The numbers of all containers' processes for which their limits stay.
     tolerated_pids: Range<u64>,
+    /// What the disk would have free without any scratch space, in bytes.
+    scratch_room: Option<u64>,
+    /// The process ids that all containers together may still take.
+    free_pids: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -67,9 +75,13 @@ struct Holder {
     name: String,
     /// `None` if the host cannot make one.
     scratch: Option<Scratch>,
+    /// What its scratch space held when it was last measured.
+    scratch_usage: Option<ScratchUsage>,
     /// The limit of scratch space that was set last.
     scratch_limit: Option<ScratchLimit>,
     pids_group: Option<PathBuf>,
+    /// Its processes when they were last counted.
+    used_pids: u64,
     declared_pids: u64,
     /// The container's limit of process ids, as last decided.
     pids: u64,
@@ -148,12 +160,30 @@ impl Shares {
         }
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
 
-        // Forget the last measurement to force a recalculation of all limits, which includes the new container's.
-        let mut balanced = self.balanced.lock();
-        *balanced = Balanced::default();
-        self.move_limits(&mut balanced);
+        self.give_first_limits();
         let pids = self.holders.lock().get(&paths.dir).and_then(|holder| u32::try_from(holder.pids).ok());
         Ok(InstanceSpec { pids_limit: pids, ..spec.clone() })
+    }
+
+    /// Recalculates all limits, which includes those of a new container.
+    fn give_first_limits(&self) {
+        let mut balanced = self.balanced.lock();
+        let is_recent = balanced.moved_at.is_some_and(|at| at.elapsed() < MEASUREMENT_TTL);
+        if !is_recent || self.holders.lock().len() <= MANY_CONTAINERS {
+            *balanced = Balanced::default();
+            self.move_limits(&mut balanced);
+            return;
+        }
+
+        let mut holders = self.holders.lock();
+        if let Some(room) = balanced.scratch_room {
+            share_scratch(room, &mut holders);
+        }
+        if let Some(free) = balanced.free_pids {
+            share_pids(free, &mut holders);
+        }
+        // The next balance counts the processes again.
+        balanced.tolerated_pids = Range::default();
     }
 
     /// Takes over the limits of an instance that an earlier agent started, if it has any.
@@ -247,15 +277,18 @@ impl Shares {
         }
         if balanced.scratch_usage != measurement {
             balanced.scratch_usage = measurement;
-            self.balance_scratch(&mut holders);
+            balanced.scratch_room = self.measure_scratch(&mut holders);
+            if let Some(room) = balanced.scratch_room {
+                share_scratch(room, &mut holders);
+            }
         }
 
         // The limits of process ids stay as they are while the total number of processes is within a tolerated range.
         if let Some(group) = &self.pids_group {
             let total_pids = current_pids(group);
             if !balanced.tolerated_pids.contains(&total_pids) {
-                let awake = holders.values_mut().filter(|holder| !holder.is_asleep).collect();
-                let least_room = balance_pids(group, awake);
+                balanced.free_pids = count_pids(group, &mut holders);
+                let least_room = balanced.free_pids.map_or(0, |free| share_pids(free, &mut holders));
                 balanced.tolerated_pids = tolerated_range(total_pids, least_room);
             }
         }
@@ -269,42 +302,48 @@ impl Shares {
         }
     }
 
-    /// Measures the scratch space that each container uses, and sets new limits for the containers that are awake.
-    fn balance_scratch(&self, holders: &mut BTreeMap<PathBuf, Holder>) {
-        let mut awake_holders = Vec::new();
-        let mut awake_usage = Vec::new();
-        let mut asleep_usage = Vec::new();
+    /// Measures the scratch space of each container. Returns the bytes that the disk would have free without any.
+    fn measure_scratch(&self, holders: &mut BTreeMap<PathBuf, Holder>) -> Option<u64> {
         let mut total_written = 0;
         for holder in holders.values_mut() {
-            let Some(usage) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) else {
-                continue;
-            };
-            total_written += usage.written;
-            if holder.is_asleep {
-                asleep_usage.push((holder.tenant.clone(), usage.used));
-            } else {
-                awake_usage.push((holder.tenant.clone(), usage.used));
-                awake_holders.push(holder);
-            }
+            holder.scratch_usage = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok());
+            total_written += holder.scratch_usage.map_or(0, |usage| usage.written);
         }
 
         // Measure the disk after the containers. Data that is written in between then makes the limits too low, which
         // is safer than too high.
-        let Some(Space { free, .. }) = disk_pressure::space(&self.dir) else { return };
-        let limits = scratch_limits(free.saturating_add(total_written), &awake_usage, &asleep_usage);
+        let Space { free, .. } = disk_pressure::space(&self.dir)?;
+        Some(free.saturating_add(total_written))
+    }
+}
 
-        for (index, holder) in awake_holders.into_iter().enumerate() {
-            let (_, used) = awake_usage[index];
-            let Some(limit) = holder.limit_scratch(rounded_limit(limits[index], used)) else {
-                continue;
-            };
-            let margin = SCRATCH_FULL_BYTES.min(limit / 4);
-            let is_full = used + margin > limit;
-            holder.scratch_note = is_full.then(|| {
-                let used = ByteSize::from_mib(used.div_ceil(1 << 20));
-                format!("its scratch space is full at {used}; delete files, or write them to a volume")
-            });
+/// Sets new limits of scratch space for the containers that are awake, by their last measurement.
+fn share_scratch(room: u64, holders: &mut BTreeMap<PathBuf, Holder>) {
+    let mut awake_holders = Vec::new();
+    let mut awake_usage = Vec::new();
+    let mut asleep_usage = Vec::new();
+    for holder in holders.values_mut() {
+        let Some(usage) = holder.scratch_usage else { continue };
+        if holder.is_asleep {
+            asleep_usage.push((holder.tenant.clone(), usage.used));
+        } else {
+            awake_usage.push((holder.tenant.clone(), usage.used));
+            awake_holders.push(holder);
         }
+    }
+
+    let limits = scratch_limits(room, &awake_usage, &asleep_usage);
+    for (index, holder) in awake_holders.into_iter().enumerate() {
+        let (_, used) = awake_usage[index];
+        let Some(limit) = holder.limit_scratch(rounded_limit(limits[index], used)) else {
+            continue;
+        };
+        let margin = SCRATCH_FULL_BYTES.min(limit / 4);
+        let is_full = used + margin > limit;
+        holder.scratch_note = is_full.then(|| {
+            let used = ByteSize::from_mib(used.div_ceil(1 << 20));
+            format!("its scratch space is full at {used}; delete files, or write them to a volume")
+        });
     }
 }
 
@@ -318,9 +357,11 @@ impl Holder {
         Self {
             tenant: Tenant::of(spec),
             name: format!("{}/{} {id}", spec.app, spec.env),
+            scratch_usage: scratch.as_ref().and_then(|scratch| scratch.usage().ok()),
             scratch,
             scratch_limit: None,
             pids_group: cgroups.pids_group().map(|all| all.join(id.to_string())),
+            used_pids: 0,
             declared_pids,
             pids: declared_pids,
             scratch_note: None,
@@ -368,12 +409,10 @@ fn host_pids() -> Option<u64> {
     bounds.filter_map(|name| read_number(&Path::new("/proc/sys/kernel").join(name))).min()
 }
 
-/// Limits all containers together to half of the host's process ids, and gives each container its share of that half.
-///
-/// Returns the smallest number of further processes that any container may start.
-fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
-    let Some(host_pids) = host_pids() else { return 0 };
-    let pool = host_pids / 2;
+/// Limits all containers together to half of the host's process ids, and counts the processes of each. Returns what is
+/// free of that half.
+fn count_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) -> Option<u64> {
+    let pool = host_pids()? / 2;
     if read_number(&group.join("pids.max")) != Some(pool) {
         // Before the first container, the group or its controller may be missing.
         let written =
@@ -383,12 +422,19 @@ fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
         }
     }
 
-    let mut usage = Vec::new();
-    for holder in &holders {
-        let used = holder.pids_group.as_deref().map_or(0, current_pids);
-        usage.push((holder.tenant.clone(), used));
+    for holder in holders.values_mut().filter(|holder| !holder.is_asleep) {
+        holder.used_pids = holder.pids_group.as_deref().map_or(0, current_pids);
     }
-    let shares = pids_limits(pool.saturating_sub(current_pids(group)), &usage);
+    Some(pool.saturating_sub(current_pids(group)))
+}
+
+/// Gives each container that is awake its share of the process ids, by its last count.
+///
+/// Returns the smallest number of further processes that any container may start.
+fn share_pids(free: u64, holders: &mut BTreeMap<PathBuf, Holder>) -> u64 {
+    let holders: Vec<_> = holders.values_mut().filter(|holder| !holder.is_asleep).collect();
+    let usage: Vec<_> = holders.iter().map(|holder| (holder.tenant.clone(), holder.used_pids)).collect();
+    let shares = pids_limits(free, &usage);
     let least_room = shares.iter().zip(&usage).map(|(share, (_, used))| share.saturating_sub(*used)).min();
 
     let apps = by_app(&usage);
@@ -533,6 +579,27 @@ mod tests {
         admit(true).expect_err("it gets no unlimited space");
         admit(false).expect("it runs");
         assert_wording!("scratch space without a limit", shares.notes(&paths)[0].text);
+    }
+
+    #[test]
+    fn start_among_many_containers_gets_the_share_that_a_new_count_gives() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cgroups = Cgroups::detect("unused".into()).expect("control groups");
+        let pids_group = Some(dir.path().join("pids"));
+        let shares = Shares { pids_group, ..Shares::new(dir.path().to_owned(), &cgroups) };
+        let spec = InstanceSpec { pids_limit: Some(u32::MAX), ..crate::fixtures::spec(1) };
+        let limits = || shares.holders.lock().values().map(|holder| holder.pids).collect::<Vec<_>>();
+
+        for number in 0..2 * MANY_CONTAINERS {
+            let holder = Holder::new(InstanceId::from_u128(number as u128), &spec, None, &cgroups);
+            shares.holders.lock().insert(number.to_string().into(), holder);
+            shares.give_first_limits();
+        }
+        let first_limits = limits();
+        assert!(first_limits.iter().all(|limit| *limit < u64::from(u32::MAX)), "{first_limits:?}");
+
+        shares.move_limits(&mut Balanced::default());
+        assert_eq!(limits(), first_limits);
     }
 
     #[test]
