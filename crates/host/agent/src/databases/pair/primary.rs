@@ -143,8 +143,27 @@ async fn promote(volume: &Volume, session: &mut Session, plan: PrimaryPlan) -> R
     if volume.is_standby() && plan.has_new_image {
         execute(volume, session.instance, "reindex", &script(&["reindex"]), MAINTENANCE_TIMEOUT).await?;
     }
+    if volume.is_standby() {
+        update_roles(volume, session).await?;
+    }
     session.primary.is_promoted = true;
     Ok(true)
+}
+
+/// Does what the first start under version 1.1 does, if the former primary had run since version 1.0.
+async fn update_roles(volume: &Volume, session: &mut Session) -> Result<(), Failed> {
+    let query = "select count(*) from pg_roles where rolname = 'app_shell'";
+    if session.client.row(query).await?.number(0)? == 1 {
+        return Ok(());
+    }
+
+    // The app works without this, so a failure must not keep it waiting.
+    let command = script(&["update-roles"]);
+    if let Err(error) = execute(volume, session.instance, "update-roles", &command, MAINTENANCE_TIMEOUT).await
+    {
+        tracing::warn!(volume = %volume.id, %error, "its roles stay those of version 1.0 until it restarts");
+    }
+    Ok(())
 }
 
 /// Runs the work after a promotion beside the rounds.

@@ -6,6 +6,7 @@
 #   start-copy                 the same for a standby: it first copies its primary, and follows it until it is promoted
 #   name-primary HOST SLOT     tells start-copy which server to copy
 #   reindex, analyze           follow a promotion
+#   update-roles               follows a promotion, if version 1.0 had started the former primary
 #   set-password ROLE          sets the password on standard input; an empty line locks the role
 #   prepare-database NAME      gives a database the declared extensions and the login trigger
 #
@@ -199,6 +200,13 @@ create_extensions() {
 prepare_database() {
     create_extensions "$1"
     sql -d "$1" -f $files/login_trigger.sql -f $files/extension_grants.sql
+}
+
+# The part of `prepare` that version 1.0 lacked. The role app_shell shows that it is done, so the roles come last.
+update_roles() {
+    ! has_database app || prepare_database app
+    prepare_database template1
+    sql -f $files/roles.sql -f $files/copy_role_settings.sql
 }
 
 # reindex ALL: see reindex.sql.
@@ -534,6 +542,7 @@ start) start ;;
 start-copy) start_copy ;;
 name-primary) echo "$2 $3" >/tmp/primary.new && mv /tmp/primary.new /tmp/primary ;;
 reindex) reindex false ;;
+update-roles) update_roles ;;
 analyze) each_database -f $files/analyze.sql ;;
 import) fail "This cluster needs the command line of Holdfast 1.1 or later for an import. The database is as it was." ;;
 preflight | scrub | restore | prove | pack | upgrade)
