@@ -111,6 +111,16 @@ fn backups_of_each_release_are_recovered() {
 }
 
 #[test]
+fn recovery_of_a_backup_of_1_0_says_that_it_is_not_finalised() {
+    let machine = Machine::unpack(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat/1.0")));
+    let output =
+        machine.cli(&format!("backups recover {HOME}/store --key-file key --data-dir recovered --json"));
+
+    let warning = "this is a backup of Holdfast 1.0.0, so newer features are off until you run: holdfast upgrade finalise";
+    assert_eq!(output.success().expect_json()["warnings"], serde_json::json!([warning]));
+}
+
+#[test]
 fn log_of_1_0_is_marked_as_newer_only_by_finalising() {
     let machine = Machine::unpack(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat/1.0")));
     let up = machine.start("data");

@@ -27,7 +27,7 @@ use holdfast_server_storage::{
     images::{ImageStore, PushedImages},
 };
 use holdfast_types::{
-    EventId, Name, NodeId, Timestamp, VolumeId,
+    EventId, Name, NodeId, Timestamp, VolumeId, limits,
     network::{IpPrefix, Ranges},
     plan::{Capacity, NodeRole},
     volume::{Backup, Origin, RepositoryName},
@@ -87,7 +87,7 @@ pub struct Recovered {
     pub volumes: Vec<(String, Option<Backup>)>,
     /// For each of them by its label: the copy that it gets, for people.
     pub copies: BTreeMap<String, String>,
-    /// What did not come back.
+    /// What did not come back, or waits for the operator.
     pub warnings: Vec<String>,
     /// The identity of this machine's node.
     #[serde(skip)]
@@ -299,6 +299,7 @@ impl Recovery {
         if let Some(host) = host {
             move_volumes_to(core, host, volumes, &mut recovered).await?;
         }
+        recovered.warnings.extend(steps_left(&state));
 
         // Create a token with which the operator can log in to the recovered cluster.
         let (secret, token) = new_token(core, "recovered-owner");
@@ -313,6 +314,31 @@ impl Recovery {
         }
         Ok(recovered)
     }
+}
+
+/// What stays off in a recovered cluster until its operator acts.
+fn steps_left(state: &State) -> Vec<String> {
+    let mut steps = Vec::new();
+    for (env_id, connection) in &state.git {
+        if let Some(env) = state.envs.get(env_id)
+            && !connection.is_paused
+        {
+            let app = &state.apps[&env.app].name;
+            steps.push(format!(
+                "pushes to {} are not deployed until you run: holdfast git resume --app {app} --env {}",
+                state.env_label(*env_id),
+                env.name
+            ));
+        }
+    }
+
+    if state.format < limits::EVENT_FORMAT {
+        steps.push(format!(
+            "this is a backup of Holdfast {}, so newer features are off until you run: holdfast upgrade finalise",
+            state.required_version()
+        ));
+    }
+    steps
 }
 
 /// Makes this machine the only node, and has it restore the volumes from their backups.
