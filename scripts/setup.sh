@@ -115,7 +115,7 @@ choose_packages() {
     if is_for long; then
         packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
             golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server rsync
-            python3-sqlalchemy)
+            python3-sqlalchemy mmdebstrap)
     fi
     if is_for pictures; then
         packages+=(fonts-inter)
@@ -318,6 +318,9 @@ if is_for long && [ ! -x target/tools/patroni/bin/patroni ]; then
     micromamba create --quiet --yes --prefix "$PWD/target/tools/postgresql" --channel conda-forge postgresql=18.6 >/dev/null
     /usr/bin/python3 -m venv target/tools/patroni
     target/tools/patroni/bin/pip install --quiet 'patroni[etcd3,psycopg3]==4.1.6'
+fi
+if is_for long; then
+    scripts/peers.sh
 fi
 # The peers of the benchmarks of compression and logins.
 if is_for long && [ ! -x target/tools/caddy/bin/oauth2-proxy ]; then

@@ -9,7 +9,7 @@
 //! client on the leader's machine. The three members share one disk, so their syncs contend.
 //!
 //! `values-postgres.json` compares the writes of one server on PostgreSQL with those on the embedded log. With the
-//! argument `postgres`, only that is measured.
+//! argument `postgres`, only that is measured. With `64`, only the writes over 64 connections are compared with etcd's.
 //!
 //! With `HOLDFAST_BEFORE=PROGRAM`, the baseline is one server of that older Holdfast build instead of etcd.
 
@@ -56,14 +56,19 @@ fn main() {
     // Avoid tmpfs: both servers write to the disk that holds the build.
     let below = std::env::current_dir().expect("a directory");
     let dir = tempfile::Builder::new().prefix("bench-values-").tempdir_in(below).expect("a directory");
-    holdfast_testkit::bench::report("values-postgres", &compared(on_postgres(dir.path()), "embedded"));
+    let is_only_64 = std::env::args().any(|argument| argument == "64");
+    if !is_only_64 {
+        holdfast_testkit::bench::report("values-postgres", &compared(on_postgres(dir.path()), "embedded"));
+    }
     if std::env::args().any(|argument| argument == "postgres") {
         return;
     }
     let before = std::env::var("HOLDFAST_BEFORE").ok();
     let mut rows = serde_json::Map::new();
     for connections in CONNECTIONS {
-        rows.extend(one_member(dir.path(), before.as_deref(), connections));
+        if !is_only_64 || connections == CLUSTER_CONNECTIONS {
+            rows.extend(one_member(dir.path(), before.as_deref(), connections));
+        }
     }
     if before.is_none() {
         let row = format!("write_{CLUSTER_CONNECTIONS}_connections_three_members");
@@ -222,7 +227,7 @@ fn three_members(dir: &Path) -> [Measurement; 2] {
     let etcd: Vec<Process> = MEMBERS
         .iter()
         .map(|&at| {
-            let mut command = cluster.program(at, "etcd");
+            let mut command = cluster.program(at, holdfast_testkit::bench::peer("etcd"));
             command.args([
                 "--name",
                 &format!("bench{at}"),
@@ -288,7 +293,7 @@ fn start_etcd(dir: &Path) -> (Process, Served) {
     let [port, peers] = free_ports().expect("ports");
     let address = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{peers}");
-    let mut command = Command::new("etcd");
+    let mut command = Command::new(holdfast_testkit::bench::peer("etcd"));
     command.args(["--name", "bench", "--log-level", "error"]).arg("--data-dir").arg(dir.join("etcd"));
     command.args(["--listen-client-urls", &address, "--advertise-client-urls", &address]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);

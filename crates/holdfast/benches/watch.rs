@@ -110,7 +110,7 @@ impl Side {
         let [client, peer] = free_ports().expect("ports");
         let client_url = format!("http://{}", local(client));
         let peer_url = format!("http://{}", local(peer));
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(holdfast_testkit::bench::peer("etcd"));
         command.args(["--name", "one", "--log-level", "error", "--data-dir"]).arg(dir.path().join("data"));
         command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
         command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);

@@ -142,7 +142,7 @@ fn requests(platform: &Platform, dir: &Path, authority: &Authority) -> Value {
         address(platform)
     );
     fs::write(dir.join("haproxy.cfg"), config).expect("a file");
-    let mut haproxy = Command::new("/usr/sbin/haproxy");
+    let mut haproxy = Command::new(holdfast_testkit::bench::peer("haproxy"));
     haproxy.args(["-db", "-f", "haproxy.cfg"]).current_dir(dir);
     let mut haproxy = Process::start(dir, "haproxy", &mut haproxy).expect("HAProxy starts");
     let ports = [platform.tls_port(), port];

@@ -15,6 +15,16 @@ pub fn isolate() {
     }
 }
 
+/// The path of the peer `haproxy` or `etcd`: the newest version, which `scripts/peers.sh` unpacks. With
+/// `HOLDFAST_PEERS=system` it is the version that this machine has installed.
+pub fn peer(name: &str) -> String {
+    if env::var_os("HOLDFAST_PEERS").is_some_and(|choice| choice == "system") {
+        let folder = if name == "haproxy" { "/usr/sbin" } else { "/usr/bin" };
+        return format!("{folder}/{name}");
+    }
+    format!("{}/../../../target/tools/peers/bin/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
 /// Prints results, and writes them to `NAME.json` in `HOLDFAST_BENCH_DIR` (default: `target/bench`).
 ///
 /// # Panics

@@ -1,4 +1,4 @@
-//! Compares the edge with Debian's HAProxy and nginx. The proxies are pinned to the last core; the load
+//! Compares the edge with the newest HAProxy, and nginx. The proxies are pinned to the last core; the load
 //! (`wrk`, `h2load`, rustls) and the backend (nginx) share the first. Measures CPU time per request,
 //! throughput, latency at half load, and memory. Reports medians of [`ROUNDS`] interleaved rounds. Writes
 //! `edge.json`. The peer for compression and logins is Caddy. An argument selects the rows whose names contain it.

@@ -219,7 +219,7 @@ listen https
 "#
     );
     fs::write(dir.join("haproxy.cfg"), config).expect("a file");
-    let mut command = pinned("/usr/sbin/haproxy", true);
+    let mut command = pinned(&holdfast_testkit::bench::peer("haproxy"), true);
     command.args(["-db", "-f", "haproxy.cfg"]).current_dir(dir);
     command
 }
