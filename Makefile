@@ -68,6 +68,7 @@ package-test: setup ## install, upgrade, restart and remove those packages under
 machine-test: setup ## setup, neighbours, upgrades and removal in virtual machines (SUITE=bookworm or trixie; STEPS="…": only these)
 	$(BUILD_RELEASE)
 	scripts/machines/image.sh $(or $(SUITE),bookworm) full
+	$(if $(filter release_upgrade earlier_cluster,$(STEPS)),scripts/machines/earlier_release.sh)
 	$(ROOT) scripts/isolate.sh scripts/machines/test.sh $(or $(SUITE),bookworm)-full $(STEPS)
 
 release: setup-release release-programs release-sbom release-manual release-sign ## a signed release in target/releases (RELEASE_URL=address SIGNING_KEY=file)

@@ -1,11 +1,11 @@
 # shellcheck shell=bash
 # A laptop, a web server with releases, and servers, all in the namespaces of scripts/isolate.sh. The shell that reads this
-# file is the laptop, at 192.0.2.1. The servers one, two and three have the addresses that end in 11, 12 and 13.
+# file is the laptop, at 192.0.2.1. The servers one, two, three and four have the addresses that end in 11 to 14.
 
 project=$PWD
 program=$(realpath "${PROGRAM:-target/release/holdfast}")
 releases=http://192.0.2.1:8000
-declare -A number=([one]=11 [two]=12 [three]=13) machine_pid
+declare -A number=([one]=11 [two]=12 [three]=13 [four]=14) machine_pid
 
 fail() {
     echo "FAILED: $*" >&2
@@ -163,8 +163,11 @@ start_container() {
         # Nested in version 1, systemd does not learn that a session has ended, and the next login would wait for that.
         sed -i /pam_systemd/d "$root/etc/pam.d/common-session"
         printf '[Match]\nName=host0\n[Network]\nAddress=192.0.2.%s/24\nGateway=192.0.2.1\n' "${number[$1]}" >"$root/etc/systemd/network/10-wired.network"
-        printf '[Service]\nExecStartPre=-sh -c "mount -o remount,rw /sys/fs/cgroup; ls -d /sys/fs/cgroup/*/ | xargs -n1 mount -o remount,rw,bind"\n' |
-            install -D -m 644 /dev/stdin "$root/etc/systemd/system/ssh.service.d/cgroups.conf"
+        install "$project/scripts/machines/container_boot.sh" "$root/usr/local/sbin/"
+        printf '[Service]\nExecStartPre=/usr/local/sbin/container_boot.sh\n' |
+            install -D -m 644 /dev/stdin "$root/etc/systemd/system/ssh.service.d/container.conf"
+        # The devices belong to the machine around the container.
+        ln -s /dev/null "$root/etc/systemd/system/systemd-udevd.service"
     fi
     (
         for group in /sys/fs/cgroup/*/; do

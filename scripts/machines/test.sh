@@ -5,6 +5,7 @@
 #
 # IMAGE is a directory of target/machines, which image.sh builds. The steps are in steps.sh, and later ones need
 # `first_machine`. PROGRAM=path tests another program than the release build. MACHINES=containers is for quick trials.
+# The step `release_upgrade` is a story of its own, and runs without other steps. It is in release_upgrade.sh.
 set -Eeuo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/../.."
@@ -16,6 +17,8 @@ shift
 . scripts/machines/steps.sh
 # shellcheck source=scripts/machines/benchmarks.sh
 . scripts/machines/benchmarks.sh
+# shellcheck source=scripts/machines/release_upgrade.sh
+. scripts/machines/release_upgrade.sh
 
 show_journals() {
     for name in "${!machine_pid[@]}"; do
