@@ -90,7 +90,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
 
     let routes = RouteRequest { org, env, env_name, manifest, ports, kind: DeployKind::Apply };
     events.extend(new_routes(state, routes, context)?);
-    Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
+    Tenant { org, app, env }.check(state, manifest, &events, ports.range, context.actor)?;
 
     let ports_note = ports.takeover_note(&events);
     let scale_note = manual_scale_note(state, existing, manifest);
@@ -416,7 +416,7 @@ fn redeploy(
 
     let routes = RouteRequest { org, env: id, env_name: &env.name, manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;
-    Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
+    Tenant { org, app: env.app, env: id }.check(state, manifest, &events, ports.range, context.actor)?;
     requirements::check_room(state, id, env, record.spec(), kind, only)?;
     deploy_tasks::check(state, id, (release, manifest), kind)?;
 
