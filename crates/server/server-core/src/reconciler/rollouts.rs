@@ -35,6 +35,8 @@ pub(super) struct Cursor {
     waiting: BTreeMap<EnvId, Wait>,
     /// Environments whose planner has failed. Each has a backoff of its own, so that the others go on.
     failing: BTreeMap<EnvId, Watchdog>,
+    /// The first environment that the last pass had no time for. The next pass begins there.
+    resume_at: Option<EnvId>,
 }
 
 /// What an environment waits for.
@@ -78,7 +80,7 @@ impl Cursor {
         let now = core.heartbeat_time();
         self.find_changes(&state);
 
-        let due: Arc<[EnvId]> = self.due(now, wake).into_iter().collect();
+        let due = self.due(now, wake);
         let inputs = Arc::new(Inputs { state, observed: core.heartbeats().snapshot(), now });
         let mut round = plan::Round::default();
 
@@ -86,6 +88,7 @@ impl Cursor {
         while done < due.len() && !is_outdated(core, &inputs) {
             done += self.run_group(core, &inputs, &mut round, &due[done..], Watchdog::default()).await;
         }
+        self.resume_at = due.get(done).copied();
 
         // The environments whose planner has failed before come last, and each is planned alone.
         for (env, watchdog) in std::mem::take(&mut self.failing) {
@@ -121,8 +124,8 @@ impl Cursor {
         self.failing.retain(|id, _| state.envs.contains_key(id));
     }
 
-    /// The environments that need a pass, except the failing ones.
-    fn due(&self, now: Timestamp, wake: Wake) -> BTreeSet<EnvId> {
+    /// The environments that need a pass, except the failing ones, in the order in which they are planned.
+    fn due(&self, now: Timestamp, wake: Wake) -> Vec<EnvId> {
         let mut due = self.changed.clone();
         for (id, wait) in &self.waiting {
             let may_have_progressed = wake == Wake::Heartbeat && wait.is_in_progress;
@@ -130,7 +133,10 @@ impl Cursor {
                 due.insert(*id);
             }
         }
-        due.retain(|id| !self.failing.contains_key(id));
+
+        let mut due: Vec<EnvId> = due.into_iter().filter(|id| !self.failing.contains_key(id)).collect();
+        let first = due.partition_point(|id| Some(*id) < self.resume_at);
+        due.rotate_left(first);
         due
     }
 
@@ -255,4 +261,19 @@ fn has_wrong_replica_count(state: &State, env_id: EnvId) -> bool {
 
 fn takes_instances(state: &State, node_id: NodeId) -> bool {
     state.nodes.get(&node_id).is_some_and(|node| node.takes_instances())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pass_begins_where_the_last_one_ran_out_of_time() {
+        let [a, b, c] = [1, 2, 3].map(EnvId::from_u128);
+        let mut cursor = Cursor { changed: [a, b, c].into(), ..Cursor::default() };
+        assert_eq!(cursor.due(Timestamp::ZERO, Wake::Event), [a, b, c]);
+
+        cursor.resume_at = Some(c);
+        assert_eq!(cursor.due(Timestamp::ZERO, Wake::Event), [c, a, b]);
+    }
 }
