@@ -160,6 +160,10 @@ impl Network {
             return None;
         }
 
+        if ready.iter().all(|replica| self.cannot_wake(inventory, replica)) {
+            return Some(Unreachable::NoReadyInstance { process });
+        }
+
         // This is the note that an instance gets if it does not speak the protocol of the route.
         let mismatch = match route.matches.host() {
             Some(host) => NoteKind::WrongProtocol { host: host.to_string() },
@@ -174,6 +178,16 @@ impl Network {
             .live_edges()
             .all(|edge| ready.iter().all(|replica| self.is_cut(edge, replica.instance.node)));
         if is_cut_off { Some(Unreachable::CutOff { process }) } else { None }
+    }
+
+    /// Whether an instance is asleep, and its host has no agent to wake it. An agent that is only cut off from this server
+    /// still wakes it, so the edge on the same host must be heard.
+    fn cannot_wake(&self, inventory: &Inventory<'_>, replica: &Replica<'_>) -> bool {
+        let Inventory { state, observed, now, .. } = *inventory;
+        let node = replica.instance.node;
+        observed.sleep_state(replica.instance).is_some()
+            && observed.contact(state, node, NodeRole::Agent, now) == Contact::Silent
+            && self.edges.get(&node) == Some(&Contact::Live)
     }
 
     /// Reports the dead links between hosts that affect an environment.

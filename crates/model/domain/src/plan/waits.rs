@@ -1,7 +1,7 @@
 //! What a deploy and its processes wait for, found from the facts that the planner uses.
 
 use super::{
-    Observed, PLAN_STEPS,
+    Contact, Observed, PLAN_STEPS,
     environment_inventory::{Group, Inventory, Replica},
     node_drains::Moves,
     rollout::placement_request,
@@ -15,7 +15,7 @@ use crate::{
 use holdfast_types::{
     DeployId, EnvId, Generation, Name, Timestamp, labels_text, limits,
     manifest::Strategy,
-    plan::Reason,
+    plan::{NodeRole, Reason},
     wait::{self, DeployWait, ProcessWait},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -278,9 +278,14 @@ fn move_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Optio
 /// What an instance is doing, or waiting for.
 pub(super) fn instance_wait(inventory: &Inventory<'_>, replica: &Replica<'_>) -> ProcessWait {
     let instance = replica.instance;
+    let agent_contact =
+        inventory.observed.contact(inventory.state, instance.node, NodeRole::Agent, inventory.now);
     let activity = match instance.state {
         InstanceState::Ready => ready_text(inventory, replica),
         InstanceState::Draining => draining_text(inventory, replica),
+        InstanceState::Allocated if agent_contact == Contact::Silent => {
+            "cannot start, because the agent of that host is silent".to_owned()
+        }
         _ => unready_text(instance),
     };
     let mut detail = format!("on {} {activity}", inventory.state.node_name(instance.node));

@@ -13,9 +13,10 @@ use holdfast_types::plan::CertificateError;
 use holdfast_types::{
     ByteSize, DurationMs,
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
-    EnvId, InstanceId, InstanceNote, NodeId, NoteKind,
+    EnvId, InstanceId, InstanceNote, NodeId, NoteKind, Timestamp,
     manifest::{Manifest, RouteMode, Volume},
-    plan::{Change, HttpListeners, Listening, Reason},
+    plan::{Change, HttpListeners, Listening, NodeRole, Reason},
+    sleep::SleepState,
     volume::{Condition, NodeVolumes},
 };
 use std::sync::Arc;
@@ -109,6 +110,34 @@ fn silent_edges_degrade_and_then_take_it_down() {
     it.sim.machine(it.edges[1]).up = false;
     it.sim.run(15);
     check(&it.verdict(), Down, "route shop.example");
+}
+
+#[test]
+fn sleeping_app_is_down_while_its_host_has_an_edge_and_no_agent() {
+    let mut sim = SimCluster::new();
+    sim.node("both", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(4096));
+    sim.apply(Manifest { sleep_after: Some(DurationMs::from_secs(60)), ..shop("1") }).expect("accepted");
+    sim.run(60);
+    let env = sim.env("shop", "prod");
+
+    sim.observed.update_nodes(|_, status| status.agent.as_mut().expect("an agent").last = Timestamp::ZERO);
+    check(&sim.verdict(env), Degraded, "both");
+
+    sim.observed.update_nodes(|_, status| {
+        status.agent.as_mut().expect("an agent").asleep = Arc::new([(env, SleepState::Asleep)].into());
+    });
+    check(&sim.verdict(env), Down, "route shop.example");
+}
+
+#[test]
+fn deploy_names_the_silent_agent_that_it_waits_for() {
+    let mut it = Fixture::new();
+    it.sim.apply(shop("2")).expect("accepted");
+    it.sim.plan();
+    it.sim.observed.update_nodes(|_, status| status.agent = None);
+
+    let reasons = format!("{:?}", it.verdict().reasons);
+    assert!(reasons.contains("on a cannot start, because the agent of that host is silent"), "{reasons}");
 }
 
 #[test]
