@@ -1,10 +1,8 @@
-//! Nothing is added to the events, plans, backups or roles of the last release unless the gate of features lists it.
+//! Nothing is added to the events, plans, backups or roles of a release unless the gate of features lists it.
 
 use holdfast_tidy::{Shapes, Source, root, shapes, sources};
 use std::fs;
 
-/// The shapes of the last release. A line has the name of a type, and then its members.
-const FROZEN: &str = "compat/1.0/shapes.txt";
 const GATE: &str = "crates/model/domain/src/feature_gates.rs";
 
 /// Types that have another name in Rust than they had in that release, with the old name first.
@@ -61,11 +59,23 @@ fn unlisted_changes(frozen: &str, present: &Shapes, gate: &str) -> Vec<String> {
 }
 
 #[test]
-fn gate_lists_all_that_the_last_release_lacks() {
-    let frozen = fs::read_to_string(root().join(FROZEN)).unwrap();
+fn gate_lists_all_that_each_release_lacks() {
     let gate = fs::read_to_string(root().join(GATE)).unwrap();
-    let changes = unlisted_changes(&frozen, &present_shapes(), &gate);
-    assert!(changes.is_empty(), "see \"Formats\" in ARCHITECTURE.md, and {GATE}:\n{}", changes.join("\n"));
+    let present = present_shapes();
+    for release in fs::read_dir(root().join("compat")).unwrap() {
+        let release = release.unwrap();
+        // A line has the name of a type, and then its members.
+        let frozen = fs::read_to_string(release.path().join("shapes.txt")).unwrap();
+
+        // The items after a release's heading count for it, and so do those of later releases.
+        let heading = format!("//! # What version {} lacks", release.file_name().display());
+        let (_, items) = gate.split_once(&heading).expect(&heading);
+        let changes = unlisted_changes(&frozen, &present, items).join("\n");
+        assert!(
+            changes.is_empty(),
+            "see \"Formats\" in ARCHITECTURE.md, and \"{heading}\" in {GATE}:\n{changes}"
+        );
+    }
 }
 
 /// `scripts/freeze-formats.sh` copies this file.

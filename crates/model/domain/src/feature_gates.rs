@@ -5,10 +5,11 @@
 //!
 //! Each minor version has one [`Feature`]. Other code asks for that constant, never for a number.
 //!
-//! # What is behind the gate
+//! Each variant or field that is added to a stored type of the last release gets an item in the last section. The item
+//! begins with its name in backticks, and says which code asks the gate. `crates/dev/tidy/tests/frozen_shapes.rs` fails
+//! without that item.
 //!
-//! Each variant or field that is added to a stored type of the last release gets an item here. The item begins with its
-//! name in backticks, and says which code asks the gate. `crates/dev/tidy/tests/frozen_shapes.rs` fails without that item.
+//! # What version 1.0 lacks
 //!
 //! - `VolumeChange::Damage`: `volumes/agent_reports.rs` and `volumes/cluster_recovery.rs` leave it out while the gate is closed.
 //! - `VolumeChange::Replayed`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
@@ -69,6 +70,10 @@
 //! - `EdgePlan.has_1_1_defaults`: `node_plans.rs` leaves it out while the gate is closed.
 //! - `EdgePlan.login`: only a route with a login sets it.
 //! - `EdgePlan.maintenance`: only `Event::Maintenance` sets it.
+//!
+//! # What version 1.1 lacks
+//!
+//! Nothing yet. The first item here needs a new [`Feature`], and a higher format of events.
 
 use crate::{
     decide::Rejection,
