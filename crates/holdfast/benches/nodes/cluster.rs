@@ -3,7 +3,7 @@
 use crate::simulated::{self, Counts, Role};
 use futures_util::{StreamExt as _, stream};
 use holdfast_api::{
-    ApplyRequest, Client, ClientError, Code, EnrolRequest, EventsQuery, JoinTokenRequest, NodeClient, routes,
+    ApplyRequest, Client, ClientError, EnrolRequest, EventsQuery, JoinTokenRequest, NodeClient, routes,
 };
 use holdfast_os::{Clock as _, OsRandom, Random as _, SystemClock};
 use holdfast_testkit::{Platform, Stamp, wait_for};
@@ -219,12 +219,13 @@ impl Cluster {
         });
         let manifest = serde_json::from_value(manifest).expect("a manifest");
         let request = ApplyRequest::new("prod".parse().expect("a name"), manifest);
+
+        // An overloaded server does not read the image in time, or does not answer. A second apply changes nothing.
         loop {
             match self.owner.write(routes::APPLY, &[&"main"], request_id(), &request).await {
                 Ok(_) => return,
-                // An overloaded server does not read the image in time.
-                Err(ClientError::Problem(problem)) if problem.code == Code::ImageUnavailable => {}
-                Err(error) => panic!("app{number} is not applied: {error}"),
+                Err(ClientError::Problem(problem)) if problem.status < 500 => panic!("{}", problem.detail),
+                Err(error) => eprintln!("app{number} is applied again: {error}"),
             }
         }
     }

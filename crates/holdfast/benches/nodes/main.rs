@@ -82,6 +82,7 @@ impl Row {
         let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
         let mut cluster = Cluster::start(program, dir.path());
         let figures = (self.measure)(&mut cluster);
+        eprintln!("{}: {figures}", program.display());
         cluster.stop();
         figures
     }

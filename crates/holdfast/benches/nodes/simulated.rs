@@ -55,7 +55,9 @@ pub struct Role {
 
 impl Role {
     /// Counts a failure, and pauses as a real node does before it tries again.
-    async fn fail(&self) {
+    async fn fail(&self, what: &str, error: Option<ClientError>) {
+        let why = error.map_or("it has ended".to_owned(), |error| error.to_string());
+        eprintln!("n{}: {what}: {why}", self.number);
         self.counts.failures.fetch_add(1, Relaxed);
         sleep(limits::LINK_RETRY_MIN.into()).await;
     }
@@ -69,9 +71,12 @@ impl Role {
             lease.generation = plan.generation;
             lease.held = Some(plan);
 
-            let Ok(answer) = self.client.renew_with(&lease, &self.measurements()).await else {
-                self.fail().await;
-                continue;
+            let answer = match self.client.renew_with(&lease, &self.measurements()).await {
+                Ok(answer) => answer,
+                Err(error) => {
+                    self.fail("a renewal", Some(error)).await;
+                    continue;
+                }
             };
             self.counts.renewals.fetch_add(1, Relaxed);
             lease.instance_sources_digest.clone_from(&answer.instance_sources_digest);
@@ -124,12 +129,12 @@ impl Role {
         let mut started = BTreeSet::new();
         loop {
             let held = self.held.borrow().clone();
-            let _ended = match self.role {
+            let ended = match self.role {
                 NodeRole::Agent => self.follow_as_agent(held, &mut started).await,
                 NodeRole::Edge if self.number == 0 => self.follow_as_edge(held).await,
                 NodeRole::Edge => self.follow_generations(held).await,
             };
-            self.fail().await;
+            self.fail("a stream of plans", ended.err()).await;
         }
     }
 
@@ -161,8 +166,8 @@ impl Role {
                 transitions.push(Transition { instance, sequence, at: SystemClock.now(), change });
             }
         }
-        while self.client.report(transitions.clone()).await.is_err() {
-            self.fail().await;
+        while let Err(error) = self.client.report(transitions.clone()).await {
+            self.fail("a report of instances", Some(error)).await;
         }
     }
 
@@ -205,7 +210,7 @@ impl Role {
                     plan.peers.clear();
                     held = Some(plan);
                 }
-                Err(_) => self.fail().await,
+                Err(error) => self.fail("a poll for the overlay", Some(error)).await,
             }
         }
     }
@@ -218,8 +223,8 @@ impl Role {
         // Real nodes start at different times.
         sleep(interval * (OsRandom.u128() % 1000) as u32 / 1000).await;
         loop {
-            if self.client.overlay_report(&report).await.is_err() {
-                self.fail().await;
+            if let Err(error) = self.client.overlay_report(&report).await {
+                self.fail("a report of links", Some(error)).await;
             }
             sleep(interval).await;
         }
