@@ -275,20 +275,22 @@ fn no_env_app_or_org_takes_all_ports() {
     take(theirs, "mail", "prod", 10_014..10_015).expect("left for it");
 }
 
+/// An app whose routes each admit so many ranges of addresses.
+fn closed_app(app: &str, routes: usize, ranges: usize) -> Manifest {
+    let mut closed = manifest(app, "1", &[("web", 1, 64)], Some("unused.example"));
+    let ranges =
+        (0..ranges).map(|number| format!("2001:db8:aaaa:bbbb:cccc:dddd:{:x}:0/112", 0x1000 + number));
+    let allow_from = Some(ranges.map(|range| range.parse().expect("a range")).collect());
+    let first = Route { allow_from, ..closed.routes.remove(0) };
+    for number in 0..routes {
+        let host = Some(format!("r{number}.{app}.example").parse().expect("a host name"));
+        closed.routes.push(Route { host, ..first.clone() });
+    }
+    closed
+}
+
 #[test]
 fn rules_of_routes_cannot_outgrow_the_plan_of_edges() {
-    let closed_app = |app: &str, routes: usize, ranges: usize| {
-        let mut closed = manifest(app, "1", &[("web", 1, 64)], Some("unused.example"));
-        let ranges =
-            (0..ranges).map(|number| format!("2001:db8:aaaa:bbbb:cccc:dddd:{:x}:0/112", 0x1000 + number));
-        let allow_from = Some(ranges.map(|range| range.parse().expect("a range")).collect());
-        let first = Route { allow_from, ..closed.routes.remove(0) };
-        for number in 0..routes {
-            let host = Some(format!("r{number}.{app}.example").parse().expect("a host name"));
-            closed.routes.push(Route { host, ..first.clone() });
-        }
-        closed
-    };
     let mut sim = SimCluster::new();
 
     // Each of these apps has 176 kB of rules.
