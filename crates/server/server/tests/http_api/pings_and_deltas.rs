@@ -195,6 +195,6 @@ async fn node_of_version_1_0_gets_whole_plans_and_lists() {
     assert_eq!((answer.instance_sources.is_some(), lease_id, sources_update), (true, None, None));
 
     let response = api.bare("GET", routes::NODE_OVERLAY.path()).bearer_auth(NODE_ONE).send().await;
-    let plan = response.expect("an answer").json().await.ok();
-    assert_eq!(plan, overlay::plan(&api.core.state(), &api.core.cluster_id(), ONE));
+    let plan = response.expect("an answer").json().await.expect("a plan");
+    assert_eq!(Some(plan), overlay::plan(&api.core.state(), &api.core.cluster_id(), ONE));
 }
