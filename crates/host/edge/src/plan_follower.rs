@@ -126,6 +126,9 @@ impl Follower {
                 backoff.reset();
             }
             match ended {
+                Err(StreamError::Link(error @ ClientError::BadAnswer { .. })) => {
+                    tracing::error!(%error, "a plan cannot be read; using the stored one");
+                }
                 Err(StreamError::Link(error)) if backoff.is_new() => {
                     tracing::warn!(%error, "no plans from the control plane; using the stored one");
                 }
@@ -157,7 +160,12 @@ impl Follower {
             tokio::select! {
                 plan = plans.next() => {
                     let Some(plan) = plan else { return Ok(()) };
-                    self.accept(plan?).await?;
+                    let plan = plan?;
+
+                    // After an outage a plan may arrive seconds before the next renewal. Visitors whom it logs out must
+                    // not be told that the server is away.
+                    self.shared.meter.control_linked.store(1, Relaxed);
+                    self.accept(plan).await?;
                     backoff.reset();
                 }
                 () = reopen.notified() => {

@@ -71,6 +71,8 @@ pub struct Control {
     pub streams: AtomicU64,
     /// The next request for a stream is never answered.
     pub hangs: AtomicBool,
+    /// The next renewal is never answered.
+    pub renewal_hangs: AtomicBool,
 }
 
 impl Control {
@@ -87,6 +89,7 @@ impl Control {
             wants_answers: AtomicBool::new(false),
             streams: AtomicU64::new(0),
             hangs: AtomicBool::new(false),
+            renewal_hangs: AtomicBool::new(false),
         })
     }
 
@@ -162,6 +165,9 @@ impl ControlLink for ToControl {
         traffic: Option<Traffic>,
     ) -> BoxFuture<'_, Result<LeaseAnswer, ClientError>> {
         async move {
+            if self.0.renewal_hangs.swap(false, SeqCst) {
+                return std::future::pending().await;
+            }
             if !self.0.up.load(SeqCst) {
                 return Err(unreachable("the control plane is away"));
             }

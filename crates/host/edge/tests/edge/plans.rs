@@ -234,6 +234,22 @@ async fn fm_a_edge_serves_while_control_is_down() {
 }
 
 #[tokio::test]
+async fn plan_shows_that_the_server_is_back_before_a_lease_is_renewed() {
+    let edge = TestEdge::start();
+    edge.apply_acked(1, Vec::new()).await;
+    edge.control.set_up(false);
+    until("the edge knows", || edge.metric("holdfast_edge_control_linked") == 0).await;
+    edge.control.renewal_hangs.store(true, SeqCst);
+    until("a renewal waits", || !edge.control.renewal_hangs.load(SeqCst)).await;
+
+    edge.control.set_up(true);
+    edge.apply(2, Vec::new()).await;
+
+    assert_eq!(edge.metric("holdfast_edge_control_linked"), 1);
+    edge.stop().await;
+}
+
+#[tokio::test]
 async fn only_removed_ports_are_closed() {
     let raw = Server::plain(1, env(1)).await;
     let edge = TestEdge::start();
