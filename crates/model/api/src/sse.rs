@@ -3,8 +3,9 @@
 //! Accepts bytes in pieces of any size and returns complete messages. Comments are dropped; they only keep the
 //! connection alive. `retry` is ignored.
 
-/// One message of an event stream, as the reader takes it; a whole plan is one message.
-pub(crate) const STREAM_MESSAGE_BYTES: usize = 16 << 20;
+/// One message of an event stream, as the reader takes it; a whole plan is one message. The shares of routes keep the plan
+/// of edges below this size.
+pub(crate) const STREAM_MESSAGE_BYTES: usize = 32 << 20;
 
 /// One message of a stream of server-sent events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

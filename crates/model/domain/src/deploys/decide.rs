@@ -237,6 +237,9 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         let mut counts = state.replicas(Some(env), manifest);
         old_count = counts.get(process).copied().unwrap_or(0);
         counts.insert(process.clone(), replicas);
+
+        let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
+        Tenant { org, app: env.app, env: id }.check_route_bytes(state, manifest, &counts)?;
         spare_host::check(state, id, Demand { manifest, counts: env.stopped.limit(counts) })?;
     }
 

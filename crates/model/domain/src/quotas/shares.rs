@@ -1,4 +1,4 @@
-//! Shares of the environments, routes, rules and ports of the cluster. They need no setting.
+//! Shares of the environments, routes and ports of the cluster, and of the plan of edges. They need no setting.
 //!
 //! An org has a [`share`] of each pool, an app of its org's share, and an environment of its app's. Only what is new is
 //! checked.
@@ -9,11 +9,12 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    AppId, EnvId, OrgId, PortRange, limits,
+    AppId, EnvId, Name, OrgId, PortRange, limits,
     manifest::{Manifest, RouteRules},
     plan::RouteMatch,
     quota::share,
 };
+use std::collections::BTreeMap;
 
 /// Routes of one preview, with those that superseded deploys left behind. One command must be able to remove them all.
 pub(crate) const PREVIEW_ROUTES_MAX: usize = 3 * limits::ROUTES;
@@ -22,8 +23,17 @@ pub(crate) const PREVIEW_ROUTES_MAX: usize = 3 * limits::ROUTES;
 const ENVIRONMENTS_MAX: u64 = 20_000;
 /// Routes of all orgs. Every edge gets them all in one plan.
 const ROUTES_MAX: u64 = 20_000;
-/// The rules of those routes, as JSON. An edge reads no plan above 16 MiB, and then gets no change of any org.
-const RULE_BYTES_MAX: u64 = 4 << 20;
+/// What the names, rules and backends of those routes take in that plan, beyond [`FREE_ROUTE_BYTES`] for each.
+///
+/// An edge reads no plan above 32 MiB, and then gets no change of any org. The most routes take 17 MiB with their free
+/// bytes, and deploys may double this pool for a while.
+const ROUTE_BYTES_MAX: u64 = 6 << 20;
+/// A route with a common name and two backends takes nothing from that pool.
+const FREE_ROUTE_BYTES: u64 = 512;
+/// The most that one instance takes in one list of a route, as JSON.
+const LISTED_INSTANCE_BYTES: u64 = 200;
+/// The most that an entry of a rule takes as JSON: an address range, or what surrounds a path or a name.
+const RULE_ENTRY_BYTES: usize = 48;
 
 /// An environment with its owners. It and its app may not exist yet.
 #[derive(Clone, Copy)]
@@ -60,9 +70,8 @@ impl Tenant {
         let routes = state.routes.values().map(|route| (route.env, 1));
         self.take(state, ("routes", ROUTES_MAX), routes, more as u64)?;
 
-        let rules = state.envs.keys().map(|env| (*env, held_rule_bytes(state, *env)));
-        let more_bytes = declared_rule_bytes(manifest).saturating_sub(held_rule_bytes(state, self.env));
-        self.take(state, ("bytes in the rules of routes", RULE_BYTES_MAX), rules, more_bytes)?;
+        let env = state.envs.get(&self.env).map(AsRef::as_ref);
+        self.check_route_bytes(state, manifest, &state.replicas(env, manifest))?;
 
         if state.operates_cluster(actor) {
             return Ok(());
@@ -74,6 +83,19 @@ impl Tenant {
             .map(|route| (route.env, 1));
         let new_ports = new_routes.filter(|key| listens_in(key, range)).count();
         self.take(state, ("ports of the route range", range.size()), ports, new_ports as u64)
+    }
+
+    /// Rejects these numbers of instances of a manifest's processes if its routes then take more than their share of the
+    /// plan of edges.
+    pub(crate) fn check_route_bytes(
+        self,
+        state: &State,
+        manifest: &Manifest,
+        counts: &BTreeMap<Name, u32>,
+    ) -> Result<(), QuotaRefusal> {
+        let more = declared_route_bytes(manifest, counts).saturating_sub(held_route_bytes(state, self.env));
+        let taken = state.envs.keys().map(|env| (*env, held_route_bytes(state, *env)));
+        self.take(state, ("bytes in the names, rules and backends of routes", ROUTE_BYTES_MAX), taken, more)
     }
 
     /// Rejects events that create more than its share of environments.
@@ -129,22 +151,65 @@ impl Tenant {
     }
 }
 
-/// The bytes of an environment's rules now, or after its deploy if those are more.
-fn held_rule_bytes(state: &State, env: EnvId) -> u64 {
-    let present = state.routes_of(env).map(|(_, route)| rule_bytes(&route.rules)).sum();
-    let rolling = state.envs.get(&env).and_then(|env| state.release_of(env.rolling));
-    rolling.map_or(0, |release| declared_rule_bytes(&release.manifest)).max(present)
-}
+/// What the routes of an environment take from [`ROUTE_BYTES_MAX`] now, or after its deploy if that is more. Stopped
+/// processes count, because starting them is not checked.
+fn held_route_bytes(state: &State, id: EnvId) -> u64 {
+    let Some(env) = state.envs.get(&id) else { return 0 };
 
-fn declared_rule_bytes(manifest: &Manifest) -> u64 {
-    manifest.routes.iter().map(|route| rule_bytes(&route.rules())).sum()
-}
-
-fn rule_bytes(rules: &RouteRules) -> u64 {
-    if *rules == RouteRules::default() {
-        return 0;
+    // A superseded deploy may have left routes that no release declares.
+    let mut held = 0;
+    for (_, route) in state.routes_of(id) {
+        held += rule_bytes(&route.rules).saturating_sub(FREE_ROUTE_BYTES);
     }
-    serde_json::to_vec(rules).expect("rules are plain data").len() as u64
+
+    for deploy in [env.serving, env.rolling] {
+        if let Some(release) = state.release_of(deploy) {
+            let counts = state.replicas(Some(env), &release.manifest);
+            held = held.max(declared_route_bytes(&release.manifest, &counts));
+        }
+    }
+    held
+}
+
+fn declared_route_bytes(manifest: &Manifest, counts: &BTreeMap<Name, u32>) -> u64 {
+    let mut total = 0;
+    for route in &manifest.routes {
+        // A host is also listed with its certificate.
+        let host_bytes = route.host.as_ref().map_or(0, |host| 2 * host.as_str().len());
+        let name_bytes = (host_bytes + route.path.as_str().len()) as u64;
+
+        let mut listed_instances = 0;
+        for (process, count) in counts {
+            if route.leads_to(process) {
+                listed_instances += u64::from(*count);
+            }
+            // Such a route also lists all instances of its environment, as clients.
+            if route.allow_from.is_some() {
+                listed_instances += u64::from(*count);
+            }
+        }
+
+        let bytes = name_bytes + rule_bytes(&route.rules()) + listed_instances * LISTED_INSTANCE_BYTES;
+        total += bytes.saturating_sub(FREE_ROUTE_BYTES);
+    }
+    total
+}
+
+/// An upper bound of the rules as JSON. A check reckons with all routes, so writing them out would hold up the log.
+fn rule_bytes(rules: &RouteRules) -> u64 {
+    let RouteRules { allow_from, basic_auth, redirect_to, login: _, public_paths, while_asleep } = rules;
+
+    let mut bytes = allow_from.as_ref().map_or(0, |ranges| ranges.len() * RULE_ENTRY_BYTES);
+    for path in public_paths.iter().chain(while_asleep.iter().map(|answer| &answer.path)) {
+        bytes += path.as_str().len() + RULE_ENTRY_BYTES;
+    }
+    if let Some(auth) = basic_auth {
+        bytes += auth.user.len() + auth.secret.as_str().len() + RULE_ENTRY_BYTES;
+    }
+    if let Some(target) = redirect_to {
+        bytes += target.to_string().len() + RULE_ENTRY_BYTES;
+    }
+    bytes as u64
 }
 
 fn listens_in(key: &RouteMatch, range: PortRange) -> bool {

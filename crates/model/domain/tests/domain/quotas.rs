@@ -275,29 +275,50 @@ fn no_env_app_or_org_takes_all_ports() {
     take(theirs, "mail", "prod", 10_014..10_015).expect("left for it");
 }
 
-/// An app whose routes each admit so many ranges of addresses.
-fn closed_app(app: &str, routes: usize, ranges: usize) -> Manifest {
-    let mut closed = manifest(app, "1", &[("web", 1, 64)], Some("unused.example"));
-    let ranges =
-        (0..ranges).map(|number| format!("2001:db8:aaaa:bbbb:cccc:dddd:{:x}:0/112", 0x1000 + number));
-    let allow_from = Some(ranges.map(|range| range.parse().expect("a range")).collect());
-    let first = Route { allow_from, ..closed.routes.remove(0) };
-    for number in 0..routes {
-        let host = Some(format!("r{number}.{app}.example").parse().expect("a host name"));
-        closed.routes.push(Route { host, ..first.clone() });
+/// An app with the most routes, which all lead to its one process.
+fn app_with_all_routes(name: &str, replicas: u32) -> Manifest {
+    let mut app = manifest(name, "1", &[("web", replicas, 64)], Some("unused.example"));
+    let first = app.routes.remove(0);
+    for number in 0..64 {
+        let host = Some(format!("r{number}.{name}.example").parse().expect("a host name"));
+        app.routes.push(Route { host, ..first.clone() });
     }
-    closed
+    app
+}
+
+fn is_refused_for_bytes(refusal: Rejection) -> bool {
+    refusal.to_string().contains("too many bytes in the names, rules and backends of routes")
 }
 
 #[test]
 fn rules_of_routes_cannot_outgrow_the_plan_of_edges() {
+    let closed_app = |name: &str, replicas: u32, ranges: usize| {
+        let ranges =
+            (0..ranges).map(|number| format!("2001:db8:aaaa:bbbb:cccc:dddd:{:x}:0/112", 0x1000 + number));
+        let allow_from = Some(ranges.map(|range| range.parse().expect("a range")).collect());
+        let mut app = app_with_all_routes(name, replicas);
+        for route in &mut app.routes {
+            route.allow_from.clone_from(&allow_from);
+        }
+        app
+    };
     let mut sim = SimCluster::new();
 
-    // Each of these apps has 176 kB of rules.
-    let refusal = (0..30).find_map(|number| sim.apply(closed_app(&format!("app{number}"), 64, 64)).err());
-    let refusal = refusal.expect("a refusal").to_string();
-    assert!(refusal.contains("too many bytes in the rules of routes"), "{refusal}");
+    // The instances alone almost fill the share of an environment, and 64 ranges for each route add 197 kB.
+    sim.apply(closed_app("shop", 170, 1)).expect("it fits");
+    assert!(sim.apply(closed_app("shop", 170, 64)).is_err_and(is_refused_for_bytes));
 
-    sim.apply(closed_app("app0", 64, 63)).expect("an app may have fewer rules");
-    sim.apply(closed_app("shop", 1, 1)).expect("a little is left for other apps");
+    sim.apply(closed_app("blog", 1, 8)).expect("some is left for other apps");
+}
+
+#[test]
+fn backends_of_routes_cannot_outgrow_the_plan_of_edges() {
+    let mut sim = SimCluster::new();
+
+    assert!(sim.apply(app_with_all_routes("shop", 1000)).is_err_and(is_refused_for_bytes));
+
+    sim.apply(app_with_all_routes("shop", 100)).expect("these fit");
+    let env = sim.env("shop", "prod");
+    assert!(sim.submit(scale(env, "web", 1000)).is_err_and(is_refused_for_bytes));
+    sim.ok(scale(env, "web", 200));
 }
