@@ -358,7 +358,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
 }
 
 /// The ready instances that serve a route.
-fn ready_backends(state: &State, route: &Route) -> Vec<Backend> {
+pub(crate) fn ready_backends(state: &State, route: &Route) -> Vec<Backend> {
     // Instances are many and releases few: each is asked once.
     let mut protocols = BTreeMap::new();
 

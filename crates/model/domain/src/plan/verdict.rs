@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     images::PRODUCTION,
+    node_plans::ready_backends,
     state::{Route, State},
 };
 use holdfast_types::{
@@ -169,12 +170,15 @@ fn still_answers(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
         .map(|reason| &reason.fault)
         .collect();
 
-    let routes: Vec<_> = inventory
-        .state
-        .routes_of(inventory.env_id)
-        .map(|(_, route)| route)
-        .filter(|route| symptoms::group_of(inventory, route).is_some())
-        .collect();
+    // After a failed first deploy no process is declared, but edges use the instances that have become ready.
+    let mut routes = Vec::new();
+    for (_, route) in inventory.state.routes_of(inventory.env_id) {
+        if symptoms::group_of(inventory, route).is_some()
+            || !ready_backends(inventory.state, route).is_empty()
+        {
+            routes.push(route);
+        }
+    }
     if !routes.is_empty() {
         return routes.iter().any(|route| outages.iter().all(|fault| !is_outage_of(fault, route)));
     }

@@ -293,6 +293,26 @@ fn missing_certificate_is_down_once_none_is_coming() {
 }
 
 #[test]
+fn failed_first_deploy_is_down_only_if_edges_have_no_backend() {
+    for (room_mib, health) in [(100, Degraded), (50, Down)] {
+        let mut sim = SimCluster::new();
+        sim.add_agent("a", room_mib);
+        sim.add_edge("e");
+        let mut shop = shop("1");
+        shop.deploy.deadline = DurationMs::from_secs(30);
+        sim.apply(shop).expect("accepted");
+
+        sim.run(60);
+
+        let env = sim.env("shop", "prod");
+        assert!(sim.state.envs[&env].rolling.is_none() && sim.state.envs[&env].serving.is_none());
+        let plan = holdfast_domain::node_plans::edge_plan(&sim.state, "test");
+        assert_eq!(plan.routes.values().any(|route| !route.backends.is_empty()), health == Degraded);
+        check(&sim.verdict(env), health, "deploy");
+    }
+}
+
+#[test]
 fn unknown_is_not_healthy() {
     let mut it = Fixture::new();
     check(&it.with_links(None), Unknown, "nodes");
