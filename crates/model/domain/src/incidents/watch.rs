@@ -157,9 +157,10 @@ impl Watch {
         self.note_failures(pass);
         self.last_survey = steady;
 
+        let newcomers = self.newcomers(pass, &covered);
         let mut commands = Vec::new();
         for (number, incident) in state.incidents.open_incidents() {
-            commands.extend(self.follow(pass, number, incident, &mut covered));
+            commands.extend(self.follow(pass, number, incident, &newcomers, &mut covered));
         }
         commands.extend(self.open_lasting(pass, &mut covered));
 
@@ -249,8 +250,12 @@ impl Watch {
 
     /// The problem of a finding, with the time at which it was first seen.
     fn dated(&self, pass: Pass<'_>, finding: &Finding) -> Problem {
+        Problem { since: self.first_seen(pass, finding), ..finding.problem.clone() }
+    }
+
+    fn first_seen(&self, pass: Pass<'_>, finding: &Finding) -> Timestamp {
         let first = self.sightings.get(&finding.problem.cause).map_or(pass.steady, |sighting| sighting.first);
-        Problem { since: pass.time_of(first), ..finding.problem.clone() }
+        pass.time_of(first)
     }
 
     /// Closes an open incident if it is over, or reports what has changed.
@@ -259,6 +264,7 @@ impl Watch {
         pass: Pass<'_>,
         number: u64,
         incident: &Incident,
+        newcomers: &[&Finding],
         covered: &mut BTreeSet<IncidentCause>,
     ) -> Option<IncidentCommand> {
         let root = &incident.root().cause;
@@ -279,7 +285,7 @@ impl Watch {
         }
 
         let has_worsened = self.report_changes(pass, incident, &mut report);
-        self.report_newcomers(pass, incident, covered, &mut report);
+        self.report_newcomers(pass, incident, newcomers, covered, &mut report);
 
         let age = pass.now.since(incident.began);
         let refresh_interval = REFRESH_INTERVAL_MIN.max(DurationMs::from_ms(age.as_ms() / 10));
@@ -375,41 +381,49 @@ impl Watch {
         }
     }
 
-    /// Adds the lasting problems that an open incident explains to its report.
+    /// The lasting problems that are in no incident, and could join one.
+    fn newcomers<'a>(&self, pass: Pass<'a>, covered: &BTreeSet<IncidentCause>) -> Vec<&'a Finding> {
+        let mut newcomers = Vec::new();
+        for finding in pass.survey.findings() {
+            // A further machine that fails is news, whenever that happens.
+            let cause = &finding.problem.cause;
+            let is_machine = matches!(cause, IncidentCause::Machine(_));
+            if !is_machine && !covered.contains(cause) && self.has_lasted(finding) {
+                newcomers.push(finding);
+            }
+        }
+        newcomers
+    }
+
+    /// Adds the newcomers that an open incident explains to its report.
     fn report_newcomers(
         &self,
         pass: Pass<'_>,
         incident: &Incident,
+        newcomers: &[&Finding],
         covered: &mut BTreeSet<IncidentCause>,
         report: &mut Report,
     ) {
+        // Only a problem that is there now explains another, with the environments that it affects now.
+        let present: Vec<&Finding> =
+            incident.active.iter().filter_map(|active| pass.survey.findings.get(active)).collect();
+
         let room = REPORTED_PROBLEMS_MAX.min(PROBLEMS_MAX - incident.problems.len());
-        for finding in pass.survey.findings() {
+        for finding in newcomers {
             let cause = &finding.problem.cause;
-
-            // A further machine that fails is news, whenever that happens.
-            if covered.contains(cause)
-                || matches!(cause, IncidentCause::Machine(_))
-                || !self.has_lasted(finding)
-            {
+            let is_explained = present.iter().any(|root| explains(pass.state, &root.problem, finding));
+            if !is_explained || covered.contains(cause) {
                 continue;
             }
 
-            let problem = self.dated(pass, finding);
-            let began_with_it = problem.since.since(incident.turned) < JOIN_WINDOW;
+            let began_with_it = self.first_seen(pass, finding).since(incident.turned) < JOIN_WINDOW;
             if !began_with_it && !finding.is_indirect {
-                continue;
-            }
-
-            // Only a problem that is there now explains another, with the environments that it affects now.
-            let mut present = incident.active.iter().filter_map(|active| pass.survey.findings.get(active));
-            if !present.any(|root| explains(pass.state, &root.problem, finding)) {
                 continue;
             }
 
             // If only this event is full, the problem joins with the next one.
             if report.problems.len() < room {
-                report.problems.push(problem);
+                report.problems.push(self.dated(pass, finding));
                 covered.insert(cause.clone());
             } else if room == REPORTED_PROBLEMS_MAX {
                 covered.insert(cause.clone());
