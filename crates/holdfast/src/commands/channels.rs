@@ -65,6 +65,7 @@ pub enum Kind {
     /// E-mail. The URL is smtps://USER:PASSWORD@HOST, or smtp://… for STARTTLS
     Email,
     /// Notifications on phones. The URL is https://ntfy.sh/TOPIC
+    #[allow(rustdoc::bare_urls, reason = "the comment is the help text")]
     Ntfy,
     /// No alerts: the URL is requested once a minute while Holdfast works
     Heartbeat,

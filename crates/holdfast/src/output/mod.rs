@@ -64,7 +64,7 @@ pub fn line(text: &str) {
     raw(format!("{}\n", plain(text)).as_bytes());
 }
 
-/// Writes a sentence as a [`line`]. On a terminal it is broken between words.
+/// Writes a sentence as a [`line()`]. On a terminal it is broken between words.
 pub fn prose(text: &str) {
     raw(format!("{}\n", wrapped(text)).as_bytes());
 }

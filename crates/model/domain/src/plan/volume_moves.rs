@@ -1,4 +1,4 @@
-//! The planner of [moves](crate::volumes::moves): when the copy begins, when the app stops, and when a move is given up.
+//! The planner of [moves]: when the copy begins, when the app stops, and when a move is given up.
 //!
 //! Planning and explaining both use [`MoveWait`], so a user reads the reason that the planner acts on.
 
