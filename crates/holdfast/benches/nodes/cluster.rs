@@ -187,6 +187,12 @@ impl Cluster {
     /// Applies the apps with these numbers, each with one instance and one HTTP route, and waits until all deploys have
     /// succeeded.
     pub fn deploy(&self, apps: Range<usize>) {
+        assert_eq!(self.deploy_within(apps.clone(), TIMEOUT), apps.len(), "they end in time");
+    }
+
+    /// The same for a limited time. Returns the number of deploys that have succeeded by then.
+    pub fn deploy_within(&self, apps: Range<usize>, timeout: Duration) -> usize {
+        let mut succeeded = 0;
         let deploying = async {
             let query = EventsQuery { limit: Some(1), ..EventsQuery::default() };
             let head = self.owner.read_with(routes::EVENTS, &[], &query).await.expect("the log").head;
@@ -199,11 +205,15 @@ impl Cluster {
 
             let applies =
                 stream::iter(apps.clone()).for_each_concurrent(APPLIES_AT_ONCE, |app| self.apply(app));
-            tokio::time::timeout(TIMEOUT, async { tokio::join!(applies, successes.take(apps.len()).count()) })
-                .await
+            let counting = successes.take(apps.len()).for_each(|_| {
+                succeeded += 1;
+                std::future::ready(())
+            });
+            let _done_or_late =
+                tokio::time::timeout(timeout, async { tokio::join!(applies, counting) }).await;
         };
-        let ((), succeeded) = self.runtime.block_on(deploying).expect("they end in time");
-        assert_eq!(succeeded, apps.len());
+        self.runtime.block_on(deploying);
+        succeeded
     }
 
     async fn apply(&self, number: usize) {

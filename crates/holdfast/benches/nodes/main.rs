@@ -2,7 +2,9 @@
 //!
 //! - `1000 nodes`: their connecting, one deploy, one more node, and a minute at rest. `HOLDFAST_BENCH_NODES` sets another
 //!   number.
-//! - `2000 apps`: 2,000 apps deployed at once on 200 nodes, then one more app, and half a minute at rest.
+//! - `2000 apps at once`: their deploys on 200 nodes. Version 1.0 does not get through that, so a program's time ends
+//!   at [`AT_ONCE_TIMEOUT`].
+//! - `one deploy among 2000 apps`: those apps deployed in small batches, then one more, and half a minute at rest.
 //!
 //! An argument selects the rows whose names contain it. With `HOLDFAST_BEFORE=PROGRAM`, each is also measured with that
 //! older build, and has ratios.
@@ -20,6 +22,9 @@ use std::{
 
 const APPS: usize = 2000;
 const NODES_OF_APPS: usize = 200;
+/// The apps that version 1.0 deploys at once without losing leases.
+const APPS_PER_BATCH: usize = 50;
+const AT_ONCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Every node reports its links at least once in this time.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
@@ -58,10 +63,22 @@ fn many_nodes(cluster: &mut Cluster) -> Value {
     })
 }
 
-fn many_apps(cluster: &mut Cluster) -> Value {
+fn many_apps_at_once(cluster: &mut Cluster) -> Value {
     cluster.add_nodes(NODES_OF_APPS);
     eprintln!("the apps are deployed");
-    let all = cluster.cost(|cluster| cluster.deploy(0..APPS));
+    let mut deployed = 0;
+    let all = cluster.cost(|cluster| deployed = cluster.deploy_within(0..APPS, AT_ONCE_TIMEOUT));
+    json!({ "all_at_once": all, "deployed": deployed })
+}
+
+fn one_among_many_apps(cluster: &mut Cluster) -> Value {
+    cluster.add_nodes(NODES_OF_APPS);
+    eprintln!("the apps are deployed");
+    let in_batches = cluster.cost(|cluster| {
+        for first in (0..APPS).step_by(APPS_PER_BATCH) {
+            cluster.deploy(first..first + APPS_PER_BATCH);
+        }
+    });
     cluster.settle();
 
     let one_more = cluster.cost(|cluster| cluster.deploy(APPS..APPS + 1));
@@ -69,7 +86,7 @@ fn many_apps(cluster: &mut Cluster) -> Value {
     eprintln!("the apps are at rest");
     let rest = cluster.cost(|_| sleep(IDLE_TIME / 2));
     json!({
-        "all_at_once": all,
+        "in_batches": in_batches,
         "one_more": one_more,
         "at_rest": rest,
         "server_memory_mib": cluster.server_memory_mib(),
@@ -114,14 +131,14 @@ fn main() {
             compared: &["/at_rest/server_cpu_ms", "/at_rest/bytes", "/join/bytes", "/join/server_cpu_ms"],
         },
         Row {
-            name: format!("{APPS} apps"),
-            measure: many_apps,
-            compared: &[
-                "/all_at_once/ms",
-                "/all_at_once/server_cpu_ms",
-                "/one_more/bytes",
-                "/at_rest/server_cpu_ms",
-            ],
+            name: format!("{APPS} apps at once"),
+            measure: many_apps_at_once,
+            compared: &["/all_at_once/ms", "/all_at_once/server_cpu_ms"],
+        },
+        Row {
+            name: format!("one deploy among {APPS} apps"),
+            measure: one_among_many_apps,
+            compared: &["/in_batches/ms", "/one_more/bytes", "/at_rest/server_cpu_ms"],
         },
     ];
 
