@@ -291,6 +291,8 @@ fn summary(status: &UpgradeStatus) -> String {
             }
             Err(_) => format!("  Until then you can go back: holdfast upgrade --to {oldest}{url_flag}"),
         });
+    } else if all_run_same_version && status.has_older_format {
+        lines.push(format!("  The features of {running} are off until you run: holdfast upgrade finalise"));
     }
 
     if let Some(newest) = status.newest.filter(|newest| *newest > running) {
@@ -328,5 +330,21 @@ fn release_url_flag(status: &UpgradeStatus) -> String {
             format!(" --release-url {}", quoted(&last.release_url))
         }
         _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovered_older_backup_is_offered_finalising_and_no_way_back() {
+        let host = json!({ "name": "a", "version": "1.1.0", "leads": true, "is_installing": false });
+        let status = json!({ "hosts": [host], "oldest": "1.1.0", "has_older_format": true });
+        let status: UpgradeStatus = serde_json::from_value(status).expect("a status");
+
+        let text = summary(&status);
+        assert!(text.contains("holdfast upgrade finalise") && !text.contains("go back"), "{text}");
+        assert!(!summary(&UpgradeStatus { has_older_format: false, ..status }).contains("finalise"));
     }
 }

@@ -441,10 +441,8 @@ impl Listed for NodeRow {
             let up = node.links.iter().filter(|link| link.is_up()).count();
             Cell::maybe((!node.links.is_empty()).then(|| format!("{up}/{}", node.links.len())))
         }),
-        ("Last seen", |node, _| {
-            node.last_seen
-                .map_or(Cell::text(if node.unknown.is_some() { "unknown" } else { "never" }), Cell::Ago)
-        }),
+        // A server does not know what was heard before it began to lead.
+        ("Last seen", |node, _| node.last_seen.map_or(Cell::text("unknown"), Cell::Ago)),
         ("Plan", |node, _| Cell::text(node.generation)),
         ("Agent has", |node, _| Cell::maybe(node.acknowledged)),
         ("Edge has", |node, _| Cell::maybe(node.edge_acknowledged)),

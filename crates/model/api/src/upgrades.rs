@@ -31,6 +31,10 @@ pub struct UpgradeStatus {
     pub hosts: Vec<HostVersion>,
     /// The oldest version that the cluster can go back to: the finalised one, or the one that it was set up with.
     pub oldest: Option<ProgramVersion>,
+    /// Whether the log still has the format of an older version, which keeps newer features off. After the recovery of
+    /// an older backup that is so, although there is no version to go back to.
+    #[serde(default)]
+    pub has_older_format: bool,
     /// The newest release, when the leader last looked.
     pub newest: Option<ProgramVersion>,
     /// The leader's setting `release-url`, or else the URL of the last upgrade.

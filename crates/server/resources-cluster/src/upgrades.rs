@@ -51,6 +51,7 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     Ok(UpgradeStatus {
         hosts: rows,
         oldest: oldest_version(&survey, state),
+        has_older_format: state.format < limits::EVENT_FORMAT,
         newest: cluster.versions().newest(),
         release_url: known_release_url(cluster, state),
         upgrade: state.upgrades.last.as_ref().map(|last| progress(last, &survey, read.http.core.now())),

@@ -183,7 +183,7 @@ fn version_text(fault: &VersionFault) -> FaultText {
             FaultText::new("mixed versions", subject, reason).with_next("holdfast upgrade status")
         }
         VersionFault::NotFinalised(version) => {
-            let reason = format!("version {version} is not finalised, so you can still go back");
+            let reason = format!("version {version} is not finalised yet");
             FaultText::new("not finalised", subject, reason).with_next("holdfast upgrade finalise")
         }
         VersionFault::UpgradeStopped(why) => {

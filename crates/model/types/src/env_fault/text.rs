@@ -256,7 +256,7 @@ impl EnvFault {
             | Self::Node { .. }
             | Self::EdgeUnknown { .. } => "holdfast nodes",
             Self::EdgeSilent { node } => {
-                return Some(format!("start it on its machine, or give it up: holdfast nodes drain {node}"));
+                return Some(format!("check it on its machine, or give it up: holdfast nodes drain {node}"));
             }
             Self::LinkDown { .. } | Self::LinksUnknown => "holdfast nodes links",
             Self::NotLeader => "holdfast cluster status",
