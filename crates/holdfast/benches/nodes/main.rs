@@ -22,7 +22,7 @@ use std::{
 
 const APPS: usize = 2000;
 const NODES_OF_APPS: usize = 200;
-/// The apps that version 1.0 deploys at once without losing leases.
+/// Version 1.0 gets through batches of this size, in about 20 minutes.
 const APPS_PER_BATCH: usize = 50;
 const AT_ONCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Every node reports its links at least once in this time.
