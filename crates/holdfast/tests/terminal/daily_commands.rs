@@ -259,5 +259,5 @@ fn daily_commands_are_short_on_a_terminal() {
 #[test]
 fn daily_commands_list_build_steps_in_a_pipe() {
     let [first, _] = run_daily_commands(Output::Pipe, "daily_commands_in_a_pipe");
-    assert!(first.contains("  STEP 2/6: COPY"), "{first}");
+    assert!(first.contains("  STEP 2/5: COPY"), "{first}");
 }
