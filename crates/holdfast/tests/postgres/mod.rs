@@ -99,6 +99,14 @@ impl Fixture {
             let sender: u32 =
                 self.sql("SELECT pid FROM pg_stat_replication WHERE sync_state = 'sync'").parse().ok()?;
             kill(sender, libc::SIGSTOP);
+
+            // A sender that is paused at work may hold the lock of the waiting commits. No signal ends a wait for that.
+            let activity = self.sql(&format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {sender}"));
+            if activity != "WalSenderMain" {
+                kill(sender, libc::SIGCONT);
+                return None;
+            }
+
             let cancel = format!(
                 "CASE WHEN query LIKE '%INSERT INTO holdfast_log%' AND pg_current_wal_flush_lsn() > \
                  (SELECT sent_lsn FROM pg_stat_replication WHERE pid = {sender}) THEN {function}(pid) ELSE false END"
