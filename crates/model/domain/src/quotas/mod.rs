@@ -84,7 +84,7 @@ pub enum QuotaRefusal {
     )]
     Ceiling { holder: String, resource: Resource, limit: u64, process: Name, declared: u64 },
     #[error(
-        "too many {pool}: {holder} has {held} of {size}, and the rest is kept for others; remove some first"
+        "too many {pool}: {holder} has {held} of {size}, and a part is kept for others; ask for fewer, or remove some"
     )]
     Share { pool: &'static str, holder: &'static str, held: u64, size: u64 },
     #[error("only an operator of {of} changes these limits")]
