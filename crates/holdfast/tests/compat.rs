@@ -136,6 +136,6 @@ fn log_of_1_0_is_marked_as_newer_only_by_finalising() {
     machine.cli(&format!("upgrade finalise --confirm {token}")).success();
     up.terminate(TIMEOUT).expect("it ends");
 
-    assert_eq!(machine.log_version("data"), "version 2");
+    assert_eq!(machine.log_version("data"), "version 3");
     machine.cli("log verify --data-dir data").success();
 }

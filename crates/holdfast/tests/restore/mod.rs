@@ -175,7 +175,7 @@ fn fm_b_restores_lost_data_to_latest_or_point_in_time() {
     assert_eq!(views_of(&whole), views);
     assert_eq!(fixture.events("whole"), before);
     let format = fs::read_to_string(fixture.path("whole/log/format")).expect("a format");
-    assert!(format.contains("version 2"), "1.0 would take this log for damaged: {format}");
+    assert!(format.contains("version 3"), "1.1 would take this log for damaged: {format}");
     fixture.restore("whole", "").fails(5, &["whole"]).has_code(Code::Conflict);
 
     let part = fixture.restore("part", &format!("--to-event {}", number(&early, "event"))).expect_json();

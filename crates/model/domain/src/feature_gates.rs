@@ -1,4 +1,4 @@
-//! The gate behind which all that version 1.0 cannot read or enforce waits (docs/internals/upgrades.md).
+//! The gates behind which all that an earlier version cannot read or enforce waits (docs/internals/upgrades.md).
 //!
 //! The log has a format, which rises when a person finalises an upgrade. Until then a server must write nothing that the
 //! older version cannot read, and must fold events as that version does. A new cluster begins with the newest format.
@@ -73,7 +73,7 @@
 //!
 //! # What version 1.1 lacks
 //!
-//! Nothing yet. The first item here needs a new [`Feature`], and a higher format of events.
+//! - `Volume.per_replica`: [`Event::feature`] asks for it in a new release.
 
 use crate::{
     decide::Rejection,
@@ -94,6 +94,13 @@ pub struct Feature {
 impl Feature {
     /// The events, plans, backups and roles that are new in version 1.1.
     pub const V1_1: Self = Self { since_format: 2, since_version: ProgramVersion::new(1, 1, 0) };
+    /// The events, plans and defaults that are new in version 1.2.
+    pub const V1_2: Self = Self { since_format: 3, since_version: ProgramVersion::new(1, 2, 0) };
+
+    /// The first format that has the feature.
+    pub const fn format(self) -> u32 {
+        self.since_format as u32
+    }
 }
 
 impl Event {
@@ -101,6 +108,10 @@ impl Event {
     ///
     /// An old kind of event needs a feature too if it carries something new, such as a role or a field of a manifest.
     pub fn feature(&self) -> Option<Feature> {
+        if self.is_new_in_1_2() {
+            return Some(Feature::V1_2);
+        }
+
         match self {
             // Version 1.0 does not check the number in this event. It has to stop here, and not at some later event.
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
@@ -140,6 +151,16 @@ impl Event {
             _ => None,
         }
     }
+
+    fn is_new_in_1_2(&self) -> bool {
+        match self {
+            Self::FormatRaised { format } => *format >= Feature::V1_2.format(),
+            Self::ReleaseCreated { manifest, .. } => {
+                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2)
+            }
+            _ => false,
+        }
+    }
 }
 
 fn is_volume_new_in_1_1(volume: &manifest::Volume) -> bool {
@@ -149,7 +170,7 @@ fn is_volume_new_in_1_1(volume: &manifest::Volume) -> bool {
 impl State {
     /// Whether this cluster may use a feature yet.
     pub const fn supports(&self, feature: Feature) -> bool {
-        self.format >= feature.since_format as u32
+        self.format >= feature.format()
     }
 
     /// Rejects a command that needs a feature which this cluster may not use yet.
@@ -173,6 +194,12 @@ impl State {
 
     /// The oldest version that understands all that this cluster may use.
     pub const fn required_version(&self) -> ProgramVersion {
-        if self.supports(Feature::V1_1) { Feature::V1_1.since_version } else { ProgramVersion::new(1, 0, 0) }
+        if self.supports(Feature::V1_2) {
+            Feature::V1_2.since_version
+        } else if self.supports(Feature::V1_1) {
+            Feature::V1_1.since_version
+        } else {
+            ProgramVersion::new(1, 0, 0)
+        }
     }
 }

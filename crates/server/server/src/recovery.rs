@@ -10,7 +10,7 @@ use crate::server::{OWNER_FILE, with_core};
 use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
 use holdfast_backup::{Files, Key, NewIdentity, To};
 use holdfast_domain::{
-    Actor, Addressing, Command, Confirmation, Confirmed, Done, Feature, NewToken, NodeCommand, Role, State,
+    Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, State,
     TokenCommand,
     volumes::{StoredCopies, Volume, VolumeCommand, VolumeRecovery},
 };
@@ -262,11 +262,9 @@ impl Recovery {
         let state = core.state();
         recovered.at = state.at;
 
-        // If the cluster already uses the features of version 1.1, mark the log so that older servers refuse it.
-        if state.supports(Feature::V1_1) {
-            holdfast_log::wal::raise_version(&RealDisk, &dir.join("log"))
-                .map_err(|error| failed(error.to_string()))?;
-        }
+        // Mark the log with its format, so that older servers refuse it.
+        holdfast_log::wal::raise_version(&RealDisk, &dir.join("log"), state.format)
+            .map_err(|error| failed(error.to_string()))?;
 
         if host.as_ref().is_some_and(|host| host.is_rehearsal) {
             submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;

@@ -314,8 +314,8 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
     each_event(&log, EventId::ZERO, |id, epoch, bytes| replay.add(id, epoch, bytes))?;
 
     // A log that contains events of the newer format must be marked with that format's version.
-    if replay.has_newer_events {
-        let marking_result = wal::raise_version(&RealDisk, &log);
+    if let Some(format) = replay.newest_format {
+        let marking_result = wal::raise_version(&RealDisk, &log, format);
         if let Err(error) = marking_result {
             output::note(&format!(
                 "note: the log will be marked with its format only at its first start: {error}"
@@ -435,7 +435,7 @@ struct Replay {
     views: view::Views,
     error: Option<String>,
     /// Whether there is an event that Holdfast 1.0 cannot read.
-    has_newer_events: bool,
+    newest_format: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -449,7 +449,8 @@ impl Replay {
     fn add(&mut self, id: EventId, epoch: Epoch, bytes: &[u8]) {
         match codec::decode(id, epoch, bytes) {
             Ok(envelope) => {
-                self.has_newer_events |= envelope.event.feature().is_some();
+                let format = envelope.event.feature().map(holdfast_domain::Feature::format);
+                self.newest_format = self.newest_format.max(format);
                 self.views.apply(&envelope);
             }
             Err(error) => {

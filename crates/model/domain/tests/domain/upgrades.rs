@@ -246,9 +246,20 @@ fn stopped_upgrade_takes_no_late_step_and_waits_for_its_installer() {
 #[test]
 fn gate_is_open_on_a_new_cluster() {
     let state = Fixture::new().sim.state.clone();
-    assert_eq!(state.require(Feature::V1_1), Ok(()));
-    assert_eq!(state.required_version(), version("1.1.0"));
+    assert_eq!(state.require(Feature::V1_2), Ok(()));
+    assert_eq!(state.required_version(), version("1.2.0"));
     assert!(state.required_version() <= ProgramVersion::built());
+}
+
+#[test]
+fn cluster_of_1_1_has_only_the_newer_gate_closed() {
+    let mut state = Fixture::new().sim.state.clone();
+    state.format = 2;
+
+    assert_eq!(state.required_version(), version("1.1.0"));
+    assert_eq!(state.require_features_of(&[Event::FormatRaised { format: 2 }]), Ok(()));
+    let refusal = state.require_features_of(&[Event::FormatRaised { format: 3 }]).expect_err("closed");
+    assert!(refusal.to_string().contains("1.2.0"), "{refusal}");
 }
 
 #[test]

@@ -22,6 +22,10 @@ pub struct Volume {
     /// The path at which that process mounts the volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub path: Option<String>,
+    /// Each replica of `process` is meant to have data of its own, as the members of a cluster do. Without it the process
+    /// cannot get a second replica, since that would split its data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub per_replica: bool,
     /// The processes and tasks that share it, with all their replicas. They run on its node. Snapshot commands and
     /// `backup.verify` run in the first one.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -68,6 +72,7 @@ impl Volume {
             renamed_from: None,
             process: Some(process),
             path: Some(path),
+            per_replica: false,
             mounts: Vec::new(),
             size,
             backup: None,
@@ -75,6 +80,11 @@ impl Volume {
             owner: None,
             snapshot: SnapshotPolicy::default(),
         }
+    }
+
+    /// Whether it has a key that version 1.1 cannot read.
+    pub fn is_new_in_1_2(&self) -> bool {
+        self.per_replica
     }
 
     /// Whether several instances may have it at once.

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The version of a new directory, which every release can open.
 const FIRST_VERSION: u32 = 1;
-/// The newest version. It has the layout of the first, and may hold events that Holdfast 1.0 cannot read.
-pub(super) const VERSION: u32 = 2;
+/// The newest version. All versions have the same layout, and each may hold events up to the format of its number.
+pub(super) const VERSION: u32 = holdfast_types::limits::EVENT_FORMAT;
 /// Earlier, unreleased builds had the title `holdfast log`, and the same version.
 const TITLE: &str = "holdfast write-ahead log";
 

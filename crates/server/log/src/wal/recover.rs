@@ -346,15 +346,15 @@ pub fn node_of(disk: &dyn Disk, dir: &Path) -> Result<NodeId, OpenError> {
     Ok(read_format(disk, dir)?.node)
 }
 
-/// Durably gives the log in this directory the newest version, so that an older program refuses to open it.
+/// Durably marks the log in this directory with the format of its events, so that an older program refuses to open it.
 /// The caller must have that log open, or must have just created it.
 ///
 /// # Errors
 /// The file `format` cannot be read or replaced. It then has the old version or the new one.
-pub fn raise_version(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+pub fn raise_version(disk: &dyn Disk, dir: &Path, version: u32) -> Result<(), OpenError> {
     let mut format = read_format(disk, dir)?;
-    if format.version < VERSION {
-        format.version = VERSION;
+    if format.version < version {
+        format.version = version;
         holdfast_os::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use super::Cluster;
 use crate::releases;
 use holdfast_api::{Failover, upgrades::InstallerLink};
 use holdfast_domain::{
-    Actor, Command, Feature, State,
+    Actor, Command, State,
     upgrades::{self, End, Next, Process, Step, Survey, Upgrade, UpgradeCommand},
 };
 use holdfast_log::wal;
@@ -165,26 +165,27 @@ impl Cluster {
         tokio::join!(shutdown.run_until_cancelled(duties), self.mark_log_when_finalised(&core, &shutdown));
     }
 
-    /// Raises the version of the log's directory once the gate is open. Holdfast 1.0 then asks for the newer program.
-    /// Without the mark it would take the first new event for damage, and advise a restore.
+    /// Raises the version of the log's directory with the format of its events. An older Holdfast then asks for the newer
+    /// program. Without the mark it would take the first new event for damage, and advise a restore.
     async fn mark_log_when_finalised(&self, core: &Core, shutdown: &CancellationToken) {
-        while !core.state().supports(Feature::V1_1) {
-            if shutdown.is_cancelled() {
-                return;
+        let mut marked = 0;
+        while marked < holdfast_types::limits::EVENT_FORMAT && !shutdown.is_cancelled() {
+            let format = core.state().format;
+            if format <= marked {
+                shutdown.run_until_cancelled(holdfast_os::next_tick(TICK)).await;
+                continue;
             }
-            shutdown.run_until_cancelled(holdfast_os::next_tick(TICK)).await;
-        }
 
-        loop {
             let dir = self.data_dir().join("log");
-            match tokio::task::spawn_blocking(move || wal::raise_version(&RealDisk, &dir)).await {
-                Ok(Ok(())) => return,
+            match tokio::task::spawn_blocking(move || wal::raise_version(&RealDisk, &dir, format)).await {
+                Ok(Ok(())) => {
+                    marked = format;
+                    continue;
+                }
                 Ok(Err(error)) => tracing::warn!(%error, "the log is not marked with its new format yet"),
                 Err(error) => tracing::error!(%error, "marking the log with its new format failed"),
             }
-            if shutdown.run_until_cancelled(tokio::time::sleep(MARK_RETRY)).await.is_none() {
-                return;
-            }
+            shutdown.run_until_cancelled(tokio::time::sleep(MARK_RETRY)).await;
         }
     }
 

@@ -201,7 +201,7 @@ async fn node_of_version_1_0_gets_no_plan_once_the_gate_is_open() {
         ("GET", routes::EDGE_STREAM.path(), NODE_ONE),
     ] {
         let (_, refusal) = problem(from_version_1_0(&api, method, path).bearer_auth(secret)).await;
-        assert!(refusal.detail.contains("needs Holdfast 1.1.0"), "{path}: {refusal:?}");
+        assert!(refusal.detail.contains("needs Holdfast 1.2.0"), "{path}: {refusal:?}");
     }
 
     // The list of nodes names the cause, until the node speaks with a newer program.
