@@ -434,7 +434,7 @@ pub fn open_existing(location: &str) -> Result<BackupDestination, Failure> {
 struct Replay {
     views: view::Views,
     error: Option<String>,
-    /// Whether there is an event that Holdfast 1.0 cannot read.
+    /// The newest format that an event needs, if Holdfast 1.0 cannot read it.
     newest_format: Option<u32>,
 }
 
