@@ -164,7 +164,7 @@ impl Event {
 }
 
 fn is_volume_new_in_1_1(volume: &manifest::Volume) -> bool {
-    volume.renamed_from.is_some() || volume.backup.as_ref().is_some_and(|policy| policy.keep_hourly > 0)
+    volume.renamed_from.is_some() || volume.backup.as_ref().is_some_and(|policy| policy.keep_hourly.is_some())
 }
 
 impl State {

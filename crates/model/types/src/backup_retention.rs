@@ -25,8 +25,9 @@ const PERIODS: [Period; 4] = [
 
 impl BackupPolicy {
     /// `keep`, `keep_hourly`, `keep_daily`, `keep_weekly` and `keep_monthly`.
-    pub const fn counts(&self) -> [u32; 5] {
-        [self.keep, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly]
+    pub fn counts(&self) -> [u32; 5] {
+        [Some(self.keep), self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly]
+            .map(Option::unwrap_or_default)
     }
 
     fn keep_manual(&self) -> u32 {
@@ -37,8 +38,8 @@ impl BackupPolicy {
     /// `keep_daily` reach.
     pub fn wal_span(&self) -> crate::DurationMs {
         let newest = self.every.as_ms().saturating_mul(self.keep.into());
-        let hourly = HOUR_MS * u64::from(self.keep_hourly);
-        let daily = DAY_MS * u64::from(self.keep_daily);
+        let hourly = HOUR_MS * u64::from(self.keep_hourly.unwrap_or(0));
+        let daily = DAY_MS * u64::from(self.keep_daily.unwrap_or(0));
         crate::DurationMs::from_ms(newest.max(hourly).max(daily))
     }
 
@@ -121,9 +122,9 @@ mod tests {
         fn back_up(&mut self, day: u64, hour: u64) {
             let policy = BackupPolicy {
                 keep: 2,
-                keep_daily: 3,
-                keep_weekly: 3,
-                keep_monthly: 3,
+                keep_daily: Some(3),
+                keep_weekly: Some(3),
+                keep_monthly: Some(3),
                 ..BackupPolicy::default()
             };
             self.back_up_at(Timestamp::from_ms(day * DAY_MS + hour * HOUR_MS), &policy);
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn frequent_backups_thin_out_to_hours_and_days() {
-        let policy = BackupPolicy { keep: 2, keep_hourly: 3, keep_daily: 2, ..BackupPolicy::default() };
+        let policy = BackupPolicy { keep: 2, keep_hourly: Some(3), keep_daily: Some(2), ..BackupPolicy::default() };
         let mut history = History::default();
         for minute in (0..30 * 60).step_by(5) {
             history.back_up_at(Timestamp::from_ms(START_DAY * DAY_MS + minute * 60_000), &policy);

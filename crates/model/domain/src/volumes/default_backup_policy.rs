@@ -10,7 +10,7 @@ const DEFAULT_VERIFY_INTERVAL_MIN: DurationMs = DurationMs::from_secs(6 * 3600);
 /// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
 fn default_policy() -> BackupPolicy {
     let every = DurationMs::from_secs(24 * 3600);
-    BackupPolicy { every, keep: 7, keep_weekly: 4, keep_monthly: 6, ..BackupPolicy::default() }
+    BackupPolicy { every, keep: 7, keep_weekly: Some(4), keep_monthly: Some(6), ..BackupPolicy::default() }
 }
 
 impl State {

@@ -126,21 +126,22 @@ pub struct BackupPolicy {
     /// The time between two backups.
     pub every: DurationMs,
     /// How many of the newest scheduled backups are kept. Manual ones and the newest verified one are kept too. A file
-    /// without any of the `keep` keys keeps the 12 newest, 24 hourly, 7 daily, 4 weekly and 6 monthly backups.
+    /// without any of the `keep` keys keeps the 12 newest, 24 hourly, 7 daily, 4 weekly and 6 monthly backups. A volume
+    /// with backups goes on keeping what it has kept for a key that is left out; write a lower number to keep less.
     #[serde(default)]
     pub keep: u32,
     /// For how many hours the last scheduled backup of each is kept.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub keep_hourly: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_hourly: Option<u32>,
     /// For how many days the last scheduled backup of each is kept.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub keep_daily: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_daily: Option<u32>,
     /// The same for weeks.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub keep_weekly: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_weekly: Option<u32>,
     /// The same for months.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub keep_monthly: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_monthly: Option<u32>,
     /// Between two verifications; absent means `every`, but at least six hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<DurationMs>,

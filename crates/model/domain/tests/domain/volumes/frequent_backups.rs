@@ -37,7 +37,7 @@ fn base_rarer_proofs_and_hourly_retention_wait_for_the_upgrade() {
     assert!(!planned(&fixture).keeps_backup_base);
     assert_eq!(verify_interval(&fixture), EVERY);
     assert_rejected!(
-        fixture.sim.apply(frequent(|policy| policy.keep_hourly = 24)),
+        fixture.sim.apply(frequent(|policy| policy.keep_hourly = Some(24))),
         Rejection::NotUpgraded(_)
     );
 }
