@@ -74,6 +74,11 @@
 //! # What version 1.1 lacks
 //!
 //! - `Volume.per_replica`: [`Event::feature`] asks for it in a new release.
+//! - `PrimaryPlan.keeps_slots`: `volumes/standby/state.rs` leaves it out while the gate is closed.
+//! - `PrimaryStatus.has_logical_slots`: an agent reports it only under such a plan.
+//! - `Link::KeepsSlots`: the same.
+//! - `Volume.grows`: [`Event::feature`] asks for it in a new release. Until then `deploys/release_draft.rs` leaves it out.
+//! - `Snapshot.point`: only a plan with `VolumePlan.points` makes an agent set it.
 
 use crate::{
     decide::Rejection,

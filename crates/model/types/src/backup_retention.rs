@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn frequent_backups_thin_out_to_hours_and_days() {
-        let policy = BackupPolicy { keep: 2, keep_hourly: Some(3), keep_daily: Some(2), ..BackupPolicy::default() };
+        let policy =
+            BackupPolicy { keep: 2, keep_hourly: Some(3), keep_daily: Some(2), ..BackupPolicy::default() };
         let mut history = History::default();
         for minute in (0..30 * 60).step_by(5) {
             history.back_up_at(Timestamp::from_ms(START_DAY * DAY_MS + minute * 60_000), &policy);

@@ -338,10 +338,20 @@ pub struct Snapshot {
     pub at: Timestamp,
     /// Set if it was taken by itself, before the release with this number first got the volume.
     pub before_release: Option<u32>,
+    /// Set if it is a part of a recovery point of its whole environment: the time that names that point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point: Option<Timestamp>,
     /// The room that is reserved for it.
     pub size: ByteSize,
     /// The time for which writers had to wait.
     pub pause: DurationMs,
+}
+
+impl Snapshot {
+    /// Whether a user has asked for it.
+    pub const fn is_manual(&self) -> bool {
+        self.before_release.is_none() && self.point.is_none()
+    }
 }
 
 /// A backup: a snapshot in a restic repository.

@@ -162,6 +162,7 @@ pub(super) mod tests {
             number,
             at: Timestamp::from_ms(number.into()),
             before_release: number.is_multiple_of(2).then_some(number),
+            point: None,
             size: ByteSize::from_mib(16),
             pause: DurationMs::default(),
         };

@@ -162,7 +162,7 @@ async fn step(volume: &Arc<Volume>) -> Result<bool, Failed> {
 
 async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
     let record = volume.record();
-    let count = record.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
+    let count = record.report.snapshots.iter().filter(|snapshot| snapshot.is_manual()).count();
     if count >= limits::VOLUME_SNAPSHOTS {
         let text = format!(
             "the volume has {count} snapshots, the maximum; delete one with `holdfast volumes snapshot NAME --delete N`"

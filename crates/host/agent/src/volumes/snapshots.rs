@@ -74,7 +74,7 @@ pub(crate) fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
     };
     let size = taken.pool.reserved;
     let pause = millis(taken.pool.pause);
-    record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, size, pause });
+    record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, point: None, size, pause });
 }
 
 /// Takes a snapshot in the pool, while a guest that has the volume is frozen.
@@ -142,6 +142,7 @@ fn adopt(record: &mut Record, in_pool: &[(u32, Timestamp)]) {
             number,
             at,
             before_release,
+            point: None,
             size: report.size,
             pause: DurationMs::default(),
         });

@@ -88,7 +88,7 @@ impl Volumes<'_> {
 fn space(volumes: &[&Volume], counts: impl Fn(&Volume) -> bool) -> u64 {
     let mut bytes: u64 = 0;
     for volume in volumes.iter().filter(|volume| counts(volume)) {
-        let snapshots = volume.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none());
+        let snapshots = volume.report.snapshots.iter().filter(|snapshot| snapshot.is_manual());
         let copies = 1 + snapshots.count() as u64;
         bytes = bytes.saturating_add(volume.size.bytes().saturating_mul(copies));
     }

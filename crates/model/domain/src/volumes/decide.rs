@@ -281,7 +281,7 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
     let report = &volume.report;
     let what = match task {
         Task::Snapshot => {
-            let taken = report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
+            let taken = report.snapshots.iter().filter(|snapshot| snapshot.is_manual()).count();
             let waiting = volume.tasks.values().filter(|task| **task == Task::Snapshot).count();
             at_most("snapshots of one volume", taken + waiting + 1, limits::VOLUME_SNAPSHOTS)?;
             "a snapshot".to_owned()

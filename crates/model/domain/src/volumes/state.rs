@@ -166,7 +166,7 @@ pub(super) enum Repositories {
 impl Volume {
     /// The bytes that its snapshots count against a quota, if it has `size` bytes. Those that are taken before a release are free.
     pub(crate) fn snapshot_space(&self, size: u64) -> u64 {
-        let taken = self.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
+        let taken = self.report.snapshots.iter().filter(|snapshot| snapshot.is_manual()).count();
         let waiting = self.tasks.values().filter(|task| **task == Task::Snapshot).count();
         size.saturating_mul((taken + waiting) as u64)
     }

@@ -198,7 +198,14 @@ impl Fixture {
                 let number = report.snapshots.len() as u32 + 1;
                 let pause = DurationMs::from_ms(1);
                 let before_release = spec.release;
-                report.snapshots.push(Snapshot { number, at, before_release, size: mib(1), pause });
+                report.snapshots.push(Snapshot {
+                    number,
+                    at,
+                    before_release,
+                    point: None,
+                    size: mib(1),
+                    pause,
+                });
             });
         }
         Change::Booting

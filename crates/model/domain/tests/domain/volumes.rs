@@ -55,7 +55,7 @@ fn proven(nth: u8, at: Timestamp) -> Backup {
 }
 
 fn snapshot(number: u32, at: Timestamp) -> Snapshot {
-    Snapshot { number, at, before_release: None, size: mib(64), pause: DurationMs::from_ms(9) }
+    Snapshot { number, at, before_release: None, point: None, size: mib(64), pause: DurationMs::from_ms(9) }
 }
 
 fn bare() -> Manifest {

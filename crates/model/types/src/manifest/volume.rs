@@ -32,6 +32,10 @@ pub struct Volume {
     pub mounts: Vec<VolumeMount>,
     /// The volume's size. A volume that is larger already stays so.
     pub size: ByteSize,
+    /// `size` is only where the volume starts: it grows by itself as it fills, except in a preview. Absent means `true`
+    /// in a file that states no `size`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grows: bool,
     /// The schedule and the retention of the volume's backups.
     #[serde(default)]
     pub backup: Option<BackupPolicy>,
@@ -75,6 +79,7 @@ impl Volume {
             per_replica: false,
             mounts: Vec::new(),
             size,
+            grows: false,
             backup: None,
             disposable: false,
             owner: None,
@@ -84,7 +89,7 @@ impl Volume {
 
     /// Whether it has a key that version 1.1 cannot read.
     pub fn is_new_in_1_2(&self) -> bool {
-        self.per_replica
+        self.per_replica || self.grows
     }
 
     /// Whether several instances may have it at once.

@@ -303,7 +303,8 @@ async fn volume_task_is_idempotent_and_result_keyed_by_number() {
         assert_eq!(receipt.expect("requested").result.task, Some(1));
     }
     assert_eq!(fixture.row("data").await.tasks.len(), 1);
-    let snapshot = Snapshot { number: 1, at: START, before_release: None, size: mib(1), pause: HOUR };
+    let snapshot =
+        Snapshot { number: 1, at: START, before_release: None, point: None, size: mib(1), pause: HOUR };
     let results = BTreeMap::from([(1, TaskResult::Snapshot(1))]);
     let report = VolumeReport { sequence: 2, snapshots: vec![snapshot], results: results.clone(), ..ready() };
     fixture.report_data(report).await;

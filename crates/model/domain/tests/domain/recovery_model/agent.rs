@@ -123,7 +123,14 @@ impl DatabaseModel {
         let number = self.snapshots.len() as u32 + 1;
         self.snapshots.insert(number, self.rows.clone());
         let pause = DurationMs::from_ms(1);
-        self.report.snapshots.push(Snapshot { number, at, before_release: None, size: SIZE, pause });
+        self.report.snapshots.push(Snapshot {
+            number,
+            at,
+            before_release: None,
+            point: None,
+            size: SIZE,
+            pause,
+        });
     }
 
     /// Proves the newest backup, and reads its WAL from the last proven one on.

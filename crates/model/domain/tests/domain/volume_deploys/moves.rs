@@ -61,7 +61,8 @@ impl Fixture {
         if plan.sending.is_some_and(|sending| sending.stage == MoveStage::Moved) {
             let number = record.report.snapshots.len() as u32 + 1;
             let pause = DurationMs::default();
-            let last = Snapshot { number, at: self.sim.now, before_release: None, size: mib(1), pause };
+            let last =
+                Snapshot { number, at: self.sim.now, before_release: None, point: None, size: mib(1), pause };
             self.report(id, |report| report.snapshots.push(last));
             self.report(id, |report| report.move_hashes.sent = hash(1));
         }

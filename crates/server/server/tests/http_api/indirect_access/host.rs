@@ -172,8 +172,14 @@ fn first_report(api: &TestServer, id: VolumeId, plan: &VolumePlan) -> VolumeRepo
         content: Digest::from_sha256([1; 32]),
         proof: Some(Proof { at, restored_in: DurationMs::from_secs(1), with_command: false }),
     };
-    let snapshot =
-        Snapshot { number: 1, at, before_release: None, size: plan.size, pause: DurationMs::from_ms(1) };
+    let snapshot = Snapshot {
+        number: 1,
+        at,
+        before_release: None,
+        point: None,
+        size: plan.size,
+        pause: DurationMs::from_ms(1),
+    };
     VolumeReport {
         condition: Condition::Ready,
         backups: vec![backup],

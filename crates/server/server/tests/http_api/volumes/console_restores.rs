@@ -14,8 +14,14 @@ const ACTION: &str = "restore-snapshot";
 
 /// Reports the snapshots 1 and 2 of `data`, and returns the path of its page.
 async fn report_snapshots(fixture: &VolumeFixture) -> String {
-    let snapshots =
-        [1, 2].map(|number| Snapshot { number, at: START, before_release: None, size: mib(1), pause: HOUR });
+    let snapshots = [1, 2].map(|number| Snapshot {
+        number,
+        at: START,
+        before_release: None,
+        point: None,
+        size: mib(1),
+        pause: HOUR,
+    });
     fixture.report_data(VolumeReport { sequence: 2, snapshots: snapshots.into(), ..ready() }).await;
     format!("/apps/shop/prod/volumes/{}", fixture.data)
 }
