@@ -1,4 +1,4 @@
-//! `apply`, `deploy` and `rollback`: show the difference, ask, send, wait, print the receipt
+//! `apply`, `deploy`, `pull` and `rollback`: show the difference, ask, send, wait, print the receipt
 
 use super::{
     compose_notes::Notes,
@@ -26,12 +26,14 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{
-    ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, PlanAnswer, ReleaseRow,
-    RollbackPlan, RollbackQuery, RollbackRequest, SecretText, builds::BuildRequest, routes, short_plan,
+    ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, NewerImage, PlanAnswer,
+    ProcessSelection, ReleaseRow, RollbackPlan, RollbackQuery, RollbackRequest, SecretText,
+    builds::BuildRequest, routes, short_plan,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
 use holdfast_types::{
     ByteSize, DeployId, DurationMs, EventId, Name, SecretKey, image::ImageDefaults, plan::PinnedImage,
+    upgrade::ProgramVersion,
 };
 use serde::Serialize;
 use std::{
@@ -60,6 +62,9 @@ pub struct ApplyArgs {
     #[arg(long)]
     #[arg(add = Mode(Uses::READ | Uses::ENV))]
     pub plan: bool,
+    /// Also take the newer images of databases and of other processes with volumes, whose tags have moved
+    #[arg(long)]
+    pub pull: bool,
     /// Build on the cluster [default: only if this machine has no builder, or another architecture]
     #[arg(long)]
     pub remote: bool,
@@ -103,6 +108,15 @@ pub struct DeployArgs {
     /// The process or task that gets the image [default: all that have no image of their own]
     #[arg(long, value_name = "NAME", value_parser = crate::commands::process_name::parse)]
     pub process: Option<Name>,
+    #[command(flatten)]
+    pub yes: YesArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct PullArgs {
+    /// The processes or tasks [default: all whose images apply keeps, such as databases]
+    #[arg(value_name = "PROCESS", value_parser = crate::commands::process_name::parse)]
+    pub processes: Vec<Name>,
     #[command(flatten)]
     pub yes: YesArgs,
 }
@@ -165,7 +179,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         secrets.insert(name, value);
     }
 
-    let loaded = preview_manifest::manifest_for(context, loaded, target).await?;
+    let mut loaded = preview_manifest::manifest_for(context, loaded, target).await?;
+    remove_pull_policies_for_old_server(context, &mut loaded.manifest).await;
     if let Some(app) = &global.app
         && *app != loaded.manifest.app
     {
@@ -205,6 +220,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         start_empty: args.start_empty.into_iter().collect(),
         reopen: args.reopen.into_iter().collect(),
         project,
+        pull: args.pull,
         expires: args.expires,
         secrets,
         ..ApplyRequest::new(context.env.clone(), manifest)
@@ -218,6 +234,21 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         notes.remember();
     }
     Ok(())
+}
+
+/// A server of version 1.1 cannot read `pull`, and looks every tag up.
+async fn remove_pull_policies_for_old_server(context: &Context, manifest: &mut Manifest) {
+    // Any error is left to the plan, which follows.
+    if manifest.has_pull_policies()
+        && let Ok(server) = context.client.read(routes::VERSION, &[]).await
+        && server
+            .version
+            .parse::<ProgramVersion>()
+            .is_ok_and(|version| version < ProgramVersion::new(1, 2, 0))
+    {
+        manifest.remove_pull_policies();
+        context.form.note("note: the pull policy is left out; it needs servers of version 1.2 or later");
+    }
 }
 
 /// Replaces `${routes.PROCESS.port}` for a server of version 1.0, which would pass that text on to the app. A process
@@ -308,6 +339,11 @@ async fn apply_manifest(
     // A request with `--request-id` is sent even if it changes nothing, so that its outcome can be looked up.
     if plan.changes.is_empty() && !context.has_given_request_id() {
         show_warnings(context, &env, &plan);
+        if plan.rolling.is_none()
+            && let Some(problem) = NewerImage::refusal(&plan.newer_images)
+        {
+            return Err(problem.into());
+        }
 
         // An app that is only named after its folder may belong to another project, and must then be left alone.
         let may_be_other_app =
@@ -470,6 +506,7 @@ async fn follow_running_deploy(
         }
     }
     urls::print(context, &serving);
+    deploy_result::warn_of_kills(context, env, &row).await;
 
     match failure {
         Some(failure) => Err(context.with_advice(Some(&env.app), failure)),
@@ -580,6 +617,16 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
         .write(routes::DEPLOY, &env.names(), &request)
         .await
         .map_err(|failure| with_registry_login_hint(failure, &request.image))?;
+    write_progress::finish(context, Some(&env), done).await
+}
+
+/// Deploys the images that some tags of the current release name now.
+pub async fn pull(context: &Context, args: PullArgs) -> Result<(), Failure> {
+    let env = context.environment()?;
+    confirm(args.yes, &format!("Update images of {env}? A process with a newer image restarts."))?;
+
+    let request = ProcessSelection { processes: args.processes };
+    let done = context.write(routes::PULL, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await
 }
 

@@ -7,7 +7,7 @@ use crate::{
     output,
 };
 use holdfast_api::{Code, DeployKind, DeployRow, DeployState, DeployStep, routes};
-use holdfast_types::{DurationMs, answers::DeployAnswers};
+use holdfast_types::{DurationMs, answers::DeployAnswers, limits};
 
 /// The lines of an instance's output that are read when its deploy has failed.
 const OUTPUT_LINES: u32 = 20;
@@ -47,6 +47,29 @@ pub fn print_followed(deploy: &DeployRow, success: &str) {
         output::outcome(&format!("deploy {}  {}\n", deploy.id, deploy.state));
     } else if deploy.state == DeployState::Succeeded {
         output::outcome(&format!("{success}\n"));
+    }
+}
+
+/// Warns about the old instances that a deploy had to kill. A deploy succeeds before the last ones have stopped, so this
+/// waits for them, for as long as the server counts them. Best effort.
+pub async fn warn_of_kills(context: &Context, env: &EnvironmentName, deploy: &DeployRow) {
+    if !context.form.is_text() {
+        return;
+    }
+
+    let mut newest = deploy.clone();
+    let mut pause = DurationMs::from_ms(0);
+    while newest.stopping > 0 {
+        tokio::time::sleep(pause.into()).await;
+        pause = limits::WAIT_POLL;
+        match context.client.read(routes::DEPLOY_ONE, &[&env.org, &env.app, &env.env, &deploy.id]).await {
+            Ok(row) => newest = row,
+            Err(_) => break,
+        }
+    }
+
+    for kill in &newest.killed {
+        output::note(&format!("warning: {}", output::plain(kill)));
     }
 }
 

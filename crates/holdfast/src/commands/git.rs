@@ -613,6 +613,7 @@ impl Git<'_> {
                     let success = deploy_result::live(&row, duration);
                     deploy_result::print_followed(&row, &context.advice_about(Some(&target.app), &success))
                 });
+                deploy_result::warn_of_kills(context, &target, &row).await;
                 if let Some(failure) = deploy_result::failure(context, &target, &row).await {
                     return Err(failure);
                 }

@@ -86,7 +86,7 @@ pub use config::SAMPLES as CONFIG_SAMPLES;
 
 use crate::{
     args::{
-        Global, OptionalVerb, YesArgs,
+        Global, OptionalVerb,
         declarations::{GlobalFlag, Group, Listing, Mode, Uses, ValueMode},
     },
     context::Context,
@@ -113,6 +113,10 @@ pub enum Daily {
     #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     #[command(add = Listing::daily(Group::Deploy, 40))]
     Deploy(apply_deploy_rollback::DeployArgs),
+    /// Update databases and other images with data to the newest image of their tag
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::new(Group::Deploy, 65))]
+    Pull(apply_deploy_rollback::PullArgs),
     /// Deploy each push to a branch of a Git repository
     #[command(add = Uses::READ | Uses::ENV)]
     #[command(add = Listing::daily(Group::Deploy, 30))]
@@ -181,8 +185,9 @@ pub enum Daily {
         /// The memory cap of each instance, as in 256Mi, or `default` for that of the manifest
         #[arg(long, value_name = "SIZE", value_parser = memory_caps::cap_of)]
         memory: Option<memory_caps::CapArg>,
-        #[command(flatten)]
-        yes: YesArgs,
+        /// Nothing is asked, but scripts for earlier versions pass this
+        #[arg(long, short, hide = true)]
+        yes: bool,
     },
     /// Show what processes reserve and use of memory, and make room for more apps
     #[command(add = Uses::READ | Uses::ENV)]
@@ -540,6 +545,7 @@ fn may_follow_deploy(command: &Daily) -> bool {
         command,
         Daily::Apply(_)
             | Daily::Deploy(_)
+            | Daily::Pull(_)
             | Daily::Db(_)
             | Daily::Git(_)
             | Daily::Rollback(_)
@@ -571,6 +577,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
     match command {
         Daily::Apply(args) => apply_deploy_rollback::apply(context, global, *args).await,
         Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
+        Daily::Pull(args) => apply_deploy_rollback::pull(context, args).await,
         Daily::Git(OptionalVerb { verb }) => git::run(context, verb).await,
 
         Daily::Status => envs_status::status(context).await,
@@ -584,7 +591,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
 
-        Daily::Scale { to, memory, yes } => scale_restart::scale(context, to, memory, yes).await,
+        Daily::Scale { to, memory, .. } => scale_restart::scale(context, to, memory).await,
         Daily::Memory(OptionalVerb { verb }) => memory_caps::run(context, verb).await,
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
         Daily::Start { processes } => stop_start::start(context, processes).await,

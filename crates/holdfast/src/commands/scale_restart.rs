@@ -6,7 +6,7 @@ use crate::{
         memory_caps::{self, CapArg},
         stop_start, write_progress,
     },
-    context::{Context, EnvironmentName},
+    context::Context,
     failure::Failure,
     output,
     prompt::{confirm, has_terminal},
@@ -39,7 +39,6 @@ pub async fn scale(
     context: &Context,
     to: Vec<(Name, Option<u32>)>,
     memory: Option<CapArg>,
-    yes: YesArgs,
 ) -> Result<(), Failure> {
     let counts: Vec<(Name, u32)> =
         to.iter().filter_map(|(process, count)| Some((process.clone(), (*count)?))).collect();
@@ -55,11 +54,11 @@ pub async fn scale(
         return Err(Failure::usage(what, format!("holdfast scale {process}=3")));
     }
 
-    if counts.is_empty() { Ok(()) } else { set_counts(context, counts, yes).await }
+    if counts.is_empty() { Ok(()) } else { set_counts(context, counts).await }
 }
 
 /// Sets how many instances of some processes there are, and waits until there are as many.
-async fn set_counts(context: &Context, counts: Vec<(Name, u32)>, yes: YesArgs) -> Result<(), Failure> {
+async fn set_counts(context: &Context, counts: Vec<(Name, u32)>) -> Result<(), Failure> {
     let env = context.environment()?;
     let mut by_process = BTreeMap::new();
     for (process, replicas) in counts {
@@ -68,11 +67,6 @@ async fn set_counts(context: &Context, counts: Vec<(Name, u32)>, yes: YesArgs) -
             return Err(Failure::usage(what, "the same command with one number for each process"));
         }
         by_process.insert(process, replicas);
-    }
-
-    // Scripts are not asked: they get the warning in the receipt.
-    if !yes.yes && has_terminal() {
-        confirm_split_data(context, &env, &by_process).await?;
     }
 
     let numbers: Vec<String> =
@@ -91,30 +85,6 @@ fn is_scaled(status: &EnvStatus, request: &ScaleRequest) -> bool {
         .iter()
         .filter(|row| row.process == request.process || request.others.contains_key(&row.process))
         .all(|row| row.ready == row.desired && row.placed == row.desired)
-}
-
-/// Asks before a process with a volume of its own gets a second instance, which would answer from other data.
-async fn confirm_split_data(
-    context: &Context,
-    env: &EnvironmentName,
-    counts: &BTreeMap<Name, u32>,
-) -> Result<(), Failure> {
-    let status = context.read(routes::ENV, &env.names()).await?;
-    if status.volumes.is_empty() {
-        return Ok(());
-    }
-    let manifest = context.read(routes::ENV_MANIFEST, &env.names()).await?.manifest;
-    for process in status.processes.iter().filter(|row| row.desired <= 1).map(|row| &row.process) {
-        let Some(count @ 2..) = counts.get(process).copied() else { continue };
-        let Some(volume) = manifest.volumes_of(process).next() else { continue };
-        output::note(&format!(
-            "Each instance of {process} gets its own volume {}, with separate data.",
-            volume.name
-        ));
-        output::note("Clients would reach any of them, and not always find the data that you have now.");
-        confirm(YesArgs { yes: false }, &format!("Scale {process} to {count} anyway?"))?;
-    }
-    Ok(())
 }
 
 /// Replaces instances by new ones of the same release.

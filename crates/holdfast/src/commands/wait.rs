@@ -75,6 +75,7 @@ async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Fail
         Form::Json => output::outcome_json(&row),
         Form::Text => deploy_result::print_followed(&row, &deploy_result::succeeded(&row)),
     }
+    deploy_result::warn_of_kills(context, &env, &row).await;
     deploy_result::failure(context, &env, &row).await.map_or(Ok(()), Err)
 }
 

@@ -194,6 +194,9 @@ pub async fn finish_with(
         output::outcome_json(&WithUrls { result: &done, serving: &serving });
     }
     urls::print(context, &serving);
+    if let Some((env, deploy)) = env.zip(deploy.as_ref()) {
+        deploy_result::warn_of_kills(context, env, deploy).await;
+    }
 
     match failure {
         Some(failure) => Err(context.with_advice(app, failure)),

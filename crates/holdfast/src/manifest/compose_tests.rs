@@ -403,3 +403,42 @@ fn app_json_and_fly_toml_become_valid_manifests() {
     let manifest = platform_manifest("fly.toml", fly);
     assert_eq!((manifest.processes.len(), manifest.volumes.len()), (2, 2));
 }
+
+#[test]
+fn pull_policy_becomes_pull() {
+    for (image, policy, expected) in [
+        ("wiki:5", "always", Some("always")),
+        ("wiki:5", "missing", Some("missing")),
+        ("wiki:5", "if_not_present", Some("missing")),
+        ("wiki", "never", Some("missing")),
+        ("registry.test:5000/wiki", "missing", None),
+        ("wiki:5", "weekly", Some("7d")),
+        ("wiki:5", "every_1d12h", Some("36h")),
+    ] {
+        let (_dir, path) =
+            folder(&format!("services: {{ web: {{ image: '{image}', pull_policy: {policy} }} }}"));
+        let (_, manifest) = translate(&path, "").expect("valid");
+        assert_eq!(
+            manifest.processes["web"].pull.map(|pull| pull.to_string()).as_deref(),
+            expected,
+            "{policy}"
+        );
+    }
+
+    for policy in ["sometimes", "every_", "every_12"] {
+        let (_dir, path) = folder(&format!("services: {{ web: {{ image: wiki, pull_policy: {policy} }} }}"));
+        assert!(translate(&path, "").is_err(), "{policy}");
+    }
+}
+
+#[test]
+fn replicas_share_a_volume_unless_it_is_per_replica() {
+    for per_replica in [false, true] {
+        let (_dir, path) = folder(&format!(
+            "services: {{ db: {{ image: 'etcd:3', scale: 3, volumes: ['data:/data'] }} }}\n\
+             volumes: {{ data: {{ x-holdfast: {{ per_replica: {per_replica} }} }} }}"
+        ));
+        let volume = translate(&path, "").expect("valid").1.volumes.remove(0);
+        assert_eq!((volume.per_replica, volume.is_shared()), (per_replica, !per_replica));
+    }
+}

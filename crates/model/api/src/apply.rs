@@ -1,6 +1,6 @@
 //! Manifests: what an apply would change, and the receipt of every write.
 
-use crate::{Outcome, SecretText};
+use crate::{Code, Outcome, Problem, SecretText};
 use holdfast_types::{
     AppId, ChangeId, DeployId, Digest, EnvId, EventId, EventKind, InstanceId, Name, NamespaceId, NodeId,
     ReleaseId, RequestId, SecretKey, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
@@ -37,6 +37,9 @@ pub struct ApplyRequest {
     /// The folder that the manifest comes from. The environment remembers it; absent leaves the one that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ProjectId>,
+    /// Also takes the newer images of the tags that would be kept; see `newer_images` in the plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pull: bool,
     /// The digest of the app's image, from a plan. This image is deployed even if its tag has moved since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
@@ -49,7 +52,7 @@ pub struct ApplyRequest {
 }
 
 impl ApplyRequest {
-    /// A request that takes no ports, and deploys what the tags point to now.
+    /// A request that confirms nothing, and names no digests.
     pub fn new(env: Name, manifest: Manifest) -> Self {
         Self {
             env,
@@ -60,6 +63,7 @@ impl ApplyRequest {
             start_empty: BTreeSet::new(),
             reopen: BTreeSet::new(),
             project: None,
+            pull: false,
             digest: None,
             digests: BTreeMap::new(),
             secrets: BTreeMap::new(),
@@ -102,6 +106,9 @@ pub struct PlanAnswer {
     /// The image of each process and task, if any has its own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<Name, PinnedImage>,
+    /// Tags that have moved, while their processes keep the image that they have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub newer_images: Vec<NewerImage>,
     /// Whether a release with identical content already exists.
     pub release_exists: bool,
     /// The deploy in progress, if any. If there are no changes, it deploys exactly this content.
@@ -146,6 +153,46 @@ impl PlanAnswer {
             ));
         }
         warnings
+    }
+}
+
+/// The digits of a digest that a message shows.
+const DIGEST_DIGITS: usize = 12;
+
+/// The image that a tag has moved to, and that an apply takes only with `pull`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NewerImage {
+    /// The tag, with the digest that it has now.
+    pub image: PinnedImage,
+    /// The processes and tasks that keep an older image.
+    pub processes: Vec<Name>,
+    /// Whether the manifest asks for that with `pull`. Otherwise an apply that changes nothing else is refused.
+    pub is_kept_by_policy: bool,
+}
+
+impl NewerImage {
+    /// Names the image and the command that takes it.
+    pub fn warning(&self) -> String {
+        let names: Vec<&str> = self.processes.iter().map(Name::as_str).collect();
+        format!(
+            "{} has a newer image, {}, which this does not deploy to {}. To take it, run: holdfast pull {}",
+            self.image.reference,
+            &self.image.digest.hex()[..DIGEST_DIGITS],
+            names.join(", "),
+            names.join(" ")
+        )
+    }
+
+    /// The refusal of an apply that changes nothing, if it could be mistaken for a deploy of one of these images.
+    pub fn refusal(images: &[Self]) -> Option<Problem> {
+        let newer = images.iter().find(|newer| !newer.is_kept_by_policy)?;
+        let detail = format!(
+            "nothing was deployed: {} has a newer image, but an image with data is updated only on request",
+            newer.image.reference
+        );
+        let hint = "to take it, the same command with --pull; to decide for every apply, set pull to \"always\" or \
+                    \"missing\" in the process (in a Compose file: pull_policy)";
+        Some(Problem::new(Code::Conflict, detail).with_hint(hint))
     }
 }
 

@@ -59,6 +59,9 @@ pub struct BuildJob {
     /// Whether the server answers [`BuildCall::Urls`]. One of version 1.0 does not.
     #[serde(default)]
     pub has_urls: bool,
+    /// Whether the server reads `pull` in a manifest. One of version 1.1 does not.
+    #[serde(default)]
+    pub has_pull_policies: bool,
     /// How the environment's release was built, if a commit is built. A new preview has that of its connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<crate::built_release::BuiltRelease>,

@@ -196,6 +196,12 @@ pub struct DeployRow {
     /// What is wrong with the answers of its instances, if they have stopped it or it has just succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<DeployAnswers>,
+    /// A sentence for each process whose old instances had to be killed at the end of their `stop_grace`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub killed: Vec<String>,
+    /// The old instances that are about to stop, just after the deploy has succeeded. They may still join `killed`.
+    #[serde(default)]
+    pub stopping: u32,
     /// Progress so far, and the next step.
     pub steps: Vec<DeployStep>,
     /// What it waits for now, a cause before what depends on it.
@@ -425,7 +431,7 @@ pub struct ScaleRequest {
     pub others: std::collections::BTreeMap<Name, u32>,
 }
 
-/// What to stop or to start.
+/// The processes to stop, to start or to update.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProcessSelection {

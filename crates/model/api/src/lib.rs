@@ -94,8 +94,8 @@ pub use crate::pagination::{Page, PageQuery};
 pub use activity::{ActivityQuery, ActivityRow};
 pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState};
 pub use apply::{
-    ApplyRequest, Difference, EmptyStart, EventSummary, HIDDEN_FILE, PlanAnswer, PlanQuery, Receipt,
-    ReleaseManifest, ReopenedRoute, ResultBody, UncoveredPath,
+    ApplyRequest, Difference, EmptyStart, EventSummary, HIDDEN_FILE, NewerImage, PlanAnswer, PlanQuery,
+    Receipt, ReleaseManifest, ReopenedRoute, ResultBody, UncoveredPath,
 };
 pub use apps::AppRow;
 pub use audit::{

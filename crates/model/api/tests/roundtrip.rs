@@ -98,6 +98,8 @@ impl Seed {
                 detail: self.text.clone(),
             }),
             answers: None,
+            killed: vec![self.text.clone()],
+            stopping: self.small(),
             superseded_by: self.maybe(DeployId::from_u128(self.bits)),
             steps: vec![
                 DeployStep::Decided { at: Timestamp::from_ms(self.n) },
@@ -168,7 +170,7 @@ proptest! {
             }],
             images: seed.release().images,
             image: seed.image(), release_exists: seed.some, rolling: seed.maybe(DeployId::from_u128(seed.bits)),
-            uncovered: Vec::new(), is_of_other_project: seed.some,
+            newer_images: Vec::new(), uncovered: Vec::new(), is_of_other_project: seed.some,
             empty_starts: Vec::new(), reopened_routes: Vec::new(), has_unseen_changes: seed.some,
             ports_in_use: [seed.small() as u16].into(), warnings: vec![seed.text.clone()],
             app_secrets: Default::default(),

@@ -31,6 +31,7 @@ mod pasted;
 mod plain;
 mod ports;
 mod project;
+mod pull_policy;
 mod service;
 mod untranslated_keys;
 mod value_syntax;

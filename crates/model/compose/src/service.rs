@@ -18,7 +18,8 @@ use std::collections::BTreeSet;
 /// The keys of a service that are read.
 const KEYS: &str = "image build command entrypoint environment env_file depends_on links healthcheck ports expose volumes \
     volumes_from tmpfs secrets configs user working_dir hostname container_name networks network_mode extra_hosts init \
-    stop_signal stop_grace_period shm_size mem_limit pids_limit ulimits scale deploy restart profiles cap_add security_opt sysctls";
+    stop_signal stop_grace_period shm_size mem_limit pids_limit ulimits scale deploy restart profiles cap_add security_opt sysctls \
+    pull_policy pull_refresh_after";
 /// The condition that waits for the end of a service.
 const COMPLETED: &str = "service_completed_successfully";
 /// The condition that waits until a service is healthy.
@@ -170,7 +171,8 @@ impl Translator<'_> {
                 return None;
             };
             let name = self.plain_text(image)?;
-            service.set("image", Toml::Text(name), &image.at);
+            service.set("image", Toml::text(&name), &image.at);
+            self.translate_pull_policy(node, &name, service);
             return None;
         };
 

@@ -19,7 +19,7 @@ const LEFT_OUT: [(&str, &str); 16] = [
     ),
     ("volumes.volume.nocopy", "not applied: a new volume starts with what the image has there"),
     ("logging", "needless: `holdfast logs` has the output"),
-    ("pull_policy pull_refresh_after build.pull", "needless: each apply looks tags up again"),
+    ("build.pull", "left out: the builder decides when it pulls a base image"),
     ("platform build.platforms", "needless: images are chosen for the architecture of the hosts"),
     ("tty stdin_open attach", "needless: `holdfast shell` opens a terminal"),
     ("develop", "needless: it is for `docker compose watch`"),

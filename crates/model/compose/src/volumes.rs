@@ -103,7 +103,7 @@ impl Translator<'_> {
         };
 
         let mut table = Table::new("[[volumes]]", vec![("name", Toml::text(name))], at);
-        table.keys.extend(mount_keys(mounts, services));
+        table.keys.extend(mount_keys(mounts, services, &extension_keys));
         table.keys.push(size);
         table.keys.extend(extension_keys);
         table
@@ -234,12 +234,17 @@ fn share_folders(mounts: &mut [ServiceMount]) {
 /// Builds the keys of a `[[volumes]]` table that say which processes mount the volume, and where.
 ///
 /// If the volume needs a `mounts` list, this also sets `unique` on each single-instance service that writes to it.
-fn mount_keys(mounts: &[ServiceMount], services: &mut [Service]) -> Vec<Key> {
-    // The short form, with `process` and `path`, is for a single instance that mounts the whole volume for writing.
+fn mount_keys(mounts: &[ServiceMount], services: &mut [Service], extension_keys: &[Key]) -> Vec<Key> {
+    // As in Compose, the replicas of a service share its volume, unless that has `per_replica`.
+    let is_per_replica = extension_keys
+        .iter()
+        .any(|key| key.name == "per_replica" && matches!(&key.value, Toml::Raw(text) if text == "true"));
+
+    // The short form, with `process` and `path`, is for an instance that has the whole volume to itself, for writing.
     if let [ServiceMount { service_index, mount }] = mounts
         && mount.subdir.is_none()
         && !mount.is_read_only
-        && has_one_instance(&services[*service_index])
+        && (is_per_replica || has_one_instance(&services[*service_index]))
     {
         return vec![
             Key::new("process", Toml::text(&services[*service_index].name), &mount.at),

@@ -96,6 +96,7 @@ pub use credential_origins::ended_by_grant;
 pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};
 pub use deploys::{
     DeployCommand, DeployFailure,
+    kept_images::KeptImage,
     recent_changes::{Author, ChangeTarget, RecentChange, RecentChanges, Reopening},
     release_draft::Draft,
     stops::{StopEvent, Stopped},

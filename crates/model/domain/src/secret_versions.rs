@@ -1,5 +1,6 @@
 //! The secrets of environments as decisions see them: names, versions and sealed bytes.
 
+pub(crate) mod failed_applies;
 pub(crate) mod variables;
 
 use self::variables::{Recipients, Variable, Workloads};

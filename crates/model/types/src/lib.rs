@@ -22,6 +22,7 @@ mod env_health;
 mod error_cause;
 mod event_kind;
 pub mod git;
+mod grace_kills;
 pub mod hex;
 mod id;
 pub mod image;

@@ -13,6 +13,7 @@ mod dependencies;
 mod folder;
 mod images;
 mod placement;
+mod pull_policy;
 mod restart;
 mod route;
 mod route_default_limits;
@@ -32,6 +33,7 @@ pub use check::ValidationError;
 pub use database::{Database, Engine, StandbyMode};
 pub use folder::Folder;
 pub use placement::Placement;
+pub use pull_policy::PullPolicy;
 pub use restart::Restart;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMatch, RouteMode};
 pub use route_references::{RouteUrl, RouteUrls, has_route_reference, port_reference};
@@ -183,6 +185,10 @@ pub struct Process {
     /// The image of this process, if it is not the app's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image: Option<String>,
+    /// When an apply takes a newer image of the same tag: `always`, `missing` (only on request), or after a time such as
+    /// `7d`. Absent means `missing` for a database, and for an image with a volume that is not the app's own; else `always`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pull: Option<PullPolicy>,
     /// Processes that a deploy makes ready first, and that wake first. Restarts and boots do not wait for them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: BTreeSet<Name>,
@@ -317,6 +323,7 @@ impl Process {
             keep_awake: false,
             placement: Placement::default(),
             image: None,
+            pull: None,
             depends_on: BTreeSet::new(),
             needs_only_started: BTreeSet::new(),
             files: Vec::new(),

@@ -2,6 +2,7 @@
 
 use crate::{
     deploy_command::{check, check_volumes, command, existing_env, existing_env_id, route_urls},
+    kept_images::{self, KeptImages},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
     secrets, standbys,
@@ -23,7 +24,7 @@ use holdfast_server_http::{
     Caller, Http, Path, Prepared, Query, RawRequest, Read, Result, Versioned, image_pinning, instance_access,
     lookup::EnvironmentRef, missing, submission, write,
 };
-use holdfast_types::{Name, OrgId, image::Pins, manifest::Manifest};
+use holdfast_types::{OrgId, image::Pins, manifest::Manifest};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
@@ -80,16 +81,16 @@ pub(crate) async fn prepare(
     caller: &Caller,
     author: Author,
     org: OrgId,
-    request: ApplyRequest,
+    mut request: ApplyRequest,
 ) -> Result<Prepared> {
     check_volumes(http, org, &request)?;
     standbys::check(http, org, &request)?;
-    let images =
-        image_pinning::pin(http, caller, org, &request.manifest, |workload: Option<&Name>| match workload {
-            Some(name) => request.digests.get(name).cloned(),
-            None => request.digest.clone(),
-        })
-        .await?;
+    let kept = KeptImages::of(http, org, &mut request);
+    let images = image_pinning::pin(http, caller, org, &request.manifest, |workload| match workload {
+        Some(name) => kept.choose(workload, request.digests.get(name)),
+        None => kept.choose(workload, request.digest.as_ref()),
+    })
+    .await?;
 
     let state = http.core.state();
     volumes::empty_starts::check(&state, org, &request)?;
@@ -97,6 +98,11 @@ pub(crate) async fn prepare(
     // A manifest without a draft needs no check here, because the decision refuses it later.
     if let Ok(draft) = state.draft(org, &request.env, &request.manifest, &images, ports::now(http).edges) {
         undone_changes::check_routes(&state, &Applier::new(&state, author, org, &request), &draft.manifest)?;
+
+        // A push has a commit as its reason, and names newer images in its notes.
+        if author != Author::Push && kept_images::changes_nothing(&state, org, &request, &draft) {
+            kept.check_not_mistaken(http, caller, org, &request.manifest).await?;
+        }
     }
 
     // The first plan with a login must have the key of tickets, or the first visitors would be turned away.
@@ -107,7 +113,7 @@ pub(crate) async fn prepare(
     let expires = request.expires;
     let project = request.project.clone();
     let given_secrets = request.secrets.clone();
-    let apply = command(http, org, request, images).await;
+    let apply = Command::Deploy(command(http, org, request, images).await);
     let prepared = secrets::with_generated(http, apply, given_secrets).await?;
     Ok(prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project)))
 }
@@ -163,14 +169,16 @@ pub(crate) async fn plan(
     caller: &Caller,
     author: Author,
     org: OrgId,
-    request: ApplyRequest,
+    mut request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
     standbys::check(http, org, &request)?;
 
-    // The closure supplies no known digest, so each image is resolved now.
-    let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;
+    let kept = KeptImages::of(http, org, &mut request);
+    let pinning =
+        image_pinning::pin(http, caller, org, &request.manifest, |workload| kept.choose(workload, None));
+    let (images, updates) = tokio::try_join!(pinning, kept.updates(http, caller, org, &request.manifest))?;
 
     // Ports that are in use need the user's confirmation. The plan lists them, and continues as if they were confirmed.
     let (state, mut ports) = ports::for_manifest(http, &request.manifest).await;
@@ -216,6 +224,7 @@ pub(crate) async fn plan(
         changes = manifest_diff::declared_changes(current.declared(), &declared);
     }
 
+    warnings.extend(updates.warnings);
     warnings.extend(manifest_diff::warnings(&state, env, &manifest, &images));
     let observed = http.core.heartbeats().snapshot();
     warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
@@ -259,6 +268,7 @@ pub(crate) async fn plan(
         changes: manifest_diff::without_file_hashes(changes),
         image: images.main().clone(),
         images: images.by_workload(&manifest),
+        newer_images: updates.newer,
         release_exists,
         rolling,
         ports_in_use: unconfirmed.ports,

@@ -165,6 +165,7 @@ async fn describe_job(
         checkout: None,
         status: None,
         has_urls: true,
+        has_pull_policies: true,
         release: None,
     };
 

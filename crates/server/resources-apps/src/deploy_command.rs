@@ -2,7 +2,7 @@
 
 use crate::routes::ports;
 use holdfast_api::{ApplyRequest, Code, HIDDEN_FILE, Problem};
-use holdfast_domain::{Command, DeployCommand, Ports, State, state::Environment};
+use holdfast_domain::{Command, DeployCommand, Ports, State, secrets::SecretsCommand, state::Environment};
 use holdfast_server_http::{Http, Result, refused, submission};
 use holdfast_types::{
     EnvId, Name, OrgId,
@@ -23,9 +23,10 @@ pub(crate) async fn derived_command(
     images: Pins,
 ) -> Result<Command> {
     let state = http.core.state();
-    if let Some(env) = existing_env_id(&state, org, &request)
-        && let Some(route) = state.routes_closed_by_failure(env).first()
-    {
+    let Some(env) = existing_env_id(&state, org, &request) else {
+        return Ok(Command::Deploy(command(http, org, request, images).await));
+    };
+    if let Some(route) = state.routes_closed_by_failure(env).first() {
         let name = &route.matches;
         let detail =
             format!("a deploy that failed has restricted the route {name}, and this would open it again");
@@ -33,14 +34,15 @@ pub(crate) async fn derived_command(
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
 
-    Ok(command(http, org, request, images).await)
+    let apply = Box::new(command(http, org, request, images).await);
+    Ok(Command::Secrets(SecretsCommand::ApplyDerived { env, apply }))
 }
 
 /// The command that applies a manifest with these images.
-pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, images: Pins) -> Command {
+pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, images: Pins) -> DeployCommand {
     let ApplyRequest { env, manifest, take_ports, .. } = request;
     let ports = Ports { confirmed: take_ports, ..ports::for_manifest(http, &manifest).await.1 };
-    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
+    DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports }
 }
 
 /// The URLs that the processes of a manifest would have in an environment.

@@ -11,11 +11,18 @@ use holdfast_domain::{
 };
 use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, missing, page};
 use holdfast_server_services::actor_names::name_of;
-use holdfast_types::{DeployId, EnvId, Timestamp, answers::DeployAnswers, env_fault::EnvFault};
-use std::{collections::BTreeSet, sync::Arc};
+use holdfast_types::{
+    DeployId, DurationMs, EnvId, Timestamp, answers::DeployAnswers, env_fault::EnvFault, limits,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The maximum number of notes of one kind in the status of an environment.
 pub(crate) const STATUS_NOTES: usize = 16;
+/// The time for the order to stop an instance to reach its host, and for the host's report to come back.
+const STOP_ROUND_TRIP: DurationMs = DurationMs::from_secs(2);
 
 /// What the status of environments and deploys is made from.
 pub(crate) struct Snapshot {
@@ -215,9 +222,42 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         }),
         superseded_by,
         answers,
+        killed: kills(history, id),
+        stopping: if is_latest { count_stopping(state, deploy, *now) } else { 0 },
         steps: steps(state, id, deploy),
         waits: plan::deploy_waits(state, id, observed, *now),
     }
+}
+
+/// One sentence for each process whose old instances a deploy had to kill.
+fn kills(history: &DeployHistory, id: DeployId) -> Vec<String> {
+    let bars = history.deploys.get(&id).into_iter().flat_map(|deploy| &deploy.timeline.bars);
+    let mut by_process = BTreeMap::new();
+    for bar in bars.filter(|bar| bar.is_old) {
+        if let Some(detail) = &bar.reason {
+            let process = &bar.placed.process;
+            by_process.insert(process, format!("an old instance of {process} {detail}"));
+        }
+    }
+    by_process.into_values().collect()
+}
+
+/// The old instances whose end is worth a client's wait, after a deploy has succeeded. An instance with open connections
+/// or with a long `stop_grace` may take minutes, so neither counts for long.
+fn count_stopping(state: &State, deploy: &Deploy, now: Timestamp) -> u32 {
+    let Some(ended) = deploy.ended.filter(|_| deploy.state == DeployState::Succeeded) else { return 0 };
+
+    let mut count = 0;
+    for (_, instance) in state.replicas_of(deploy.env) {
+        let declared =
+            state.releases.get(&instance.release).and_then(|it| it.manifest.workload(&instance.process));
+        let grace = declared.map_or(limits::STOP_GRACE, |process| process.stop_grace.min(limits::STOP_GRACE));
+        let is_due = instance.released && now < ended.plus(grace).plus(STOP_ROUND_TRIP);
+        if instance.state == InstanceState::Draining && is_due {
+            count += 1;
+        }
+    }
+    count
 }
 
 /// Describes what is wrong with the answers of a deploy that has succeeded.

@@ -18,6 +18,7 @@ mod images;
 mod instance_state;
 pub mod instances;
 mod keeping;
+mod kept_images;
 mod logs;
 mod maintenance;
 pub mod manifest_diff;
@@ -74,6 +75,7 @@ handlers! {
     ROLLBACK_PLAN: read(environments::rollback_plan),
     ROLLBACK: write(environments::rollback),
     DEPLOY: write(environments::deploy),
+    PULL: write(kept_images::pull),
     RELEASES: read(releases::list),
     DEPLOYS: read(deploys::list),
     DEPLOY_ONE: read(deploys::show),

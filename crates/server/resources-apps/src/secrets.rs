@@ -323,12 +323,14 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     let next = NextVersion::open(&http, &state, org, Some(env)).await?;
     let mut variables = variables::choose(&state, Some(env), &secrets, options.as_ref())?;
     if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
+        let of_failed_apply = state.secrets_of_failed_apply(env);
         secrets.retain(|name, value| {
             let Some(stored) = current.values.get(name) else { return true };
             let has_new_recipients =
                 variables.get(name).is_some_and(|new| Some(new) != stored.variable.as_ref());
             // A name that is both set and unset must stay in the request, or its value would be removed.
-            if unset.contains(name) || has_new_recipients {
+            // So must the value of a failed apply, or it would be left out of the rollout.
+            if unset.contains(name) || has_new_recipients || of_failed_apply.contains_key(name) {
                 return true;
             }
 
@@ -453,6 +455,7 @@ async fn compare(
     }
 
     let key = unwrap_data_key(http, env, &bundle.key).await?;
+    let of_failed_apply = state.secrets_of_failed_apply(env);
     let mut comparison = Comparison::default();
     for (name, value) in given {
         let Some(stored) = bundle.current().and_then(|current| current.values.get(name)) else {
@@ -469,6 +472,10 @@ async fn compare(
         let was_applied = applied_text.as_ref() == Some(value);
 
         if is_current && was_applied {
+            // The value is stored, but it is still a change for the instances.
+            if of_failed_apply.contains_key(name) {
+                comparison.changed.insert(name.clone(), value.clone());
+            }
             continue;
         }
 

@@ -49,45 +49,65 @@ impl WantedImage {
     }
 }
 
+/// An image that a reference of a manifest stands for, whatever its tag names now.
+#[derive(Clone, Debug)]
+pub enum Choice {
+    /// The one with this digest, which a plan has shown, for example.
+    Digest(Digest),
+    /// One of the environment's current release. No registry is asked; the access to it is checked with the command.
+    Deployed(Arc<ResolvedImage>),
+}
+
+/// What a registry is asked for, if anything.
+fn query_for(reference: &str, choice: Option<Choice>) -> Option<WantedImage> {
+    match choice {
+        None => Some(WantedImage::new(reference, None)),
+        Some(Choice::Digest(digest)) => Some(WantedImage::new(reference, Some(digest))),
+        Some(Choice::Deployed(_)) => None,
+    }
+}
+
 /// Resolves every image of a manifest to a digest.
 ///
-/// `planned_digest` takes the name of a process or task. It returns the digest that an earlier plan showed the user for
-/// that image, which is then used instead of the tag.
+/// `choose` takes the name of a process or task, or none for the app. Where it chooses nothing, the tag is looked up.
 pub fn pin<'a>(
     http: &'a Http,
     caller: &'a Caller,
     org: OrgId,
     manifest: &'a Manifest,
-    planned_digest: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
+    choose: impl Fn(Option<&Name>) -> Option<Choice> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Pins>> {
     Box::pin(async move {
-        let wanted = manifest
-            .images()
-            .map(|(name, reference)| WantedImage::new(reference, planned_digest(name)))
-            .collect();
+        let wanted =
+            manifest.images().filter_map(|(name, reference)| query_for(reference, choose(name))).collect();
         let resolved = match resolve_all(http, caller, org, wanted).await {
             Ok(resolved) => resolved,
-            Err((failed_image, mut error)) => {
-                // Point the error at the first process or task that uses this image.
+            Err((failed_image, error)) => {
                 let first_use = manifest.images().find(|(name, reference)| {
-                    WantedImage::new(reference, planned_digest(*name)) == failed_image
+                    query_for(reference, choose(*name)).as_ref() == Some(&failed_image)
                 });
-                if let Some((Some(name), _)) = first_use {
-                    let path = manifest.image_path(Some(name));
-                    error.problem.detail = format!("{path}: {}", error.problem.detail);
-                    error.problem.path = Some(path);
-                }
-                return Err(error);
+                return Err(at_image(error, manifest, first_use.and_then(|(name, _)| name)));
             }
         };
 
         check_layers(http, caller, org, manifest).await?;
 
-        Ok(Pins::new(manifest, |name, reference| {
-            let image = WantedImage::new(reference, planned_digest(name));
-            resolved[&image].clone()
+        Ok(Pins::new(manifest, |name, reference| match choose(name) {
+            None => resolved[&WantedImage::new(reference, None)].clone(),
+            Some(Choice::Digest(digest)) => resolved[&WantedImage::new(reference, Some(digest))].clone(),
+            Some(Choice::Deployed(image)) => image,
         }))
     })
+}
+
+/// Points an error at the process or task that names the image.
+pub fn at_image(mut error: ApiError, manifest: &Manifest, workload: Option<&Name>) -> ApiError {
+    if workload.is_some() {
+        let path = manifest.image_path(workload);
+        error.problem.detail = format!("{path}: {}", error.problem.detail);
+        error.problem.path = Some(path);
+    }
+    error
 }
 
 /// Fails unless the `source` of each folder is a pushed image that the caller may deploy.

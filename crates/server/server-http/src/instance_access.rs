@@ -444,13 +444,14 @@ impl<'a> Targets<'a> {
                 self.add(*env, Through::Inputs);
             }
 
+            SecretsCommand::ApplyDerived { apply, .. } => self.add_deploy(apply),
             SecretsCommand::Prepare(preparation) => {
                 if let Some(apply) = &preparation.apply {
                     self.add_deploy(apply);
                 }
 
                 // The old release can get the new secrets even if the command has a deploy: if that deploy fails,
-                // the secrets are kept, and the next restart loads them.
+                // the secrets are kept, and a later deploy may load them.
                 self.add(preparation.env, Through::Inputs);
             }
 

@@ -26,7 +26,10 @@ pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
         let path = format!("/{text}");
         let size = ByteSize::from_mib(64 * (1 + random.below(2)));
         let mut volume = manifest::Volume::new(name(text), process, path.clone(), size);
+        // Only `web` is scaled.
+        volume.per_replica = !is_db;
         if random.percent(30) {
+            volume.per_replica = false;
             volume.process = None;
             volume.path = None;
             for (name, process) in

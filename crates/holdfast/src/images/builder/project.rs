@@ -93,6 +93,10 @@ pub(super) async fn read(
         ));
     }
 
+    if !job.has_pull_policies {
+        manifest.remove_pull_policies();
+    }
+
     let mut urls = RouteUrls::default();
     if job.has_urls {
         urls = agent.ask_server(BuildCall::Urls(Box::new(manifest.clone()))).await?;

@@ -665,6 +665,7 @@ impl Supervisor {
             volumes.stopping();
         }
         self.log_stop();
+        let signalled = Instant::now();
         let problem = self.stop_program().await;
         drop(volumes);
         self.mark_ended();
@@ -674,6 +675,13 @@ impl Supervisor {
             tracing::warn!(instance = %self.id, "it {problem}");
         }
         if let Some(started) = self.shared.started_with(self.id) {
+            // The deploy that replaces the instance names the kill.
+            if let Some(text) = &problem
+                && signalled.elapsed() >= Duration::from(started.spec.stop_grace)
+                && !matches!(*self.goal.borrow(), Goal::Run(_))
+            {
+                self.shared.report(self.id, Change::killed_after_grace(text.clone()));
+            }
             self.shared.unclean_stops.note(&started.spec, problem);
         }
     }

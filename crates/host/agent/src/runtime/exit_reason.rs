@@ -119,8 +119,8 @@ pub(crate) fn replaces(entrypoint: &[String]) -> Option<String> {
 /// The message about an instance that did not stop in time.
 pub(crate) fn killed_after_grace(programs: &[String], signal: StopSignal, grace: DurationMs) -> String {
     let hint = daemon_hints::slow_stop(programs)
-        .unwrap_or("set stop_signal to a signal that stops it, or increase stop_grace");
-    format!("was still running {grace} after {signal} and was killed: {hint}")
+        .unwrap_or("set stop_signal to a signal that stops it, or increase stop_grace (stop_grace_period in a Compose file)");
+    format!("was killed at the end of its stop_grace, {grace} after {signal}: {hint}")
 }
 
 /// The message about an instance whose shell ended at the signal, which killed its other processes.

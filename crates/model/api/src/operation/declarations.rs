@@ -135,6 +135,8 @@ operations! {
     ROLLBACK: Write<RollbackRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/rollback", Deploy) => Command;
     /// Deploy another image
     DEPLOY: Write<DeployRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/deploy", Deploy) => Command;
+    /// Deploy the newer images of tags that an apply keeps, or of some processes
+    PULL: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/pull", Deploy) => Command;
     /// List releases, newest first
     RELEASES: List<ReleaseRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/releases", Read) => Nothing;
     /// List deploys, newest first

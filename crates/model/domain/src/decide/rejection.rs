@@ -39,6 +39,12 @@ pub enum Rejection {
         "{process} keeps room for the loss of one host (spare_host), and this leaves too little: {why}; add a node, free memory, or remove spare_host"
     )]
     NoSpareHost { process: String, why: String },
+    #[error(
+        "a second instance of {process} would get an empty volume {volume}, and clients would reach either set of data. \
+         Keep one instance, or share the volume with mounts. If each instance is meant to have its own data, first apply \
+         per_replica = true in that volume (in a Compose file: x-holdfast: {{ per_replica: true }})"
+    )]
+    SplitData { process: Name, volume: Name },
     #[error("request {0} was voided and will not run")]
     Voided(RequestId),
     #[error("request id {0} was used before with a different body; use a new id")]
@@ -129,6 +135,7 @@ impl Rejection {
             | Self::NoRoomForCap { .. }
             | Self::NoRoomBeside { .. }
             | Self::NoSpareHost { .. }
+            | Self::SplitData { .. }
             | Self::Microvm(MicrovmRefusal::SharedVolume { .. })
             | Self::Range(_)
             | Self::Run(_)

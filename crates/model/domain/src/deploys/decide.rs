@@ -4,7 +4,7 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, release_draft::Draft, requirements, stops};
+use super::{DeployCommand, DeployFailure, release_draft::Draft, requirements, split_data, stops};
 use crate::{
     decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
     environments::{Target, find_env, resolve_target},
@@ -18,7 +18,7 @@ use crate::{
         ports::Ports,
     },
     runs::{RunRefusal, deploy_tasks},
-    secret_versions::schedule_secrets_rollout,
+    secret_versions::{failed_applies::schedule_secrets_in_use, schedule_secrets_rollout},
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use holdfast_types::{DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits, manifest::Manifest};
@@ -78,6 +78,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
 
     let existing = state.envs.get(&env).map(Arc::as_ref);
     let mut counts = state.replicas(existing, manifest);
+    split_data::check(state, env, manifest, &counts)?;
     if let Some(existing) = existing {
         // Stopped processes stay at zero instances.
         counts = existing.stopped.limit(counts);
@@ -230,6 +231,12 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     }
     if replicas > 1 && manifest.is_some_and(|manifest| manifest.processes[process].database.is_some()) {
         return Err(conflict(format!("process {process}"), "a database", "have more than one instance"));
+    }
+
+    // The number also holds for the release that serves, which stays if a deploy in progress fails.
+    let requested = BTreeMap::from([(process.clone(), replicas)]);
+    for release in [env.rolling, env.serving].into_iter().filter_map(|deploy| state.release_of(deploy)) {
+        split_data::check(state, id, &release.manifest, &requested)?;
     }
 
     let mut old_count = 0;
@@ -428,15 +435,33 @@ fn redeploy(
     if let Some(Event::DeployStarted { only: restarted, .. }) = events.last_mut() {
         *restarted = only.cloned();
     }
-    events.extend(schedule_secrets_rollout(state, id, manifest, deploy));
+
+    let mut notes = String::new();
+    if kind == DeployKind::Restart
+        && let Some(in_use) = schedule_secrets_in_use(state, id, deploy)
+    {
+        events.extend(in_use);
+        notes.push_str(" with the secrets that it has, and not those of the deploy that failed");
+    } else {
+        events.extend(schedule_secrets_rollout(state, id, manifest, deploy));
+    }
+
+    if kind == DeployKind::Rollback {
+        for event in split_data::scale_back(state, id, manifest) {
+            if let Event::ScaleSet { process, .. } = &event {
+                notes.push_str(&format!("; {process} goes back to one instance, which has all its data"));
+            }
+            events.push(event);
+        }
+    }
 
     let verb = match kind {
         DeployKind::Rollback => "rolling back to",
         DeployKind::Restart | DeployKind::Apply | DeployKind::Secrets => "restarting",
     };
     let summary = match only {
-        Some(process) => format!("{verb} {process} of release {}", record.number),
-        None => format!("{verb} release {}", record.number),
+        Some(process) => format!("{verb} {process} of release {}{notes}", record.number),
+        None => format!("{verb} release {}{notes}", record.number),
     };
     let done = Done {
         summary,

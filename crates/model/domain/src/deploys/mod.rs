@@ -3,6 +3,7 @@
 mod crash_counts;
 mod deadline_extension;
 pub(crate) mod decide;
+pub(crate) mod kept_images;
 mod progress;
 pub(crate) mod recent_changes;
 pub(crate) mod release_draft;
@@ -11,6 +12,7 @@ mod replica_counts;
 pub(crate) mod requirements;
 pub(crate) mod retention;
 pub(crate) mod shared_files;
+mod split_data;
 pub(crate) mod state;
 pub(crate) mod stops;
 

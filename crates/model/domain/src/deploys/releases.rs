@@ -301,6 +301,7 @@ fn is_same_process(old: &Process, new: &Process) -> bool {
         needs_only_started: new.needs_only_started.clone(),
         aliases: new.aliases.clone(),
         image: new.image.clone(),
+        pull: new.pull,
         database,
         ..old.clone()
     };

@@ -205,7 +205,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     }
 
     // Say nothing if the latest deploy had the newest secrets and failed, unless it only rolled out secrets. The line
-    // about that deploy already says what to do, and a restart would give the new secrets to the old release.
+    // about that deploy already says what to do.
     let latest = inventory.env.latest.and_then(|id| inventory.state.deploys.get(&id));
     let failed_deploy =
         latest.filter(|deploy| deploy.state == DeployState::Failed && deploy.secrets == Some(newest));
@@ -213,8 +213,18 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
         return None;
     }
 
+    // A restart after such a deploy keeps the older secrets. Only values that a user has set are still worth a line.
+    let restart = latest.filter(|deploy| deploy.kind == DeployKind::Restart);
+    let kept_version = restart.map(|deploy| deploy.secrets.unwrap_or(0)).filter(|version| *version < newest);
+    if kept_version
+        .is_some_and(|version| inventory.state.has_only_applied_values_since(inventory.env_id, version))
+    {
+        return None;
+    }
+
     let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
     let rollout = match rolling {
+        _ if kept_version.is_some() => SecretsRollout::Failed,
         Some(deploy) if deploy.secrets == Some(newest) && deploy.state.is_active() => SecretsRollout::Rolling,
         Some(_) => SecretsRollout::Pending,
         None if failed_deploy.is_some() => SecretsRollout::Failed,
@@ -224,7 +234,8 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let in_use = counts.into_iter().map(|(version, instances)| SecretsInUse { version, instances }).collect();
     let health = if rolling.is_some() { Deploying } else { Degraded };
     let line = inventory.problem_line(health, EnvFault::Secrets { newest, in_use, rollout });
-    Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
+    let severity = if kept_version.is_some() { Severity::Info } else { inventory.severity_of_deploy() };
+    Some(Difference { severity, since: bundle.current()?.event, ..line })
 }
 
 /// Tells a user what to do about a deploy that failed, or whose instances crash. Returns `None` for any other deploy.

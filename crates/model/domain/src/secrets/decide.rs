@@ -13,7 +13,7 @@ use crate::{
     quotas::shares::Tenant,
     requests::Done,
     sealed::{KeyName, SECRET_SEAL_OVERHEAD_BYTES, Sealed, Wrapped},
-    secret_versions::{SecretEvent, VersionDetails},
+    secret_versions::{SecretEvent, VersionDetails, failed_applies::Reversal},
     state::{Bundle, Release, SecretValue, State},
 };
 use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits};
@@ -32,8 +32,9 @@ pub(crate) fn decide(
         SecretsCommand::Change { env, base, key, set, unset, details } => {
             let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset, details };
             let (names, events) = next_version(state, *env, update)?;
-            Ok(roll_out(state, *env, base + 1, &names, events, context))
+            Ok(roll_out_change(state, *env, base + 1, &names, events, context))
         }
+        SecretsCommand::ApplyDerived { env, apply } => apply_derived(state, *env, apply, context),
         SecretsCommand::RollBackRelease { env, release, ports, values } => {
             let undo = Undo::of(state, *env, *release, *values)?;
             let rollback =
@@ -158,6 +159,26 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
     Ok(roll_out(state, env, base + 1, &names, events, context))
 }
 
+/// Decides an apply that is derived from the current release, with the secrets that belong to that release.
+fn apply_derived(
+    state: &State,
+    env: EnvId,
+    apply: &DeployCommand,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let Some(Reversal { event, note, .. }) = Reversal::of(state, env) else {
+        return deploys::decide(state, apply, context);
+    };
+
+    let mut decision =
+        deploys::decide(&applied(state, std::slice::from_ref(&event), context), apply, context)?;
+    if decision.events.iter().any(|event| matches!(event, Event::DeployStarted { .. })) {
+        decision.events.insert(0, event);
+        decision.done.summary.push_str(&note);
+    }
+    Ok(decision)
+}
+
 /// Rolls back a release together with the changes to its secrets.
 ///
 /// The new version of the secrets is created first, so that the rollback's instances start with it.
@@ -224,7 +245,7 @@ fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Deci
 
     let names: BTreeSet<SecretKey> = current.values.keys().cloned().collect();
     check_required(state, env, &names)?;
-    Ok(roll_out(state, env, base, &names, Vec::new(), context))
+    Ok(roll_out_change(state, env, base, &names, Vec::new(), context))
 }
 
 fn sealed_sizes(values: &BTreeMap<SecretKey, SecretValue>) -> BTreeMap<&SecretKey, usize> {
@@ -259,6 +280,25 @@ fn check_required(state: &State, env: EnvId, names: &BTreeSet<SecretKey>) -> Res
 fn release_of(state: &State, deploy: DeployId) -> Option<(ReleaseId, &Arc<Release>)> {
     let id = state.deploys.get(&deploy)?.release;
     Some((id, state.releases.get(&id)?))
+}
+
+/// Rolls out a version that a user has asked for by changing single secrets, without the values of a failed apply.
+fn roll_out_change(
+    state: &State,
+    env: EnvId,
+    version: u32,
+    names: &BTreeSet<SecretKey>,
+    mut events: Vec<Event>,
+    context: &Context,
+) -> Decision {
+    let Some(reversal) = Reversal::of(&applied(state, &events, context), env) else {
+        return roll_out(state, env, version, names, events, context);
+    };
+
+    events.push(reversal.event);
+    let mut decision = roll_out(state, env, reversal.version, names, events, context);
+    decision.done.summary.push_str(&reversal.note);
+    decision
 }
 
 /// Appends the events that roll out a new version of an environment's secrets. `names` lists its secrets.

@@ -45,6 +45,8 @@ pub enum SecretsCommand {
     },
     /// Rolls back to a release, and changes the values that [`Undo::of`] names in the same write.
     RollBackRelease { env: EnvId, release: ReleaseId, ports: Ports, values: EarlierValues },
+    /// Applies a changed copy of the current manifest, without the values that a failed apply has brought.
+    ApplyDerived { env: EnvId, apply: Box<DeployCommand> },
     /// Sets secrets ahead of a deploy.
     Prepare(Box<Preparation>),
     /// The values are those of `base` already: no version is made, and a stopped rollout of it continues.

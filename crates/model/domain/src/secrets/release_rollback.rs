@@ -66,7 +66,7 @@ impl Undo {
             needed.extend(serving.manifest.needed_secrets());
         }
 
-        let unfinished_deploys = UnfinishedDeploys::of(state, record);
+        let unfinished_deploys = UnfinishedDeploys::of(state, record, bundle);
         let newest = bundle.newest();
         let names: BTreeSet<&SecretKey> =
             bundle.versions.values().flat_map(|version| version.values.keys()).collect();
@@ -156,11 +156,15 @@ struct UnfinishedDeploys {
 }
 
 impl UnfinishedDeploys {
-    fn of(state: &State, env: &Environment) -> Option<Self> {
-        if !env.is_unsettled() {
-            return None;
-        }
+    fn of(state: &State, env: &Environment, bundle: &Bundle) -> Option<Self> {
         let serving = state.deploys.get(&env.serving?)?;
+        if !env.is_unsettled() {
+            // A restart after a failed deploy has left the newest version out.
+            let version = serving.secrets.unwrap_or(0);
+            let has_left_out = serving.kind == DeployKind::Restart && version < bundle.newest();
+            return has_left_out.then(|| Self { serving: version, failed: Some(bundle.newest()) });
+        }
+
         let latest = env.latest.and_then(|id| state.deploys.get(&id));
         let failed =
             latest.filter(|deploy| deploy.kind == DeployKind::Secrets && deploy.state == DeployState::Failed);

@@ -57,7 +57,8 @@ pub struct Bar {
     pub is_old: bool,
     /// Each phase with its beginning.
     pub phases: Vec<(Phase, Timestamp)>,
-    /// Why the instance last failed. If it has never failed, why it waits, until it is ready.
+    /// Why the instance last failed. If it has never failed, why it waits, until it is ready. An old instance has a
+    /// reason only if it was killed at the end of its `stop_grace`.
     pub reason: Option<String>,
 }
 
@@ -120,6 +121,12 @@ impl DeployHistory {
     /// Adds an instance's event to the timeline of its environment's active deploy. Each instance has one bar there.
     pub(super) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) {
         let Some(placed) = self.track_placement(&envelope.event, instance) else { return };
+        if let Event::InstanceChanged { change, .. } = &envelope.event
+            && let Some(detail) = change.kill_after_grace()
+        {
+            return self.record_kill(placed.env, instance, detail);
+        }
+
         let Some((phase, reason)) = phase_of(&envelope.event) else { return };
         let Some(&newest_id) = self.envs.get(&placed.env).and_then(|deploys| deploys.last()) else { return };
         if !self.deploys.get(&newest_id).is_some_and(|deploy| deploy.state.is_active()) {
@@ -145,6 +152,17 @@ impl DeployHistory {
         } else {
             let phases = vec![(phase, envelope.at)];
             timeline.bars.push(Bar { instance, placed, is_old, phases, reason: None });
+        }
+    }
+
+    /// Notes a kill in the deploy that has drained the instance. That deploy may have succeeded meanwhile.
+    fn record_kill(&mut self, env: EnvId, instance: InstanceId, detail: &str) {
+        for id in self.envs.get(&env).into_iter().flatten().rev() {
+            let bars = self.deploys.get(id).map(|deploy| &deploy.timeline.bars[..]).unwrap_or_default();
+            if let Some(index) = bars.iter().position(|bar| bar.instance == instance && bar.is_old) {
+                Arc::make_mut(&mut self.deploys[id]).timeline.bars[index].reason = Some(detail.to_owned());
+                return;
+            }
         }
     }
 

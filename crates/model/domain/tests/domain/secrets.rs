@@ -3,7 +3,7 @@
 
 use crate::sim_cluster::{SimCluster, apply_command, crashed, manifest, name};
 use holdfast_domain::{
-    Command, DeployFailure, Event, Ports, Rejection, State, node_plans, plan,
+    Command, DeployCommand, DeployFailure, Event, Ports, Rejection, State, node_plans, plan,
     secrets::{
         EarlierValues, KeyName, Preparation, Recipients, Sealed, SecretEvent, SecretRefusal, SecretsCommand,
         Undo, Variable, VersionDetails, Wrapped,
@@ -675,4 +675,97 @@ fn failed_apply_with_values_has_one_next_step() {
     // The new secret stays, because a volume may have been initialized with it.
     let undo = Undo::of(&sim.state, env, release, EarlierValues::Leave).expect("known");
     assert_eq!(undo, Undo { restored: [(key("API_KEY"), 1)].into(), ..Undo::default() });
+}
+
+/// Release 1 serves with version 1 of `KEY` and `OTHER`. An apply of release 2 has brought another `KEY`, and failed.
+fn after_failed_apply() -> (SimCluster, EnvId) {
+    let mut sim = machines();
+    let env = EnvId::from_u128(7);
+    sim.ok(preparation(&sim, env, &["KEY", "OTHER"], Some(requiring("1", &["KEY"]))));
+    sim.run(20);
+
+    let mut command = preparation(&sim, env, &["KEY"], Some(requiring("2", &["KEY"])));
+    if let Command::Secrets(SecretsCommand::Prepare(preparation)) = &mut command {
+        preparation.details = VersionDetails::Apply { confirmed: BTreeSet::new(), reused: BTreeSet::new() };
+    }
+    sim.ok(command);
+    fail_latest(&mut sim, env);
+    (sim, env)
+}
+
+fn fail_latest(sim: &mut SimCluster, env: EnvId) {
+    let failure = DeployFailure::Deadline { waiting: String::new() };
+    sim.ok(Command::Deploy(DeployCommand::Fail { deploy: sim.latest_deploy(env), failure }));
+}
+
+fn restart(env: EnvId) -> Command {
+    Command::Deploy(DeployCommand::Restart { env, ports: Ports::default() })
+}
+
+/// The versions that have set the values of `KEY` in the live instances.
+fn keys_in_use(sim: &SimCluster, env: EnvId) -> BTreeSet<u32> {
+    let bundle = &sim.state.secrets.bundles[&env];
+    let numbers = versions(sim, env).into_iter().flatten();
+    numbers.map(|number| bundle.versions[&number].values[&key("KEY")].since).collect()
+}
+
+#[test]
+fn routine_commands_leave_out_the_secrets_of_a_failed_apply() {
+    let (failed, env) = after_failed_apply();
+    let mut restarted = failed.clone();
+    restarted.ok(restart(env));
+    restarted.run(20);
+    assert!(restarted.explain(env).is_empty(), "{:?}", restarted.explain(env));
+
+    let Command::Deploy(apply) = apply_command(failed.org, requiring("3", &["KEY"]), Ports::default()) else {
+        unreachable!("it makes no other")
+    };
+    let first = failed.state.envs[&env].releases[0];
+    let ports = Ports::default();
+    let commands = [
+        restart(env),
+        crate::sim_cluster::scale(env, "web", 3),
+        change(&failed.state, env, &["OTHER"], &[]),
+        Command::Secrets(SecretsCommand::Carry { env, base: 2 }),
+        Command::Secrets(SecretsCommand::ApplyDerived { env, apply: Box::new(apply) }),
+        Command::Secrets(SecretsCommand::RollBackRelease {
+            env,
+            release: first,
+            ports,
+            values: EarlierValues::Leave,
+        }),
+    ];
+    for before in [&failed, &restarted] {
+        for command in &commands {
+            let mut sim = before.clone();
+            sim.ok(command.clone());
+            sim.run(20);
+            assert_eq!(keys_in_use(&sim, env), [1].into(), "{command:?}");
+            sim.assert_replays();
+        }
+    }
+
+    restarted.apply(requiring("2", &["KEY"])).expect("accepted");
+    restarted.run(20);
+    assert_eq!(keys_in_use(&restarted, env), [2].into(), "the next apply gets the value");
+}
+
+#[test]
+fn restart_leaves_out_a_failed_value_that_a_user_has_set() {
+    let (mut sim, env) = applied(&["KEY"]);
+    set(&mut sim, env, &["KEY"]);
+    sim.run(20);
+    set(&mut sim, env, &["KEY"]);
+    fail_latest(&mut sim, env);
+
+    sim.ok(restart(env));
+    sim.run(20);
+    assert_eq!(keys_in_use(&sim, env), [1].into());
+    let line = why(&sim, env, "secrets").expect("the new value does not serve");
+    assert!(matches!(line.fault, EnvFault::Secrets { rollout: SecretsRollout::Failed, .. }), "{line:?}");
+
+    // The value may have failed only for lack of another one.
+    set(&mut sim, env, &["OTHER"]);
+    sim.run(20);
+    assert_eq!(keys_in_use(&sim, env), [2].into());
 }

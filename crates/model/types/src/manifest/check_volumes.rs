@@ -37,6 +37,11 @@ impl Manifest {
         self.volumes.iter().filter(move |volume| volume.process.as_ref() == Some(process))
     }
 
+    /// The volumes of a process whose data a second replica would split.
+    pub fn single_volumes_of<'a>(&'a self, process: &'a Name) -> impl Iterator<Item = &'a Volume> {
+        self.volumes_of(process).filter(|volume| !volume.per_replica)
+    }
+
     /// The shared volumes that a process or a task mounts.
     pub fn shared_volumes_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Volume> {
         self.volumes.iter().filter(move |volume| volume.mounts.iter().any(|mount| mount.process == *name))
@@ -325,6 +330,11 @@ impl Volume {
             let problem =
                 format!("is {}; expected {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);
             errors.add(format!("{path}.size"), problem);
+        }
+        if self.per_replica && self.is_shared() {
+            let problem =
+                "all replicas share a volume with mounts; remove this, or give the volume to one process";
+            errors.add(format!("{path}.per_replica"), problem);
         }
         if let Some(problem) = self.owner.as_deref().and_then(Self::owner_problem) {
             errors.add(format!("{path}.owner"), problem);

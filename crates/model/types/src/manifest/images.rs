@@ -27,6 +27,11 @@ impl Manifest {
         }
     }
 
+    /// The image reference of a process or task.
+    pub fn reference_of<'a>(&'a self, workload: &'a Process) -> &'a str {
+        workload.image.as_deref().unwrap_or(&self.image.reference)
+    }
+
     /// What each process and each task runs, to change it.
     pub fn workloads_mut(&mut self) -> impl Iterator<Item = (&Name, &mut Process)> {
         self.processes.iter_mut().chain(self.tasks.iter_mut().map(|(name, task)| (name, &mut task.process)))
@@ -49,9 +54,9 @@ impl Manifest {
         }
     }
 
-    /// The warning for several instances of a process with volumes.
+    /// The warning for several instances of a process whose volumes do not say `per_replica`, as version 1.1 allowed.
     pub fn scale_warning(&self, process: &Name, replicas: u32) -> Option<String> {
-        let names: Vec<&str> = self.volumes_of(process).map(|volume| volume.name.as_str()).collect();
+        let names: Vec<&str> = self.single_volumes_of(process).map(|volume| volume.name.as_str()).collect();
         (replicas > 1 && !names.is_empty()).then(|| {
             format!(
                 "each of the {replicas} instances of {process} has its own volume {}: a new one starts empty, and \

@@ -198,3 +198,28 @@ async fn deploys_of_another_environment_stay_hidden() {
     let through_own = client.read(routes::DEPLOY_TIMELINE, &[&"main", &"shop", &"staging", &deploy]).await;
     assert_eq!(code(through_own), holdfast_api::Code::NotFound);
 }
+
+#[tokio::test]
+async fn deploy_names_an_instance_that_was_killed_after_it() {
+    let api = TestServer::with_shop().await;
+    let old = run(&api, vec![Change::Booting, Change::Ready]).await;
+    succeed(&api).await;
+    api.apply("registry.test/shop:2").await;
+    api.submit(Command::Instance(InstanceCommand::Drain { instance: old })).await;
+    api.submit(Command::Instance(InstanceCommand::Release { instance: old, forced: false })).await;
+    succeed(&api).await;
+
+    let deploy = latest(&api);
+    let read = async || api.owner().read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &deploy]).await;
+    assert_eq!(read().await.expect("a deploy").stopping, 1);
+
+    report(&api, ONE, old, 3, Change::killed_after_grace("outlasted stop_grace".to_owned())).await;
+    report(&api, ONE, old, 4, Change::Stopped).await;
+    api.core.wait_for(api.head()).await.expect("in the views");
+    let row = read().await.expect("a deploy");
+    assert_eq!((row.stopping, row.failures), (0, 0));
+    assert_eq!(row.killed, ["an old instance of web outlasted stop_grace"]);
+
+    let page = Visitor::new(&api, OWNER).await.page(&format!("{PROD}/deploys/{deploy}")).await;
+    assert!(page.contains(&row.killed[0]), "{page}");
+}

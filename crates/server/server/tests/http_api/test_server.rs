@@ -108,6 +108,8 @@ impl Drop for TestServer {
 #[derive(Default)]
 pub struct Registry {
     pub off: AtomicBool,
+    /// Whether all tags name other images than at first.
+    pub has_moved_tags: AtomicBool,
     pub requests: AtomicUsize,
     /// While a test holds this lock, no request is answered.
     pub silent: Arc<tokio::sync::Mutex<()>>,
@@ -117,6 +119,7 @@ fn images(registry: Arc<Registry>) -> Images {
     Arc::new(move |ImageQuery { reference, pinned: shown, trust, login }| {
         registry.requests.fetch_add(1, Ordering::SeqCst);
         let off = registry.off.load(Ordering::SeqCst);
+        let moved = registry.has_moved_tags.load(Ordering::SeqCst).then(|| moved(&reference).digest);
         let silent = registry.silent.clone();
         let inside = (reference.starts_with("10.") || reference.starts_with("oci:/closed"))
             && trust == Trust::Untrusted;
@@ -133,7 +136,7 @@ fn images(registry: Arc<Registry>) -> Images {
             let _spoken = silent.lock().await;
             let found = pinned(&reference);
             let mut image =
-                ResolvedImage::from(PinnedImage { digest: shown.unwrap_or(found.digest), ..found });
+                ResolvedImage::from(PinnedImage { digest: shown.or(moved).unwrap_or(found.digest), ..found });
             if reference.contains("postgres") {
                 image.defaults.volumes.insert("/var/lib/postgresql".into());
             }
@@ -146,6 +149,11 @@ pub fn pinned(reference: &str) -> PinnedImage {
     use sha2::Digest as _;
     let digest = Digest::from_sha256(sha2::Sha256::digest(reference.as_bytes()).into());
     PinnedImage { reference: reference.to_owned(), digest }
+}
+
+/// The image of a reference after the tags of the [`Registry`] have moved.
+pub fn moved(reference: &str) -> PinnedImage {
+    PinnedImage { reference: reference.to_owned(), ..pinned(&format!("{reference} moved")) }
 }
 
 pub fn name(text: &str) -> Name {

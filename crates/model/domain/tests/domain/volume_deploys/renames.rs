@@ -13,7 +13,10 @@ fn files() -> Volume {
     Volume { name: name("files"), renamed_from: Some(name("data")), ..volume("data", 100) }
 }
 
-fn with_volumes(tag: &str, replicas: u32, volumes: Vec<Volume>) -> Manifest {
+fn with_volumes(tag: &str, replicas: u32, mut volumes: Vec<Volume>) -> Manifest {
+    for volume in &mut volumes {
+        volume.per_replica = replicas > 1 && !volume.is_shared();
+    }
     Manifest { volumes, ..manifest("shop", tag, &[("db", replicas, 128)], None) }
 }
 

@@ -100,7 +100,7 @@ fn volume_becomes_shared_and_exclusive_again_with_its_data() {
             app.deploy.strategy = strategy;
             app
         };
-        let own = || Volume { process: Some(name("web")), ..volume("data", 100) };
+        let own = || Volume { process: Some(name("web")), per_replica: true, ..volume("data", 100) };
         let all = || shared("data", &["web", "worker"]);
         let mut fixture = Fixture::with(2, release("1", own()));
         let data = fixture.data(0);

@@ -18,6 +18,10 @@ fn quota_counts_volumes_replicas_and_snapshots() {
     let mut larger = database();
     larger.volumes[0].size = mib(129);
     assert_refused!(fixture.sim.apply(larger), "manifest over the quota", "128Mi", "64Mi", "129Mi");
+    let mut scalable = database();
+    scalable.volumes[0].per_replica = true;
+    fixture.sim.apply(scalable).expect("accepted");
+    fixture.seconds(5);
     assert_rejected!(fixture.sim.submit(scale(fixture.env, "db", 3)), Rejection::Quota(QuotaRefusal::Exceeded { needed, .. }) if needed == 192 * MIB);
     let mut scaled = fixture.sim.clone();
     fixture.request(Task::Snapshot).expect("within the quota");

@@ -14,13 +14,20 @@ use holdfast_api::{
 use holdfast_types::{DeployId, InstanceId, Timestamp};
 use maud::{Html, html};
 
-pub(crate) static ACTIONS: &[Action] = &[Action::new("rollback", "Roll back", &routes::ROLLBACK)
-    .command("rollback {release} --app {app} --env {env}")
-    .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Data in volumes stays as it is. So do secrets, except those that came with a failed deploy.")
-    .fields(&[Field::new("release", "Release", Kind::Optional)])];
+pub(crate) static ACTIONS: &[Action] = &[
+    Action::new("rollback", "Roll back", &routes::ROLLBACK)
+        .command("rollback {release} --app {app} --env {env}")
+        .note("Deploys the images and the manifest of that release. Its deploy tasks do not run again. Data in volumes stays as it is. So do secrets, except those that came with a failed deploy.")
+        .fields(&[Field::new("release", "Release", Kind::Optional)]),
+    Action::new("pull", "Update images", &routes::PULL)
+        .command("pull --app {app} --env {env}")
+        .note("Databases and other images with data keep their version when their tag moves. This deploys the newer images, and restarts the processes that get one.")
+        .body(|_| serde_json::json!({ "processes": [] })),
+];
 
 // The positions of actions in `ACTIONS`.
 const ROLL_BACK: usize = 0;
+const PULL: usize = 1;
 
 /// Deploys, and releases, that the tab shows at once.
 const ROWS: usize = 20;
@@ -54,6 +61,7 @@ async fn list_content(app: &AppPage) -> ApiResult<Html> {
             (releases_table(app, &releases.rows))
             (older(page, RELEASES_CURSOR, "releases", &releases))
         }
+        @if app.status.release.is_some() { div .toolbar { (app.forms().collapsed(page, [&ACTIONS[PULL]])) } }
     })
 }
 
@@ -160,7 +168,11 @@ pub(crate) async fn show(app: AppPage, Path((name, env, id)): Path<(String, Stri
     };
 
     let content = html! {
-        div #deploy data-renewed data-state=(deploy.state) { (head(&app, &deploy)) (reason(&app, &deploy, output)) }
+        div #deploy data-renewed data-state=(deploy.state) {
+            (head(&app, &deploy))
+            (reason(&app, &deploy, output))
+            @for kill in &deploy.killed { p .notice.warn { (kill) } }
+        }
         (components::card("timeline", "Timeline", &bars))
         div #changes data-renewed { @if let Ok(timeline) = &timeline { (changes(timeline)) } }
         (components::card("deploy-details", "Details", &details(&app, &deploy)))

@@ -37,8 +37,9 @@ const fn of_database(operation: Declared, body: fn(&Generator) -> Value) -> Simp
     Simple { operation, weight: 1, volume: "db", body }
 }
 
-pub static SIMPLE: [Simple; 22] = [
+pub static SIMPLE: [Simple; 23] = [
     simple(routes::DEPLOY.declared(), 2, |dice| json!({ "image": dice.image() })),
+    simple(routes::PULL.declared(), 1, |dice| json!({ "processes": [dice.pick(&PROCESSES)] })),
     simple(routes::ROLLBACK.declared(), 2, |dice| json!({ "with_secrets": dice.random.percent(30) })),
     simple(
         routes::SCALE.declared(),

@@ -1,9 +1,11 @@
 //! Releases with several images: their pins, who may use them, and warnings about their data.
 
 use super::*;
-use holdfast_api::{DeployRequest, RollbackQuery, ScaleRequest, TokenRequest};
+use holdfast_api::{DeployRequest, ProcessSelection, RollbackQuery, ScaleRequest, TokenRequest};
 use holdfast_domain::{DeployCommand, DeployFailure};
 use holdfast_golden::assert_wording;
+use holdfast_types::manifest::PullPolicy;
+use std::sync::atomic::Ordering;
 
 const CLOSED: &str = "oci:/closed:1";
 const POSTGRES: &str = "registry.test/postgres:18";
@@ -47,6 +49,70 @@ async fn deploy_changes_one_pin_and_keeps_the_others() {
     let plan = api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &query).await.expect("planned");
     assert_eq!((plan.release.number, plan.release.author.as_str()), (2, "owner"));
     assert!(plan.changes.iter().any(|it| it.path == "processes.web.image" && it.after.is_none()), "{plan:?}");
+}
+
+/// A server where this request serves, and whose registry has then moved all tags.
+async fn with_moved_tags(request: &ApplyRequest) -> VolumeFixture {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let api = &fixture.api;
+    let deploy = api.write(routes::APPLY, MAIN_ORG, request).await.expect("applied").result.deploy;
+    let deploy = deploy.expect("a deploy");
+    api.submit(Command::Deploy(DeployCommand::StartRolling { deploy })).await;
+    api.submit(Command::Deploy(DeployCommand::CutOver { deploy })).await;
+    api.submit(Command::Deploy(DeployCommand::Succeed { deploy })).await;
+    api.registry.has_moved_tags.store(true, Ordering::SeqCst);
+    fixture
+}
+
+#[tokio::test]
+async fn apply_keeps_an_image_with_data_until_it_is_pulled() {
+    let request = stack(POSTGRES, data("db", "/var/lib/postgresql"));
+    let fixture = with_moved_tags(&request).await;
+    let api = &fixture.api;
+
+    let plan = api.owner().plan(&name("main"), &request).await.expect("planned");
+    assert_eq!(plan.images, [(name("db"), pinned(POSTGRES)), (name("web"), moved(IMAGE))].into());
+    let newer = &plan.newer_images[0];
+    assert_eq!((&newer.image, &newer.processes[..]), (&moved(POSTGRES), &[name("db")][..]));
+    assert!(plan.warnings.contains(&newer.warning()), "{:?}", plan.warnings);
+
+    let pulling = ApplyRequest { pull: true, ..request.clone() };
+    let plan = api.owner().plan(&name("main"), &pulling).await.expect("planned");
+    assert_eq!((&plan.images["db"], plan.newer_images.len()), (&moved(POSTGRES), 0));
+
+    // Without names, a pull leaves the app's own image alone.
+    let pulled = api.write(routes::PULL, SHOP_PROD, &ProcessSelection::default()).await.expect("pulled");
+    assert_eq!(pulled.result.images, [(name("db"), moved(POSTGRES)), (name("web"), pinned(IMAGE))].into());
+    let unknown = ProcessSelection { processes: vec![name("bd")] };
+    assert_eq!(code(api.write(routes::PULL, SHOP_PROD, &unknown).await), Code::NoSuchProcess);
+}
+
+#[tokio::test]
+async fn apply_that_only_misses_a_newer_image_is_refused() {
+    let mut request = stack(POSTGRES, data("db", "/var/lib/postgresql"));
+    request.manifest.processes.get_mut("web").expect("declared").pull = Some(PullPolicy::Missing);
+    let fixture = with_moved_tags(&request).await;
+    let api = &fixture.api;
+    assert_eq!(code(api.write(routes::APPLY, MAIN_ORG, &request).await), Code::Conflict);
+
+    // Kept images need no registry.
+    api.registry.off.store(true, Ordering::SeqCst);
+    request.manifest.processes.get_mut("web").expect("declared").args = vec!["fixed".to_owned()];
+    api.owner().plan(&name("main"), &request).await.expect("planned");
+    let applied = api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    assert_eq!(applied.result.images, [(name("db"), pinned(POSTGRES)), (name("web"), pinned(IMAGE))].into());
+}
+
+#[tokio::test]
+async fn console_updates_kept_images() {
+    let fixture = with_moved_tags(&stack(POSTGRES, data("db", "/var/lib/postgresql"))).await;
+    let api = &fixture.api;
+    let visitor = crate::http_api::console::Visitor::new(api, OWNER).await;
+    visitor.submit("/apps/shop/prod/deploys", "pull", &[("app", "shop"), ("env", "prod")]).await;
+
+    let release = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").release;
+    assert_eq!(release.expect("a release").images["db"], moved(POSTGRES));
 }
 
 #[tokio::test]
@@ -156,7 +222,7 @@ async fn image_that_moves_its_data_beside_the_volume_is_confirmed_once() {
 }
 
 #[tokio::test]
-async fn warns_of_data_outside_volumes_and_of_split_data() {
+async fn warns_of_data_outside_volumes_and_refuses_split_data() {
     let fixture = VolumeFixture::start().await;
     fixture.report_data(ready()).await;
     let api = &fixture.api;
@@ -175,8 +241,7 @@ async fn warns_of_data_outside_volumes_and_of_split_data() {
     beside.allow_ephemeral.insert("/var/lib/postgresql".to_owned());
     api.write(routes::APPLY, MAIN_ORG, &beside).await.expect("applied");
     let scale = ScaleRequest { process: name("db"), replicas: 2, others: Default::default() };
-    let scaled = api.write(routes::SCALE, SHOP_PROD, &scale).await.expect("scaled");
-    assert_wording!("replicas with a volume each", scaled.result.warnings.join("\n"));
+    assert_eq!(code(api.write(routes::SCALE, SHOP_PROD, &scale).await), Code::Conflict);
     let notes = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").notes;
     assert_wording!("notes of the status", notes.join("\n"));
     assert!(loses_data(&notes, "db").is_some_and(|note| note.contains("/var/lib/postgresql ")), "{notes:?}");

@@ -1,0 +1,60 @@
+//! Keeps a process from getting a second replica whose volume would start empty, so that clients reach either set of data.
+//!
+//! A volume with `per_replica` allows that. So does data that is split already, as version 1.1 allowed.
+
+use crate::{decide::Rejection, event::Event, feature_gates::Feature, state::State};
+use holdfast_types::{EnvId, Name, manifest::Manifest};
+use std::collections::BTreeMap;
+
+/// Rejects numbers of instances that would split the data of a process.
+pub(super) fn check(
+    state: &State,
+    env: EnvId,
+    manifest: &Manifest,
+    counts: &BTreeMap<Name, u32>,
+) -> Result<(), Rejection> {
+    for (process, count) in counts {
+        if let Some(volume) = split_volume(state, env, manifest, process, *count) {
+            return Err(Rejection::SplitData { process: process.clone(), volume: volume.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// The events that take processes back to one instance, if they were scaled by hand after the release of a rollback, and
+/// that release would split their data. A rollback is not refused for it.
+pub(super) fn scale_back(state: &State, env: EnvId, manifest: &Manifest) -> Vec<Event> {
+    let mut events = Vec::new();
+    for (process, count) in state.replicas(state.envs.get(&env).map(AsRef::as_ref), manifest) {
+        let is_scaled_by_hand = manifest.processes[&process].replicas <= 1;
+        if is_scaled_by_hand && split_volume(state, env, manifest, &process, count).is_some() {
+            events.push(Event::ScaleSet { env, process, replicas: 1 });
+        }
+    }
+    events
+}
+
+/// The first volume whose data this number of instances would newly split.
+fn split_volume<'a>(
+    state: &State,
+    env: EnvId,
+    manifest: &'a Manifest,
+    process: &'a Name,
+    count: u32,
+) -> Option<&'a Name> {
+    if count <= 1 || !state.supports(Feature::V1_2) || has_several_with_volumes(state, env, process) {
+        return None;
+    }
+
+    // The volumes of further replicas are kept after scaling down, and scaling up is the way back to their data.
+    let mut names = manifest.single_volumes_of(process).map(|volume| &volume.name);
+    names.find(|name| state.volumes.named(env, name, 1).is_none())
+}
+
+/// Whether a process is deployed with several instances that each have their own volume.
+fn has_several_with_volumes(state: &State, env: EnvId, process: &Name) -> bool {
+    let Some(env) = state.envs.get(&env) else { return false };
+    let Some(release) = state.release_of(state.placed_for(env)) else { return false };
+    let has_several = state.scale_of(env).get(process).is_some_and(|count| *count > 1);
+    has_several && release.manifest.volumes_of(process).next().is_some()
+}
