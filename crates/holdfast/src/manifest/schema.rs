@@ -89,6 +89,7 @@ fn databases_schema(keys: &mut Value) -> Value {
         backup_keys.remove("verify");
     }
 
+    database_keys["stop_grace"]["default"] = json!("60s");
     database_keys["image"]["description"] =
         json!("An image with that version of PostgreSQL; absent means the official one.");
     database_keys["memory"]["description"] =

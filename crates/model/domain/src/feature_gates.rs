@@ -74,6 +74,7 @@
 //! # What version 1.1 lacks
 //!
 //! - `Volume.per_replica`: [`Event::feature`] asks for it in a new release.
+//! - `Process.pull`: [`Event::feature`] asks for it in a new release. Until then an apply leaves it out, and looks every tag up.
 //! - `PrimaryPlan.keeps_slots`: `volumes/standby/state.rs` leaves it out while the gate is closed.
 //! - `PrimaryStatus.has_logical_slots`: an agent reports it only under such a plan.
 //! - `Link::KeepsSlots`: the same.
@@ -161,7 +162,7 @@ impl Event {
         match self {
             Self::FormatRaised { format } => *format >= Feature::V1_2.format(),
             Self::ReleaseCreated { manifest, .. } => {
-                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2)
+                manifest.volumes.iter().any(manifest::Volume::is_new_in_1_2) || manifest.has_pull_policies()
             }
             _ => false,
         }

@@ -41,7 +41,8 @@ fn volume(text: &str, size: u64) -> Volume {
 /// A routed process with the volume `data` that takes most of a node's memory. The image `broken` crashes,
 /// and `missing` cannot be pulled.
 fn db(tag: &str, replicas: u32) -> Manifest {
-    Manifest { volumes: vec![volume("data", 100)], ..bare(tag, replicas) }
+    let data = Volume { per_replica: replicas > 1, ..volume("data", 100) };
+    Manifest { volumes: vec![data], ..bare(tag, replicas) }
 }
 
 fn bare(tag: &str, replicas: u32) -> Manifest {

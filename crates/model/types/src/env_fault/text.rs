@@ -175,7 +175,7 @@ impl EnvFault {
                 SecretsRollout::Pending => "they get them with the deploy that is under way",
                 SecretsRollout::Failed => "the deploy of those values has failed",
                 SecretsRollout::Stopped => {
-                    "nothing is replacing them; replace them with holdfast restart, or go back with holdfast secrets rollback"
+                    "nothing is replacing them; set the values again, or go back with holdfast secrets rollback"
                 }
             },
             Self::Answers { failed, total, window, common_failure, path, probe, .. } => {
