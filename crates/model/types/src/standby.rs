@@ -33,6 +33,9 @@ pub struct PrimaryPlan {
     pub sequel_from: Option<Lsn>,
     /// Whether it was promoted with another image than the former primary had, so that its collations may differ.
     pub has_new_image: bool,
+    /// Whether logical replication slots are reported, and hold up a switchover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_slots: bool,
 }
 
 /// A standby, as its primary knows it.
@@ -55,7 +58,8 @@ pub enum Duty {
     Prove,
     /// Let every commit wait for it.
     Wait,
-    /// The same, but end all sessions of clients and admit no new ones, for a switchover.
+    /// The same, but end all sessions of clients and admit no new ones, for a switchover. A user who accepts the loss of
+    /// unlogged rows has also accepted that of logical slots.
     Yield { accepts_unlogged_loss: bool },
 }
 
@@ -89,6 +93,9 @@ pub struct PrimaryStatus {
     pub lag: Option<ByteSize>,
     /// Whether an unlogged table may have rows. A promotion empties such tables.
     pub has_unlogged_rows: bool,
+    /// Whether it has logical replication slots. A standby has no copy of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_logical_slots: bool,
 }
 
 /// The standby, as the agent of its primary sees it.
@@ -112,6 +119,8 @@ pub enum Link {
     Overridden,
     /// The primary has given up WAL that the standby needs.
     Broken,
+    /// The primary does not yield, because it has logical replication slots.
+    KeepsSlots,
 }
 
 /// What the agent of a standby sees.
@@ -142,6 +151,13 @@ impl Duty {
     /// Whether commits wait for the standby.
     pub const fn is_synchronous(self) -> bool {
         !matches!(self, Self::Feed { .. })
+    }
+}
+
+impl PrimaryStatus {
+    /// Whether the standby could take over without the loss of anything that only the primary has.
+    pub const fn is_switchover_lossless(self) -> bool {
+        !self.has_unlogged_rows && !self.has_logical_slots
     }
 }
 

@@ -20,6 +20,7 @@ use serde_json::json;
 const NO_COMMIT_IS_LOST: &str = "no_commit_is_lost";
 const ONE_PRIMARY_ACKNOWLEDGES: &str = "one_primary_acknowledges";
 const KEEPS_UNLOGGED_ROWS: &str = "switchover_keeps_unlogged_rows";
+const KEEPS_LOGICAL_SLOTS: &str = "switchover_keeps_logical_slots";
 
 /// Refuses a manifest that gives a database a standby which could not take over.
 ///
@@ -149,6 +150,14 @@ fn preview_promotion(state: &State, primary: &Volume, planned: &PlannedPromotion
         preview.irreversible.push("Unlogged tables have rows, and are empty afterwards.".to_owned());
         let type_this = "empty unlogged tables".to_owned();
         preview.overrides.push(Override { invariant: KEEPS_UNLOGGED_ROWS.to_owned(), type_this });
+    }
+    if planned.has_logical_slots {
+        let loss = "Its logical replication slots are dropped, with their unread changes.";
+        preview.irreversible.push(loss.to_owned());
+        if planned.kind == PromotionKind::Switchover {
+            let type_this = "drop replication slots".to_owned();
+            preview.overrides.push(Override { invariant: KEEPS_LOGICAL_SLOTS.to_owned(), type_this });
+        }
     }
     preview
 }

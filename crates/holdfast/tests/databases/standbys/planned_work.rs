@@ -56,7 +56,7 @@ fn new_cap_and_drain_switch_over_unless_unlogged_tables_have_rows() -> Outcome {
 
 #[test]
 fn move_switches_over_and_unlogged_rows_hold_up_a_drain() -> Outcome {
-    let cluster = PairCluster::start(AUTOMATIC)?;
+    let cluster = PairCluster::start(&format!("{AUTOMATIC}settings = {{ wal_level = 'logical' }}"))?;
     let first = cluster.wait_safe()?;
     cluster.run(&["move", "--volume", "db", "--to", &Hosts::name(first.standby), "--yes"])?;
     let second = cluster.wait_safe()?;
@@ -69,8 +69,11 @@ fn move_switches_over_and_unlogged_rows_hold_up_a_drain() -> Outcome {
     );
 
     cluster.sql("prod", "create unlogged table carts as select 1 as id")?;
+    cluster.superuser("select 1 from pg_create_logical_replication_slot('search', 'pgoutput')")?;
     cluster.run(&["nodes", "drain", &Hosts::name(second.primary), "--no-wait"])?;
-    let says_why = |notes: &String| notes.contains("a switchover would empty the unlogged tables of db");
+    let says_why = |notes: &String| {
+        notes.contains("would empty the unlogged tables and drop the logical replication slots of db")
+    };
     cluster.wait("the reason", || Some(cluster.hosts.run(&["nodes"]).ok()?.stderr).filter(says_why))?;
     cluster.wait_writing(&[second.standby, second.third()])?;
     assert_eq!(cluster.wait_safe()?, second);

@@ -36,9 +36,9 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
     let command = Advice::MoveDataOff { node: state.node_name(node) };
     if volume.standby().is_some() && state.promotion_obstacle(volume).is_none() {
         let promote = Advice::Promote { database: name.clone() };
-        if inventory.has_unlogged_rows(&volume.name) {
+        if let Some(loss) = inventory.switchover_loss(&volume.name) {
             return Some(format!(
-                "it stays, because a switchover would empty the unlogged tables of {name}; to move it with their rows, \
+                "it stays, because a switchover would {loss} of {name}; to move it with them, \
                  run {command}; to lose them, run {promote}"
             ));
         }

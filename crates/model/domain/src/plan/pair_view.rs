@@ -16,7 +16,7 @@ use crate::{
 use holdfast_types::{
     ByteSize, DurationMs, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     manifest::StandbyMode,
-    standby::{PEER_SILENCE, PairStatus, PrimaryStatus, StandbyState},
+    standby::{PEER_SILENCE, PRIMARY_DOWN_AFTER, PairStatus, PrimaryStatus, StandbyState},
 };
 
 /// How long a new leader waits for the first lease of an agent before that counts as unheard.
@@ -42,6 +42,8 @@ pub struct PlannedPromotion {
     pub to: NodeId,
     /// Whether the primary is known to have rows in unlogged tables, which the promotion empties.
     pub has_unlogged_rows: bool,
+    /// Whether the primary is known to have logical replication slots, which the promotion drops.
+    pub has_logical_slots: bool,
     /// What the confirmation is bound to.
     pub content: Content,
     primary: VolumeId,
@@ -51,7 +53,8 @@ pub struct PlannedPromotion {
 impl PlannedPromotion {
     /// The command that begins it. It is refused if the pair has changed since.
     pub fn command(&self, confirmed: crate::confirmation::Confirmed) -> PairCommand {
-        let attempt = Attempt { kind: self.kind, accepts_unlogged_loss: self.has_unlogged_rows };
+        let accepts_unlogged_loss = self.has_unlogged_rows || self.has_logical_slots;
+        let attempt = Attempt { kind: self.kind, accepts_unlogged_loss };
         let action = PairAction::Begin { attempt, confirmed: Some(confirmed) };
         PairCommand { primary: self.primary, step: self.step, action }
     }
@@ -126,14 +129,24 @@ impl<'a> PairView<'a> {
 
         let serves = self.is_primary_well() && self.serving_instance().is_some();
         let kind = if serves { PromotionKind::Switchover } else { PromotionKind::Failover };
-        let has_unlogged_rows = self.has_unlogged_rows();
+        let PrimaryStatus { has_unlogged_rows, has_logical_slots, .. } =
+            self.primary_status().unwrap_or_default();
 
         let mut content = Content::default();
         content.add("primary", self.id.to_string());
         content.add("the state of the standby", format!("that of step {}", self.step()));
         content.add("the primary's state", if serves { "serving" } else { "not serving" });
         content.add("unlogged tables", if has_unlogged_rows { "with rows" } else { "empty" });
-        Ok(PlannedPromotion { kind, to, has_unlogged_rows, content, primary: self.id, step: self.step() })
+        content.add("logical replication slots", if has_logical_slots { "present" } else { "none" });
+        Ok(PlannedPromotion {
+            kind,
+            to,
+            has_unlogged_rows,
+            has_logical_slots,
+            content,
+            primary: self.id,
+            step: self.step(),
+        })
     }
 
     /// Whether the primary has failed or is lost, and the standby has every acknowledged commit.
@@ -155,10 +168,6 @@ impl<'a> PairView<'a> {
         nodes
             .into_iter()
             .find(|node| self.observed.nodes.get(node).is_some_and(|status| status.apart.is_some()))
-    }
-
-    pub(super) fn has_unlogged_rows(&self) -> bool {
-        self.primary_status().is_some_and(|status| status.has_unlogged_rows)
     }
 
     pub(super) fn step(&self) -> Generation {
@@ -184,10 +193,16 @@ impl<'a> PairView<'a> {
 
     /// What the primary's agent has said in a recent lease.
     pub(super) fn primary_status(&self) -> Option<PrimaryStatus> {
-        match self.status(self.primary.node, self.id)? {
-            PairStatus::Primary(status) => Some(status),
-            PairStatus::Standby(_) => None,
+        let PairStatus::Primary(mut status) = self.status(self.primary.node, self.id)? else { return None };
+
+        // An instance's report and a lease travel apart. A database that has just become ready cannot have been down for long
+        // since then, so a lease that says so still tells of its start.
+        if let Some((_, instance)) = self.serving_instance()
+            && self.now < instance.since.plus(PRIMARY_DOWN_AFTER)
+        {
+            status.is_down = false;
         }
+        Some(status)
     }
 
     /// The same, if it answers the present step.

@@ -4,7 +4,7 @@
 //! to the present step.
 
 use super::{
-    Difference, environment_inventory::Inventory, pair_view::PairView, rollout::Pass,
+    Difference, environment_inventory::Inventory, fresh, pair_view::PairView, rollout::Pass,
     volume_placement::VolumePlacer,
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 use holdfast_types::{
-    ByteSize, DeployId, DurationMs, EnvHealth, Name, NodeId,
+    ByteSize, DeployId, DurationMs, EnvHealth, Name, NodeId, Timestamp,
     advice::Advice,
     database::Lsn,
     env_fault::{EnvFault, VolumeFault},
@@ -39,7 +39,7 @@ const OFFLINE_STANDBY_KEPT: DurationMs = DurationMs::from_secs(30);
 const STUCK_STANDBY_KEPT: DurationMs = DurationMs::from_secs(600);
 /// How long a deploy waits for the standby to return with the new release, before it restarts the primary in place.
 const DEPLOY_SWITCHOVER_WAIT: DurationMs = DurationMs::from_secs(60);
-/// How long a primary that a deploy restarts may be down without a failover. Its last checkpoint or a reindex take time.
+/// How long a primary that is restarted on purpose may be down without a failover. Its last checkpoint or a reindex take time.
 const RESTART_PATIENCE: DurationMs = DurationMs::from_secs(300);
 
 const SWITCHOVER: Attempt = Attempt { kind: PromotionKind::Switchover, accepts_unlogged_loss: false };
@@ -262,9 +262,15 @@ impl<'a> Inventory<'a> {
         (health, format!("{subject} would not survive the loss of its host: {why}"))
     }
 
-    /// Whether the primary of a database has reported rows that a switchover would lose.
-    pub(super) fn has_unlogged_rows(&self, name: &Name) -> bool {
-        self.pair_named(name).is_some_and(|pair| pair.has_unlogged_rows())
+    /// What a switchover of a database would do to data that only its primary has; `None` if it would lose nothing.
+    pub(super) fn switchover_loss(&self, name: &Name) -> Option<&'static str> {
+        let status = self.pair_named(name)?.primary_status()?;
+        match (status.has_unlogged_rows, status.has_logical_slots) {
+            (true, true) => Some("empty the unlogged tables and drop the logical replication slots"),
+            (true, false) => Some("empty the unlogged tables"),
+            (false, true) => Some("drop the logical replication slots"),
+            (false, false) => None,
+        }
     }
 
     /// Why a standby does not leave a draining node.
@@ -312,6 +318,7 @@ impl PairView<'_> {
                     return Some(Next::new(PairAction::Seal, "the standby has all its WAL"));
                 }
                 Some(Link::KeepsUnloggedRows) => return Some(Next::abandon("unlogged tables have rows")),
+                Some(Link::KeepsSlots) => return Some(Next::abandon("it has logical replication slots")),
                 Some(Link::Silent | Link::Broken | Link::Overridden) => {
                     return Some(Next::abandon("the standby has stopped confirming commits"));
                 }
@@ -356,15 +363,19 @@ impl PairView<'_> {
             return None;
         }
 
-        let is_heard = self.is_heard(self.primary.node);
-        if (is_heard && self.is_stopped_on_purpose()) || self.failover_obstacle().is_some() {
+        // The standby has not heard a stopped primary for a while, so that does not confirm one late lease.
+        let is_host_up =
+            self.is_heard(self.primary.node) || fresh(self.observed.agent(self.primary.node), self.now);
+        if (is_host_up && self.is_stopped_on_purpose()) || self.failover_obstacle().is_some() {
             return None;
         }
+
+        let is_heard = self.is_heard(self.primary.node);
         let why = if is_heard { "the primary cannot commit" } else { "the primary does not answer" };
         Some(Next::begin(FAILOVER, why))
     }
 
-    /// Whether a move, an upgrade or a deploy keeps the primary from running.
+    /// Whether a move, an upgrade, a stop or a deploy keeps the primary from running.
     fn is_stopped_on_purpose(&self) -> bool {
         let state = self.state;
         let replacement = state.volumes.replacement(self.id);
@@ -375,10 +386,32 @@ impl PairView<'_> {
             return true;
         }
 
-        let mut instances = self.primary.instances.iter().filter_map(|id| state.instances.get(id));
-        instances.any(|instance| {
-            instance.is_live() && !instance.was_ready && self.now < instance.allocated.plus(RESTART_PATIENCE)
-        })
+        self.restart_began().is_some_and(|began| self.now < began.plus(RESTART_PATIENCE))
+    }
+
+    /// When the latest part of a planned restart began: the stop of the old instance, the wait for a new one, or its start.
+    fn restart_began(&self) -> Option<Timestamp> {
+        let state = self.state;
+        let is_sound = self.primary.report.condition == Condition::Ready
+            && state.envs.get(&self.primary.env)?.failed_in_a_row == 0;
+
+        let mut times = Vec::new();
+        for instance in self.primary.instances.iter().filter_map(|id| state.instances.get(id)) {
+            if instance.is_live() && !instance.was_ready {
+                times.push(instance.allocated);
+            } else if instance.state == InstanceState::Draining && is_sound {
+                times.push(instance.since);
+            }
+        }
+
+        // A move or an upgrade that is given up leaves it without an instance, until the planner has placed one.
+        if self.primary.instances.is_empty() && is_sound {
+            times.extend(self.primary.detached);
+            let replacements =
+                state.volumes.of_env(self.primary.env).filter(|(_, volume)| volume.replaces == Some(self.id));
+            times.extend(replacements.filter_map(|(_, volume)| volume.ended));
+        }
+        times.into_iter().max()
     }
 
     /// Why the standby is of no use any more, whether or not another can be made.
@@ -416,7 +449,11 @@ impl PairView<'_> {
             return Some(fault(format!("{node} is offline")));
         }
 
-        let is_stuck = volume.ready.is_none() || (standby.proven.is_some() && self.is_wanted());
+        // The time for which the database was stopped does not count against its standby.
+        let has_primary_served = self
+            .serving_instance()
+            .is_some_and(|(_, primary)| self.now >= primary.since.plus(STUCK_STANDBY_KEPT));
+        let is_stuck = volume.ready.is_none() || (standby.proven.is_some() && has_primary_served);
         if is_stuck && self.has_waited(STUCK_STANDBY_KEPT) {
             return Some(fault(format!("it has not caught up on {node} within {STUCK_STANDBY_KEPT}")));
         }

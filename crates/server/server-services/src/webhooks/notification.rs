@@ -148,7 +148,7 @@ impl Writer<'_> {
 
         let mut notification = self.about_env(envelope, AlertKind::VolumeFailedOver, &reason, "");
         notification.details = vec![
-            "The standby had every acknowledged commit. Unlogged tables are empty.".to_owned(),
+            "The standby had every acknowledged commit. Unlogged tables are empty, and replication slots are gone.".to_owned(),
             "The database is not protected until it has a new standby.".to_owned(),
         ];
         notification

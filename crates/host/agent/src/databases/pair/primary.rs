@@ -47,8 +47,10 @@ struct StepProgress {
     /// The position that the standby has to reach, for a proof or a switchover.
     awaited: Option<Lsn>,
     is_overridden: bool,
-    /// In a switchover: whether unlogged tables keep the primary from yielding. It is `None` before the first check.
-    keeps_unlogged_rows: Option<bool>,
+    /// In a switchover: whether it was checked before the first session was ended.
+    has_checked_losses: bool,
+    /// In a switchover: why the primary does not yield.
+    refusal: Option<Link>,
     /// In a switchover: whether the connections that were still logging in have been ended.
     has_ended_logins: bool,
 }
@@ -64,6 +66,8 @@ struct Sample {
     has_slot: bool,
     is_slot_lost: bool,
     has_other_slots: bool,
+    /// Whether users have logical slots that can still be read.
+    has_logical_slots: bool,
 }
 
 impl Progress {
@@ -93,7 +97,8 @@ pub(super) async fn round(
     }
 
     let name = plan.standby.map(|standby| standby_name(standby.volume)).unwrap_or_default();
-    let sample = Sample::take(&mut session.client, &name).await?;
+    let mut sample = Sample::take(&mut session.client, &name).await?;
+    sample.has_logical_slots &= plan.keeps_slots;
     session.primary.history.record(Instant::now(), sample.positions);
 
     // Commits may be waiting, so this comes first.
@@ -103,7 +108,7 @@ pub(super) async fn round(
         return Ok(Round::UNSETTLED);
     }
 
-    admit(session, plan.standby).await?;
+    admit(session, plan.standby, &sample).await?;
     settle(volume, session).await?;
     keep_slots(&mut session.client, &name, &sample).await?;
     let link = match plan.standby {
@@ -117,7 +122,9 @@ pub(super) async fn round(
     };
     let Positions { flushed, standby, .. } = sample.positions;
     let lag = standby.map(|standby| ByteSize::from_bytes(flushed.0.saturating_sub(standby.replayed.0)));
-    let status = PrimaryStatus { step: plan.step, is_down: false, link, lag, has_unlogged_rows };
+    let has_logical_slots = sample.has_logical_slots;
+    let status =
+        PrimaryStatus { step: plan.step, is_down: false, link, lag, has_unlogged_rows, has_logical_slots };
 
     let history = &session.primary.history;
     let next = match plan.standby.map(|standby| standby.duty) {
@@ -196,15 +203,15 @@ async fn finish_promotion(volume: Arc<Volume>, instance: InstanceId) -> Result<(
 }
 
 /// Lets the standby in, and keeps clients out during a switchover.
-async fn admit(session: &mut Session, standby: Option<Follower>) -> Result<(), Failed> {
+async fn admit(session: &mut Session, standby: Option<Follower>, sample: &Sample) -> Result<(), Failed> {
     let mut is_closed = false;
     if let Some(Follower { duty: Duty::Yield { accepts_unlogged_loss }, .. }) = standby {
         // The first check spares the clients' sessions if the switchover cannot happen.
-        if session.primary.step.keeps_unlogged_rows.is_none() {
-            let keeps_rows = !accepts_unlogged_loss && check_unlogged_tables(session).await?;
-            session.primary.step.keeps_unlogged_rows = Some(keeps_rows);
+        if !accepts_unlogged_loss && !session.primary.step.has_checked_losses {
+            session.primary.step.refusal = find_loss(session, sample).await?;
+            session.primary.step.has_checked_losses = true;
         }
-        is_closed = session.primary.step.keeps_unlogged_rows == Some(false);
+        is_closed = session.primary.step.refusal.is_none();
     }
 
     let wanted = Admission { standby: standby.and_then(|standby| standby.address), is_closed };
@@ -307,8 +314,12 @@ async fn hand_over(
     accepts_unlogged_loss: bool,
     sample: &Sample,
 ) -> Result<Link, Failed> {
-    if session.primary.step.keeps_unlogged_rows == Some(true) {
-        return Ok(Link::KeepsUnloggedRows);
+    // Replication connections stay open, and can make a slot at any time.
+    if !accepts_unlogged_loss && sample.has_logical_slots {
+        session.primary.step.refusal = Some(Link::KeepsSlots);
+    }
+    if let Some(refusal) = session.primary.step.refusal {
+        return Ok(refusal);
     }
 
     if !session.primary.step.has_ended_logins {
@@ -327,7 +338,7 @@ async fn hand_over(
         return Ok(if sample.has_standby_reached(position) { Link::Yielded } else { Link::Pending });
     }
     if !accepts_unlogged_loss && check_unlogged_tables(session).await? {
-        session.primary.step.keeps_unlogged_rows = Some(true);
+        session.primary.step.refusal = Some(Link::KeepsUnloggedRows);
         return Ok(Link::KeepsUnloggedRows);
     }
 
@@ -335,6 +346,14 @@ async fn hand_over(
     session.client.row("select pg_logical_emit_message(true, 'holdfast', '')").await?;
     session.primary.step.awaited = Some(session.client.flushed().await?);
     Ok(Link::Pending)
+}
+
+/// Looks for what only the primary has, and returns the refusal of a switchover that would lose it.
+async fn find_loss(session: &mut Session, sample: &Sample) -> Result<Option<Link>, Failed> {
+    if sample.has_logical_slots {
+        return Ok(Some(Link::KeepsSlots));
+    }
+    Ok(check_unlogged_tables(session).await?.then_some(Link::KeepsUnloggedRows))
 }
 
 async fn check_unlogged_tables(session: &mut Session) -> Result<bool, Failed> {
@@ -360,6 +379,7 @@ impl Sample {
             is_slot_lost: is_set(5),
             has_other_slots: is_set(6),
             is_standby_synchronous: is_set(7),
+            has_logical_slots: is_set(11),
         })
     }
 

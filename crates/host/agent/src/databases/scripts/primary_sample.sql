@@ -10,7 +10,9 @@ select (pg_current_wal_flush_lsn() - '0/0')::int8,
     (sender.sync_state = 'sync')::int::int8,
     (sender.flush_lsn - '0/0')::int8,
     (sender.replay_lsn - '0/0')::int8,
-    (extract(epoch from sender.reply_time) * 1000000)::int8
+    (extract(epoch from sender.reply_time) * 1000000)::int8,
+    (select count(*) from pg_replication_slots
+        where slot_type = 'logical' and not temporary and wal_status is distinct from 'lost')
 from (select) one
 left join pg_replication_slots slot on slot.slot_name = :standby
 left join pg_stat_replication sender on sender.pid = slot.active_pid and sender.application_name = :standby

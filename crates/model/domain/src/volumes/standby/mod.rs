@@ -90,7 +90,7 @@ pub enum StandbyPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     pub kind: PromotionKind,
-    /// Whether a user has accepted that unlogged tables lose their rows. A failover loses them in any case.
+    /// Whether a user has accepted that unlogged rows and logical slots are lost. A failover loses them in any case.
     pub accepts_unlogged_loss: bool,
 }
 

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     event::Envelope,
+    feature_gates::Feature,
     state::State,
     volumes::{Rooms, Volume},
 };
@@ -160,7 +161,7 @@ impl State {
             .and_then(|standby| self.nodes.get(&standby.node))
             .is_some_and(|node| node.takes_instances());
         let is_lossless = match rooms.pair_status(volume.node, id) {
-            Some(PairStatus::Primary(status)) => !status.has_unlogged_rows && !status.is_down,
+            Some(PairStatus::Primary(status)) => status.is_switchover_lossless() && !status.is_down,
             _ => false,
         };
         has_target
@@ -216,6 +217,7 @@ impl State {
             standby: pair.standby.map(|standby| self.follower(standby)),
             sequel_from: pair.takeover.and_then(|takeover| takeover.archived),
             has_new_image: pair.takeover.is_some_and(|takeover| takeover.has_new_image),
+            keeps_slots: self.supports(Feature::V1_2),
         }))
     }
 
