@@ -64,7 +64,7 @@ pub const NOT_PER_ENVIRONMENT: [&str; 3] = ["schema", "app", "environments"];
 pub const TMPFS_SIZE: &str = "64Mi";
 /// The `sleep_after` of a preview that names none.
 const PREVIEW_SLEEP_AFTER: &str = "15m";
-/// What a `backup` keeps that has none of these keys. It reaches back a day, a week and months at any interval.
+/// What a `backup` keeps that has none of these keys: `BackupPolicy::DEFAULT_COUNTS`, as a file would have them.
 const DEFAULT_RETENTION: [(&str, &str); 5] =
     [("keep", "12"), ("keep_hourly", "24"), ("keep_daily", "7"), ("keep_weekly", "4"), ("keep_monthly", "6")];
 /// Environments in a file.

@@ -2,6 +2,8 @@
 //!
 //! No clock is read. As in restic, a rule counts the hours, days, weeks or months that have a backup, in the order in which
 //! the backups were made. So a pause expires nothing, and a backup with a wrong date displaces one for each rule at most.
+//!
+//! A new policy never shortens the history as a side effect: only a lower count that a user has written does that.
 
 use crate::{limits, manifest::BackupPolicy, volume::Backup};
 use jiff::civil::DateTime;
@@ -11,6 +13,10 @@ use std::collections::BTreeSet;
 const MANUAL_BACKUPS: (u32, u32) = (16, 100);
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
+/// The period of each of [`BackupPolicy::counts`]. The rule for the newest backups has none.
+const RULE_PERIODS_MS: [u64; 5] = [0, HOUR_MS, DAY_MS, 7 * DAY_MS, 30 * DAY_MS];
+/// The most scheduled backups that a policy keeps with what it has inherited. The rest of a report is for manual ones.
+const INHERITED_BACKUPS_MAX: u32 = 2 * limits::VOLUME_BACKUPS - 2 * MANUAL_BACKUPS.1;
 
 /// Names the period of a time by its year and its number in that year.
 type Period = fn(DateTime) -> (i16, i16);
@@ -24,10 +30,99 @@ const PERIODS: [Period; 4] = [
 ];
 
 impl BackupPolicy {
+    /// The counts of a `backup` that has no `keep` key. They reach back a day, a week and months at any interval.
+    pub const DEFAULT_COUNTS: [u32; 5] = [12, 24, 7, 4, 6];
+    /// The most manual backups that any policy keeps.
+    pub const MANUAL_MAX: usize = MANUAL_BACKUPS.1 as usize;
+
     /// `keep`, `keep_hourly`, `keep_daily`, `keep_weekly` and `keep_monthly`.
     pub fn counts(&self) -> [u32; 5] {
         [Some(self.keep), self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly]
             .map(Option::unwrap_or_default)
+    }
+
+    /// This policy, as a user has written it in place of `old`. The rules that it leaves out keep the history of `old`.
+    pub fn edited_from(&self, old: &Self) -> Self {
+        if self.counts() == Self::DEFAULT_COUNTS {
+            return self.extended_to(old);
+        }
+        let keep = Some(self.keep).filter(|count| *count > 0);
+        let rules = [keep, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly];
+        self.inherit(old, rules.map(|count| count.is_some()))
+    }
+
+    /// This policy, with counts that are high enough to keep all the history of `old`.
+    pub fn extended_to(&self, old: &Self) -> Self {
+        self.inherit(old, [false; 5])
+    }
+
+    /// A policy that keeps the manual ones of these backups, and reaches as far back as the others.
+    pub fn implied_by(all: &[Backup], manual: &BTreeSet<String>) -> Self {
+        let (manual, scheduled): (Vec<&Backup>, Vec<&Backup>) =
+            all.iter().partition(|backup| manual.contains(&backup.id));
+        let [.., month_of] = PERIODS;
+        let months: BTreeSet<_> = scheduled.iter().map(|backup| month_of(backup.at.in_utc())).collect();
+
+        let manual_count = u32::try_from(manual.len()).unwrap_or(u32::MAX);
+        Self {
+            every: crate::DurationMs::from_ms(DAY_MS),
+            keep: if manual_count > MANUAL_BACKUPS.0 { manual_count } else { 0 },
+            keep_monthly: u32::try_from(months.len()).ok(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether it would delete history that `old` keeps.
+    pub fn keeps_less_than(&self, old: &Self) -> bool {
+        self.extended_to(old).counts() != self.counts()
+    }
+
+    /// Raises the counts that are not fixed, until they reach as far back as each rule of `old`, and as densely.
+    fn inherit(&self, old: &Self, is_fixed: [bool; 5]) -> Self {
+        let mut counts = self.counts();
+        for (old_rule, old_count) in old.counts().into_iter().enumerate() {
+            let old_step = old.step_ms(old_rule);
+            let reach = old_step.saturating_mul(old_count.into());
+            if is_fixed[old_rule] && self.step_ms(old_rule) >= old_step {
+                continue;
+            }
+
+            // With more frequent backups the same count covers less time, so a rule with a longer period takes over.
+            for (rule, count) in counts.iter_mut().enumerate().skip(old_rule) {
+                let step = self.step_ms(rule);
+                if step.saturating_mul((*count).into()) >= reach {
+                    break;
+                }
+                let is_last = rule + 1 == RULE_PERIODS_MS.len();
+                if !is_fixed[rule] && (step >= old_step || is_last) {
+                    // The present period of a longer rule has only begun.
+                    let begun = u64::from(rule > old_rule && step > old_step);
+                    *count = u32::try_from(reach.div_ceil(step) + begun).unwrap_or(u32::MAX);
+                    break;
+                }
+            }
+        }
+        self.with_raised_counts(counts)
+    }
+
+    /// Takes on higher counts within the limit. The rules that reach furthest back come first.
+    fn with_raised_counts(&self, wanted: [u32; 5]) -> Self {
+        let mut counts = self.counts();
+        let mut room = INHERITED_BACKUPS_MAX.saturating_sub(counts.iter().sum());
+        for (count, wanted) in counts.iter_mut().zip(wanted).rev() {
+            let more = wanted.saturating_sub(*count).min(room);
+            *count += more;
+            room -= more;
+        }
+
+        let [keep_hourly, keep_daily, keep_weekly, keep_monthly] =
+            [counts[1], counts[2], counts[3], counts[4]].map(|count| Some(count).filter(|count| *count > 0));
+        Self { keep: counts[0], keep_hourly, keep_daily, keep_weekly, keep_monthly, ..self.clone() }
+    }
+
+    /// The time between two backups that a rule keeps.
+    fn step_ms(&self, rule: usize) -> u64 {
+        RULE_PERIODS_MS[rule].max(self.every.as_ms()).max(1)
     }
 
     fn keep_manual(&self) -> u32 {
@@ -181,6 +276,48 @@ mod tests {
         }
         let times: Vec<String> = history.all.iter().map(|it| it.at.to_string()[8..16].to_owned()).collect();
         assert_eq!(times, ["01T23:55", "02T03:55", "02T04:55", "02T05:50", "02T05:55"]);
+    }
+
+    fn policy(hours: u64, keep: u32, by_period: [Option<u32>; 4]) -> BackupPolicy {
+        let [keep_hourly, keep_daily, keep_weekly, keep_monthly] = by_period;
+        let every = DurationMs::from_ms(hours * HOUR_MS);
+        BackupPolicy {
+            every,
+            keep,
+            keep_hourly,
+            keep_daily,
+            keep_weekly,
+            keep_monthly,
+            ..BackupPolicy::default()
+        }
+    }
+
+    #[test]
+    fn edited_policy_inherits_what_it_leaves_out() {
+        let daily = policy(24, 7, [None, None, Some(4), Some(6)]);
+        let month = policy(24, 30, [None, Some(7), None, None]);
+        let years = policy(24, 7, [None, None, None, Some(24)]);
+        let cases = [
+            (&daily, policy(6, 8, [None; 4]), [8, 0, 7, 4, 6]),
+            (&daily, policy(24, 0, [None, Some(30), None, None]), [7, 0, 30, 4, 6]),
+            (&daily, policy(24, 2, [None, None, Some(0), Some(1)]), [2, 0, 0, 0, 1]),
+            (&daily, policy(1, 2, [None, Some(0), Some(0), Some(0)]), [2, 0, 0, 0, 0]),
+            (&month, policy(1, 30, [None, Some(7), None, None]), [30, 0, 7, 6, 0]),
+            (&years, policy(1, 12, [Some(24), Some(7), Some(4), Some(6)]), [12, 24, 7, 4, 24]),
+        ];
+        for (old, new, counts) in cases {
+            let inherited = new.edited_from(old);
+            assert_eq!(inherited.counts(), counts, "{new:?}");
+            assert_eq!(new.edited_from(&inherited), inherited, "the next deploy changes nothing");
+        }
+    }
+
+    #[test]
+    fn rarer_backups_inherit_the_time_and_not_the_count() {
+        let hourly = policy(1, 240, [None; 4]);
+        let extended = policy(24, 7, [None; 4]).extended_to(&hourly);
+        assert_eq!(extended.counts(), [10, 0, 0, 0, 0]);
+        assert!(!extended.keeps_less_than(&hourly) && policy(24, 9, [None; 4]).keeps_less_than(&hourly));
     }
 
     #[test]

@@ -239,10 +239,14 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
             continue;
         }
         if state.is_passing_copy(volume) {
-            // Otherwise a promotion would make room for as many snapshots again.
-            if volume.is_former_primary() {
-                snapshot_bytes = volume.snapshot_space(volume.size.bytes()).saturating_add(snapshot_bytes);
-            }
+            // Otherwise a promotion or a move would make room for as many snapshots again.
+            let size = volume.size.bytes();
+            let bytes = if volume.is_former_primary() {
+                volume.snapshot_space(size)
+            } else {
+                size.saturating_mul(state.lasting_snapshots(volume) as u64)
+            };
+            snapshot_bytes = bytes.saturating_add(snapshot_bytes);
             continue;
         }
 

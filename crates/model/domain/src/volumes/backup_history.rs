@@ -11,6 +11,7 @@ use super::{
 use crate::{
     decide::{Rejection, missing},
     event::Event,
+    feature_gates::Feature,
     state::State,
 };
 use holdfast_types::{
@@ -91,9 +92,9 @@ impl State {
         let mut expired: BTreeSet<&str> =
             expired_by_policy.into_iter().map(|backup| backup.id.as_str()).collect();
 
-        // A manual backup normally expires only when newer manual backups replace it. The manual backups of deleted
-        // predecessors also expire once this volume has a full set of backups.
-        if has_full_history(volume) {
+        // A manual backup expires only when newer manual backups replace it. Version 1.1 also removes those of deleted
+        // predecessors, once this volume has a full set of backups.
+        if !self.supports(Feature::V1_2) && has_full_history(volume) {
             for (_, predecessor) in &predecessors {
                 if predecessor.desired == DesiredVolume::Deleted {
                     expired.extend(predecessor.manual.iter().map(String::as_str));

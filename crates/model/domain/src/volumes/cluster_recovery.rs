@@ -77,18 +77,7 @@ impl State {
             by: envelope.actor,
             at: envelope.at,
         });
-        let all = self.volumes.all.clone();
-        for (id, old) in
-            all.iter().filter(|(_, it)| it.desired == DesiredVolume::Active && it.backup.is_none())
-        {
-            if let (Some(policy), Some(volume)) =
-                (self.default_backup(old.env, &old.name), self.volumes.edit(*id))
-            {
-                volume.backup = Some(policy);
-                volume.scheduled = envelope.at;
-                self.touch_node_plan(envelope, old.node);
-            }
-        }
+        self.schedule_default_backups(envelope);
     }
 }
 

@@ -722,7 +722,7 @@ impl Volume {
     }
 
     /// Whether a snapshot is the one that a move has sent as its last round. No other is reported after the fence.
-    fn is_last_before_move(&self, snapshot: &Snapshot) -> bool {
+    pub(super) fn is_last_before_move(&self, snapshot: &Snapshot) -> bool {
         self.move_check.is_some() && snapshot.number > self.last_snapshot_in_use
     }
 

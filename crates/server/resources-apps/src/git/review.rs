@@ -4,7 +4,7 @@
 use super::Followed;
 use crate::{manifest_diff, routes::ports};
 use holdfast_api::{Code, PlanAnswer, ReopenedRoute};
-use holdfast_domain::{Actor, State, git::Identity};
+use holdfast_domain::{Actor, DeployKind, State, git::Identity};
 use holdfast_server_http::{Caller, image_pinning};
 use holdfast_types::{
     EnvId, TokenId,
@@ -201,19 +201,11 @@ fn volume_question(state: &State, env: EnvId, before: &Volume, new: &Manifest) -
         return Some(format!("it makes the volume {name} disposable"));
     }
 
-    let mut pairs = backups_kept(state, env, after).into_iter().zip(backups_kept(state, env, before));
-    if pairs.any(|(after, before)| after < before) {
+    let (_, volume) = state.volumes.named(env, name, 0)?;
+    let old = volume.backup.as_ref()?;
+    let new = state.backup_policy_after(volume, after, DeployKind::Apply);
+    if new.is_none_or(|new| new.keeps_less_than(old)) {
         return Some(format!("it keeps fewer backups of the volume {name}"));
     }
     None
-}
-
-/// The numbers of newest, hourly, daily, weekly and monthly backups that a volume keeps, and the milliseconds that the
-/// newest span.
-fn backups_kept(state: &State, env: EnvId, volume: &Volume) -> [u64; 6] {
-    let default = if volume.disposable { None } else { state.default_backup(env, &volume.name) };
-    let Some(policy) = volume.backup.clone().or(default) else { return [0; 6] };
-
-    let [newest, hourly, daily, weekly, monthly] = policy.counts().map(u64::from);
-    [newest, hourly, daily, weekly, monthly, newest.saturating_mul(policy.every.as_ms())]
 }

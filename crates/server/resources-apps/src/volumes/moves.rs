@@ -124,6 +124,10 @@ pub(crate) async fn plan_drain(read: Read<DrainPlanQuery>, node: NodeId) -> Resu
 fn staying_volumes_note(state: &State, node: NodeId) -> Option<String> {
     let mut staying = Vec::new();
     for (id, volume) in state.volumes.on_node(node) {
+        if volume.planned() != DesiredVolume::Deleted && state.lasting_snapshots(volume) > 0 {
+            staying.push(format!("{} ({id}, the snapshots that users have taken)", volume.label));
+            continue;
+        }
         let goes_by_itself = volume.has_moved_intact() || volume.is_being_compared() || volume.is_pending;
         if volume.is_current() || goes_by_itself || volume.planned() == DesiredVolume::Deleted {
             continue;
@@ -272,14 +276,20 @@ fn add_to_plan(
             let name = &volume.label;
             let snapshots = volume.report.snapshots.len();
             if snapshots > 0 {
+                let until = if state.lasting_snapshots(volume) > 0 {
+                    "until you delete that"
+                } else {
+                    "for a day or until the next move"
+                };
                 answer.notes.push(format!(
-                    "The snapshots of {name} ({snapshots}) do not move. They stay on {from} with the old volume, for a day or until the next move."
+                    "The snapshots of {name} ({snapshots}) do not move. They stay on {from} with the old volume, {until}."
                 ));
             }
             if let Origin::Move { volume: earlier } = volume.origin
                 && let Some(earlier) = state.volumes.get(earlier)
                 && earlier.has_moved_intact()
                 && earlier.desired == DesiredVolume::Fenced
+                && state.lasting_snapshots(earlier) == 0
             {
                 answer.notes.push(format!(
                     "This deletes the old copy of {name} that its last move has left on {}, with that copy's snapshots.",

@@ -11,6 +11,7 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId,
+    advice::Advice,
     volume::{Condition, DesiredVolume, Integrity, Origin, Usage},
 };
 use std::sync::OnceLock;
@@ -65,6 +66,9 @@ fn old_volume_note(state: &State, id: VolumeId, volume: &Volume) -> Option<Strin
         node_name(state, volume.node)
     );
     Some(match (check, state.source_expiry(id, volume)) {
+        (MoveCheck::Matched | MoveCheck::Pending, _) if state.lasting_snapshots(volume) > 0 => {
+            format!("{old} {}.", until_deleted(id))
+        }
         (MoveCheck::Matched, Some(expiry)) => {
             format!("{old} until {expiry}. All its data has arrived: the hashes match.")
         }
@@ -78,11 +82,16 @@ fn old_volume_note(state: &State, id: VolumeId, volume: &Volume) -> Option<Strin
     })
 }
 
+fn until_deleted(id: VolumeId) -> String {
+    format!("with the snapshots that users have taken, until you run {}", Advice::DeleteVolume { volume: id })
+}
+
 fn former_primary_note(state: &State, id: VolumeId, volume: &Volume) -> String {
     let node = node_name(state, volume.node);
     let kept = format!("The former primary of {} is kept on {node}", volume.short_name());
     let note = match state.source_expiry(id, volume) {
         Some(expiry) => format!("{kept} until {expiry}"),
+        None if state.lasting_snapshots(volume) > 0 => format!("{kept} {}", until_deleted(id)),
         None => format!("{kept}, because it may be needed for a restore"),
     };
 

@@ -2,11 +2,13 @@
 
 use super::to_api::{name_or_id, node_name};
 use crate::manifest_diff;
-use holdfast_domain::{Actor, State, plan::Observed, state::Release, volumes::VolumeNames};
+use holdfast_domain::{
+    Actor, DeployKind, Feature, State, plan::Observed, state::Release, volumes::VolumeNames,
+};
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
-    ByteSize, EnvId, Name, NodeId, ReleaseId, SecretKey,
+    ByteSize, EnvId, Name, NodeId, OrgId, ReleaseId, SecretKey,
     advice::Advice,
     image::Pins,
     manifest::{self, Manifest},
@@ -22,7 +24,9 @@ pub(crate) fn of_apply(
     manifest: &Manifest,
     images: &Pins,
 ) -> Vec<String> {
-    let Some(env) = id else { return warnings_after_renames(state, observed, None, manifest, images) };
+    let Some(env) = id else {
+        return warnings_after_renames(state, observed, None, manifest, images, DeployKind::Apply);
+    };
 
     let mut warnings = renames(state, env, manifest, &state.volume_names_for(env, manifest));
     warnings.extend(warnings_after_renames(
@@ -31,6 +35,7 @@ pub(crate) fn of_apply(
         id,
         manifest,
         images,
+        DeployKind::Apply,
     ));
     warnings
 }
@@ -41,7 +46,14 @@ pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> 
     let Release { env, manifest, images, volume_names, .. } = &**release;
 
     let mut warnings = renames(state, *env, manifest, volume_names);
-    warnings.extend(warnings_after_renames(&state.with_names_of(id), observed, Some(*env), manifest, images));
+    warnings.extend(warnings_after_renames(
+        &state.with_names_of(id),
+        observed,
+        Some(*env),
+        manifest,
+        images,
+        DeployKind::Rollback,
+    ));
     warnings
 }
 
@@ -54,6 +66,7 @@ fn warnings_after_renames(
     env_id: Option<EnvId>,
     manifest: &Manifest,
     images: &Pins,
+    kind: DeployKind,
 ) -> Vec<String> {
     let env = env_id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
     let current = env.and_then(|env| manifest_diff::target(state, env));
@@ -80,7 +93,7 @@ fn warnings_after_renames(
         }
 
         warnings.extend(size_warnings(volume, &existing_sizes));
-        warnings.extend(policy_change(state, env_id, before, volume));
+        warnings.extend(env_id.and_then(|env| retention_change(state, env, volume, kind)));
     }
 
     // Leave out the warnings that also apply to the current release, because `holdfast status` already shows them.
@@ -277,36 +290,58 @@ fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Vol
     manifest.volumes.iter().find(|volume| volume.name == *name)
 }
 
-/// Warns if a volume is left without backups, or if its new policy keeps fewer backups than the old one.
-fn policy_change(
+/// One warning for each new volume that nothing will back up. `env` is the environment, if it exists.
+pub(crate) fn of_missing_store(
     state: &State,
+    org: OrgId,
     env: Option<EnvId>,
-    before: Option<&manifest::Volume>,
-    volume: &manifest::Volume,
-) -> Option<String> {
-    if volume.disposable {
-        return None;
+    manifest: &Manifest,
+) -> Vec<String> {
+    let has_own_store = state.supports(Feature::V1_2) && state.volumes.stores.contains_key(&org);
+    if has_own_store || state.volumes.cluster_store.is_some() {
+        return Vec::new();
     }
 
-    let name = &volume.name;
-    let default = env.and_then(|env| state.default_backup(env, name));
-    let old_policy = before.and_then(|before| before.backup.as_ref().or(default.as_ref()));
-    let Some(new_policy) = volume.backup.as_ref().or(default.as_ref()) else {
-        // The warning is not repeated for a volume that had no policy before either.
-        let is_new_lack = before.is_none() || old_policy.is_some();
-        if is_new_lack && state.volumes.cluster_store.is_none() {
-            return Some(format!(
+    let current = env.and_then(|env| manifest_diff::target(state, state.envs.get(&env)?));
+    let mut warnings = Vec::new();
+    for manifest::Volume { name, renamed_from, backup, disposable, .. } in &manifest.volumes {
+        let mut names = renamed_from.iter().chain([name]);
+        let before = names.find_map(|name| current?.declared_volume(name));
+        if backup.is_none() && !disposable && before.is_none_or(|before| before.backup.is_some()) {
+            warnings.push(format!(
                 "volume {name} has no backup schedule; turn backups on with holdfast backups enable URL"
             ));
         }
-        return None;
-    };
-
-    let keeps_fewer = new_policy.counts().iter().zip(old_policy?.counts()).any(|(new, old)| *new < old);
-    if keeps_fewer {
-        return Some(format!("volume {name} keeps {} backups: others are deleted", new_policy.retention()));
     }
-    None
+    warnings
+}
+
+/// Says what a volume will keep, if that changes, and is less than before or more than its manifest says.
+fn retention_change(
+    state: &State,
+    env: EnvId,
+    declared: &manifest::Volume,
+    kind: DeployKind,
+) -> Option<String> {
+    let name = &declared.name;
+    let (_, volume) = state.volumes.named(env, name, 0)?;
+    let old = volume.backup.as_ref()?;
+    let new = state.backup_policy_after(volume, declared, kind)?;
+    if new == *old || declared.disposable {
+        return None;
+    }
+
+    let kept = new.retention();
+    if new.keeps_less_than(old) {
+        return Some(format!("volume {name} keeps {kept} backups: others are deleted"));
+    }
+    let written = declared.backup.clone().or_else(|| state.default_backup(env, name))?;
+    if new.counts() == written.counts() {
+        return None;
+    }
+    Some(format!(
+        "volume {name} keeps {kept} backups, so that its history stays. To keep fewer, set lower numbers, as in keep_monthly = 0"
+    ))
 }
 
 /// What it means that a volume becomes shared, or ceases to be.
@@ -385,7 +420,10 @@ pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
         let backups = if volume.report.backups.is_empty() { "" } else { " Its backups stay." };
         if volume.is_kept() {
             texts.push(format!("The deleted volume {label} ({id}) can no longer be brought back.{backups}"));
-        } else if volume.desired == DesiredVolume::Fenced && volume.has_moved_intact() {
+        } else if volume.desired == DesiredVolume::Fenced
+            && volume.has_moved_intact()
+            && state.lasting_snapshots(volume) == 0
+        {
             moved_count += 1;
         } else if volume.desired == DesiredVolume::Fenced {
             texts.push(format!(

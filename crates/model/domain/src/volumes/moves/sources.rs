@@ -1,15 +1,18 @@
 //! The old volumes of finished moves. Each stays on its node, fenced, until it is known that nothing needs it.
+//!
+//! Snapshots cannot leave their volume. So one with snapshots that users have taken stays until a user deletes it.
 
 use crate::{
     decide::{Decision, Rejection, conflict},
+    feature_gates::Feature,
     state::State,
     volumes::{
-        Volume, VolumeEvent,
+        Volume, VolumeEvent, VolumeRefusal,
         decide::{decision_for_env, find, restore_reading_from},
     },
 };
 use holdfast_types::{
-    DurationMs, Timestamp, VolumeId,
+    DurationMs, NodeId, Timestamp, VolumeId,
     advice::{Advice, VolumeSource},
     volume::{DesiredVolume, Origin},
     volume_move::RoundHash,
@@ -44,7 +47,33 @@ impl Volume {
 }
 
 impl State {
-    /// Whether a volume exists only because of a move or a promotion, and goes by itself. Such a volume counts against no quota.
+    /// The number of a volume's snapshots that users have taken, and that outlive its move or the promotion of its standby.
+    pub fn lasting_snapshots(&self, volume: &Volume) -> usize {
+        if !self.supports(Feature::V1_2) {
+            return 0;
+        }
+        let snapshots = volume.report.snapshots.iter();
+        snapshots.filter(|snapshot| snapshot.is_manual() && !volume.is_last_before_move(snapshot)).count()
+    }
+
+    /// Rejects the removal of a node that still answers, while old volumes keep snapshots of users there.
+    pub fn check_no_lasting_snapshots(&self, node: NodeId) -> Result<(), Rejection> {
+        let mut names = Vec::new();
+        for (id, volume) in self.volumes.on_node(node) {
+            let is_old = volume.desired == DesiredVolume::Fenced && volume.offline.is_none();
+            if is_old && self.lasting_snapshots(volume) > 0 {
+                names.push(format!("{} ({id})", volume.label));
+            }
+        }
+        let Some(volumes) = crate::short_list::listed(names.into_iter()) else { return Ok(()) };
+
+        let what = format!("node {}", self.node_name(node));
+        let instead = "they are old copies with snapshots that users have taken. Save a snapshot with holdfast volumes copy-out \
+                       ID FILE --snapshot NUMBER, and delete each copy with holdfast volumes delete ID --app APP --env ENV";
+        Err(VolumeRefusal::Remaining { what, volumes, instead: instead.to_owned() }.into())
+    }
+
+    /// Whether a volume exists only because of a move or a promotion. Only its users' snapshots count against a quota.
     ///
     /// An old volume whose successor was deleted takes that one's place in the quota. Otherwise a tenant could fill a disk
     /// by moving and deleting.
@@ -110,6 +139,10 @@ impl State {
         if !(volume.has_moved_intact() || volume.is_former_primary())
             || volume.desired != DesiredVolume::Fenced
         {
+            return None;
+        }
+
+        if self.lasting_snapshots(volume) > 0 {
             return None;
         }
 

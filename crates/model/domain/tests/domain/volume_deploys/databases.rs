@@ -1,13 +1,22 @@
-//! What restarts a database, when it is not healthy, and what a preview's database may do.
+//! What restarts a database or lets its standby take over, when it is not healthy, and what a preview's database may do.
 
 use super::{Fixture, db, mib, volume};
 use crate::{previews::preview, sim_cluster::name};
-use holdfast_domain::{Command, DeployCommand, plan, state::DeployState};
+use holdfast_domain::{
+    Command, DeployCommand, Ports, plan,
+    state::DeployState,
+    volumes::{
+        VolumeCommand,
+        moves::MOVE_SOURCE_KEPT,
+        standby::{PairAction, PairCommand, PromotionKind, StandbyPhase},
+    },
+};
 use holdfast_types::{
-    EnvHealth,
+    DurationMs, EnvHealth, VolumeId,
     database::{DatabaseUsage, Refusal},
-    manifest::{Database, Engine, Manifest, Process, ProxyProtocol},
-    volume::Usage,
+    manifest::{Database, Engine, Manifest, Process, ProxyProtocol, StandbyMode},
+    standby::{Link, PairStatus, PrimaryStatus, StandbyState, StandbyStatus},
+    volume::{DesiredVolume, Snapshot, Usage},
 };
 use std::sync::Arc;
 
@@ -146,4 +155,154 @@ fn verdict_has_the_present_figure_of_a_full_volume() {
         let (health, reasons) = verdict(&fixture);
         assert!(health == EnvHealth::Degraded && reasons.contains(figure), "{health}: {reasons}");
     }
+}
+
+/// A database with an eligible standby, and what the agents of the two report.
+struct PairFixture {
+    hosts: Fixture,
+    primary: VolumeId,
+    status: PrimaryStatus,
+    standby_state: StandbyState,
+}
+
+impl PairFixture {
+    fn new() -> Self {
+        let mut hosts = with_private_database();
+        assert_eq!(hosts.deploy(Self::manifest("1")), DeployState::Succeeded, "{}", hosts.explained());
+        let (primary, _) = hosts.sim.state.volumes.named(hosts.env(), &name("db"), 0).expect("it exists");
+        let status = PrimaryStatus { link: Link::Proven, ..PrimaryStatus::default() };
+
+        let mut pair = Self { hosts, primary, status, standby_state: StandbyState::Following };
+        pair.submit(PairAction::Join);
+        pair.seconds(2);
+        assert_eq!(pair.phase(), Some(StandbyPhase::Eligible));
+        pair
+    }
+
+    fn manifest(tag: &str) -> Manifest {
+        let mut manifest = Manifest { image: db(tag, 1).image, ..private() };
+        for database in manifest.processes.values_mut().filter_map(|process| process.database.as_mut()) {
+            database.standby = Some(StandbyMode::Automatic);
+        }
+        manifest
+    }
+
+    fn volume(&self) -> &holdfast_domain::volumes::Volume {
+        &self.hosts.sim.state.volumes.all[&self.primary]
+    }
+
+    fn phase(&self) -> Option<StandbyPhase> {
+        Some(self.volume().standby()?.phase)
+    }
+
+    fn promotion(&self) -> Option<PromotionKind> {
+        Some(self.phase()?.attempt()?.kind)
+    }
+
+    fn submit(&mut self, action: PairAction) {
+        let step = self.volume().pair.as_ref().expect("a pair").step;
+        let command = PairCommand { primary: self.primary, step, action };
+        self.hosts.sim.ok(Command::Volume(VolumeCommand::Pair(command)));
+    }
+
+    fn seconds(&mut self, count: u32) {
+        for _ in 0..count {
+            self.hosts.sim.wait(DurationMs::from_secs(1));
+            self.lease();
+            for node in self.hosts.nodes.clone() {
+                self.hosts.agent(node);
+            }
+            self.hosts.sim.plan();
+        }
+    }
+
+    fn lease(&mut self) {
+        self.hosts.lease();
+        let step = self.volume().pair.as_ref().expect("a pair").step;
+        let Some(standby) = self.volume().standby() else { return };
+        let statuses = [
+            (self.primary, PairStatus::Primary(PrimaryStatus { step, ..self.status })),
+            (standby.volume, PairStatus::Standby(StandbyStatus { step, state: self.standby_state })),
+        ];
+        for (id, status) in statuses {
+            let node = self.hosts.sim.state.volumes.all[&id].node;
+            let volumes = self.hosts.sim.agent_status(node).volumes.as_mut().expect("a pool");
+            Arc::make_mut(volumes).pairs.insert(id, status);
+        }
+    }
+
+    /// Restarts the database, and has its agents report it as down from then on.
+    fn restart_slowly(&mut self) {
+        let restart = DeployCommand::Restart { env: self.hosts.env(), ports: Ports::default() };
+        self.hosts.sim.ok(Command::Deploy(restart));
+        self.seconds(1);
+        self.status = PrimaryStatus { is_down: true, ..PrimaryStatus::default() };
+        self.standby_state = StandbyState::PrimarySilent;
+    }
+}
+
+#[test]
+fn lease_from_a_slow_start_causes_no_failover() {
+    let mut pair = PairFixture::new();
+    let old = pair.volume().instances[0];
+    pair.restart_slowly();
+    for _ in 0..12 {
+        pair.seconds(1);
+        assert_eq!(pair.promotion(), None);
+    }
+    assert!(pair.hosts.ready().iter().any(|(_, id)| *id != old && pair.volume().instances == [*id]));
+}
+
+#[test]
+fn primary_that_stays_down_after_its_start_fails_over() {
+    let mut pair = PairFixture::new();
+    pair.status.is_down = true;
+    pair.seconds(1);
+    assert_eq!(pair.promotion(), Some(PromotionKind::Failover));
+}
+
+#[test]
+fn one_late_lease_in_a_restart_causes_no_failover() {
+    let mut pair = PairFixture::new();
+    pair.restart_slowly();
+    let node = pair.volume().node;
+    for (silence, promotion) in [(4, None), (10, Some(PromotionKind::Failover))] {
+        let last = pair.hosts.sim.now;
+        pair.hosts.sim.wait(DurationMs::from_secs(silence));
+        pair.lease();
+        pair.hosts.sim.agent_status(node).last = last;
+        pair.hosts.sim.plan();
+        assert_eq!(pair.promotion(), promotion, "after {silence} s");
+    }
+}
+
+#[test]
+fn logical_slots_make_a_deploy_restart_in_place() {
+    for has_logical_slots in [false, true] {
+        let mut pair = PairFixture::new();
+        let old = pair.volume().instances[0];
+        pair.status.has_logical_slots = has_logical_slots;
+        pair.seconds(1);
+        pair.hosts.sim.apply(PairFixture::manifest("2")).expect("accepted");
+        pair.seconds(15);
+        assert_eq!(pair.volume().instances != [old], has_logical_slots);
+    }
+}
+
+#[test]
+fn snapshots_of_users_keep_a_former_primary() {
+    let mut pair = PairFixture::new();
+    let at = pair.hosts.sim.now;
+    let pause = DurationMs::default();
+    let manual = Snapshot { number: 99, at, before_release: None, point: None, size: mib(1), pause };
+    pair.hosts.report(pair.primary, |report| report.snapshots.push(manual));
+    pair.status.is_down = true;
+    pair.standby_state = StandbyState::Sealed;
+    pair.seconds(2);
+    assert!(pair.volume().is_former_primary());
+
+    pair.hosts.seconds(10);
+    pair.hosts.sim.wait(MOVE_SOURCE_KEPT);
+    pair.hosts.seconds(5);
+    assert_eq!(pair.volume().desired, DesiredVolume::Fenced);
 }

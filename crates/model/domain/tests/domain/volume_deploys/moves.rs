@@ -536,6 +536,44 @@ fn copies_of_the_old_host_are_restored_when_the_new_one_is_lost() {
 }
 
 #[test]
+fn snapshots_of_users_keep_the_old_volume_until_it_is_deleted() {
+    let mut fixture = Fixture::with(2, db("1", 1));
+    let (old, from) = fixture.data(0);
+    let at = fixture.sim.now;
+    let pause = DurationMs::default();
+    let manual = Snapshot { number: 1, at, before_release: None, point: None, size: mib(1), pause };
+    fixture.report(old, |report| report.snapshots.push(manual));
+    let space =
+        |fixture: &Fixture| quotas::usage(&fixture.sim.state, fixture.sim.org)[&None][&Resource::VolumeSpace];
+    let space_before = space(&fixture);
+
+    for _ in 0..2 {
+        let id = fixture.move_away();
+        fixture.run_until(id, MovePhase::Done);
+        fixture.seconds(5);
+    }
+    fixture.sim.wait(MOVE_SOURCE_KEPT);
+    fixture.seconds(5);
+    let state = &fixture.sim.state;
+    let fenced = state.volumes.all.iter().filter(|(_, volume)| volume.desired == DesiredVolume::Fenced);
+    assert_eq!(fenced.map(|(id, _)| *id).collect::<Vec<_>>(), [old]);
+    assert_eq!(space(&fixture), space_before);
+
+    let id = fixture.move_away();
+    fixture.run_until(id, MovePhase::Done);
+    fixture.seconds(5);
+    assert_rejected!(
+        fixture.sim.state.node_has_no_volumes(from),
+        Rejection::Volume(VolumeRefusal::Remaining { ref volumes, .. }) if volumes.contains(&old.to_string())
+    );
+
+    let shown = holdfast_domain::Content::of_volume(&fixture.sim.state, old);
+    let confirmed = fixture.sim.confirmed(&[]);
+    fixture.sim.ok(Command::Volume(VolumeCommand::Delete { volume: old, force: false, shown, confirmed }));
+    assert_eq!(fixture.sim.state.node_has_no_volumes(from), Ok(()));
+}
+
+#[test]
 fn deleting_the_environment_ends_its_move() {
     let mut fixture = Fixture::with(2, db("1", 1));
     fixture.back_up();

@@ -1,7 +1,10 @@
 //! The cluster's store, and the recovery of a lost machine.
 
 use super::*;
-use holdfast_domain::{NodeCommand, volumes::StoredCopies};
+use holdfast_domain::{
+    Feature, NodeCommand, Ports,
+    volumes::{Source, StoredCopies},
+};
 use holdfast_types::volume::Origin;
 
 impl Fixture {
@@ -99,4 +102,119 @@ fn rehearsal_schedules_no_backups() {
     let mut fixture = Fixture::new();
     fixture.send(VolumeCommand::Rehearse { of: "running".into() }).expect("started");
     assert_eq!(fixture.plan(fixture.home).volumes[&fixture.data].backup, None);
+}
+
+#[test]
+fn store_of_an_org_schedules_backups_from_version_1_2_on() {
+    let mut fixture = Fixture::new();
+    let is_scheduled = |fixture: &Fixture, id| fixture.plan(fixture.home).volumes[&id].backup.is_some();
+    let after = fixture.create("after", 64, Some(fixture.home)).expect("created");
+    assert!(is_scheduled(&fixture, after));
+
+    fixture.sim.state.volumes.stores.clear();
+    let before = fixture.create("before", 64, Some(fixture.home)).expect("created");
+    assert!(!is_scheduled(&fixture, before));
+    let set = VolumeCommand::SetStore { org: fixture.sim.org, url: "/store".into(), sealed: vec![1].into() };
+    fixture.send(set.clone()).expect("set");
+    assert!(is_scheduled(&fixture, before));
+
+    fixture.sim.state.format = Feature::V1_1.format();
+    let old = fixture.create("old", 64, Some(fixture.home)).expect("created");
+    fixture.send(set).expect("set again");
+    assert!(!is_scheduled(&fixture, old));
+
+    let mut raised = fixture.sim.log.last().expect("an event").clone();
+    raised.id = raised.id.next();
+    raised.event = Event::FormatRaised { format: Feature::V1_2.format() };
+    raised.sequence = fixture.sim.state.next_sequence(raised.event.subject());
+    fixture.sim.state.apply(&raised);
+    assert!(is_scheduled(&fixture, old));
+}
+
+/// [`database`], with a backup every six hours of which the eight newest are kept.
+fn more_often(keep_monthly: Option<u32>) -> Manifest {
+    let every = DurationMs::from_secs(6 * 3600);
+    let mut manifest = database();
+    manifest.volumes[0].backup =
+        Some(BackupPolicy { every, keep: 8, keep_monthly, ..BackupPolicy::default() });
+    manifest
+}
+
+impl Fixture {
+    /// The database, with the default policy and a backup.
+    fn with_default_history() -> Self {
+        let mut fixture = Self::new();
+        fixture.deploy(Manifest { volumes: vec![unscheduled()], ..bare() });
+        fixture.prove(1);
+        fixture
+    }
+
+    fn kept_counts(&self, id: VolumeId) -> [u32; 5] {
+        self.plan(self.volume(id).node).volumes[&id].backup.as_ref().expect("a policy").counts()
+    }
+}
+
+fn unscheduled() -> manifest::Volume {
+    manifest::Volume { backup: None, ..database().volumes[0].clone() }
+}
+
+#[test]
+fn only_a_lower_number_shortens_the_history() {
+    let mut fixture = Fixture::with_default_history();
+    fixture.deploy(more_often(None));
+    assert_eq!(fixture.kept_counts(fixture.data), [8, 0, 7, 4, 6]);
+    fixture.deploy(more_often(Some(0)));
+    assert_eq!(fixture.kept_counts(fixture.data), [8, 0, 7, 4, 0]);
+    fixture.deploy(more_often(Some(24)));
+
+    let rollback = DeployCommand::Rollback { env: fixture.env, release: None, ports: Ports::default() };
+    fixture.sim.ok(Command::Deploy(rollback));
+    fixture.seconds(20);
+    assert!(!fixture.sim.state.envs[&fixture.env].is_unsettled());
+    assert_eq!(fixture.kept_counts(fixture.data), [8, 0, 7, 4, 24]);
+
+    fixture.deploy(Manifest { volumes: vec![unscheduled()], ..bare() });
+    assert_eq!(fixture.kept_counts(fixture.data), [7, 0, 7, 4, 24]);
+    fixture.sim.assert_replays();
+}
+
+#[test]
+fn restored_volume_keeps_the_inherited_history() {
+    let mut fixture = Fixture::with_default_history();
+    fixture.deploy(more_often(None));
+    fixture.try_restore_from(Source::Default, None).expect("accepted");
+    let (new, _) = fixture.sim.state.volumes.replacement(fixture.data).expect("a restore");
+    assert_eq!(fixture.kept_counts(new), [8, 0, 7, 4, 6]);
+}
+
+#[test]
+fn history_is_not_inherited_before_the_upgrade() {
+    let mut fixture = Fixture::with_default_history();
+    fixture.sim.state.format = Feature::V1_1.format();
+    fixture.deploy(more_often(None));
+    assert_eq!(fixture.kept_counts(fixture.data), [8, 0, 0, 0, 0]);
+}
+
+#[test]
+fn first_schedule_deletes_no_manual_backup() {
+    for (count, kept) in [(30, Some(30)), (101, None)] {
+        let mut fixture = Fixture::new();
+        fixture.sim.state.format = Feature::V1_1.format();
+        fixture.deploy(Manifest { volumes: vec![unscheduled()], ..bare() });
+        for nth in 1..=count {
+            let made = backup(nth, fixture.sim.now);
+            fixture.request(Task::Backup).expect("requested");
+            fixture.report(fixture.data, |report| {
+                report.results = [(u64::from(nth), TaskResult::Backup(made.id.clone()))].into();
+                report.backups.push(made);
+            });
+            fixture.sim.wait(DurationMs::from_secs(3600));
+        }
+
+        fixture.sim.state.format = Feature::V1_2.format();
+        let set =
+            VolumeCommand::SetStore { org: fixture.sim.org, url: "/store".into(), sealed: vec![1].into() };
+        fixture.send(set).expect("set");
+        assert_eq!(fixture.volume(fixture.data).backup.as_ref().map(|policy| policy.keep), kept);
+    }
 }

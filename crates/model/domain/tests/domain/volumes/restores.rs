@@ -237,7 +237,7 @@ fn instance_on_a_lost_node_does_not_count_as_ready() {
 }
 
 #[test]
-fn manual_backups_of_a_deleted_predecessor_expire() {
+fn manual_backups_of_a_deleted_predecessor_stay() {
     let mut fixture = Fixture::new();
     let old = fixture.data;
     let manual = proven(1, fixture.sim.now);
@@ -253,11 +253,13 @@ fn manual_backups_of_a_deleted_predecessor_expire() {
     let expired = |fixture: &Fixture| fixture.sim.state.expired_earlier_backups(new).len();
     fixture.prove(2);
     fixture.delete(old, false).expect("deleted");
-    assert_eq!(expired(&fixture), 0, "the new volume has too few backups");
     let counts = fixture.volume(new).backup.as_ref().expect("a policy").counts();
     for nth in 1..counts.into_iter().max().expect("five rules") {
         fixture.prove(2 + u8::try_from(nth).expect("a small policy"));
     }
+    assert_eq!(expired(&fixture), 0);
+
+    fixture.sim.state.format = holdfast_domain::Feature::V1_1.format();
     assert_eq!(expired(&fixture), 1);
 }
 

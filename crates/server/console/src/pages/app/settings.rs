@@ -54,7 +54,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .command("move {process} --to {to} --app {app} --env {env}")
         .note(
             "The volumes are copied while the app runs. Then it stops for a moment, in which HTTP requests wait. Snapshots stay \
-             on the old host, and are deleted with the old volumes after a day.",
+             on the old host.",
         )
         .fields(&[
             Field::new("to", "New host", Kind::Text),
